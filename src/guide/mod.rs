@@ -3,6 +3,7 @@
 //! | Topic | Pages |
 //! |---|---|
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
+//! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
 //! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers] |
 //! | Operations | [Redis], [Failover], [Monitoring], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
@@ -27,6 +28,26 @@ pub mod command_line {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("testing.md")]
 pub mod testing {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("history.md")]
+pub mod history {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("scheduled_commands.md")]
+pub mod scheduled_commands {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("fenced_writes.md")]
+pub mod fenced_writes {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("following.md")]
+pub mod following {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("shards.md")]
+pub mod shards {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("lifecycle.md")]

@@ -5,9 +5,11 @@ mod support;
 
 mod chaos;
 mod failover;
+mod fenced_writes;
 mod growth;
 mod monitoring;
 mod run_command;
+mod shards;
 mod tasks;
 mod timing;
 mod upgrade;

@@ -1,0 +1,1 @@
+//! Following the leader, and draining an instance.

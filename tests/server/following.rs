@@ -1,0 +1,1 @@
+//! Following the leader on real servers.

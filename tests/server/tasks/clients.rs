@@ -1,0 +1,1 @@
+//! What a client sends, and the connections it uses.

@@ -1,0 +1,1 @@
+//! Graceful stops, canaries and rollbacks.

@@ -1,0 +1,1 @@
+//! Fenced writes of a paused leader.

@@ -1,0 +1,1 @@
+//! Shards under kills, stops and cuts.
