@@ -121,7 +121,7 @@ fn node(details: &str, slot: u16, from: &Address) -> Option<Address> {
 }
 
 /// The slot of a key: the checksum of its hash tag, or without one of the whole key.
-pub(super) fn slot(key: &[u8]) -> u16 {
+pub(crate) fn slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % SLOTS
 }
 

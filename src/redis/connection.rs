@@ -50,7 +50,6 @@ impl Request {
     }
 
     /// A single command that uses this key.
-    #[cfg(any(feature = "runner", test))]
     pub(crate) fn one(key: &str, command: &Cmd) -> Self {
         let mut request = Self::about(key);
         request.add(command);
@@ -173,7 +172,6 @@ impl Connection {
     }
 
     /// [`call_and_wait`](Self::call_and_wait) without a wait.
-    #[cfg(any(feature = "runner", test))]
     pub(crate) fn call(&mut self, request: &Request, deadline: &Deadline) -> Vec<Reply> {
         self.call_and_wait(request, None, deadline).0
     }

@@ -31,6 +31,7 @@ pub(crate) mod tests;
 mod tls;
 mod url;
 
+pub(crate) use cluster::slot;
 pub(crate) use connection::{Connection, Reply, Request};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
