@@ -16,7 +16,7 @@ const LONGEST_SAMPLE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Practically forever, yet small enough to pass to the keeper as 64 bits of nanoseconds.
 const LONGEST_GRACE: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     humantime::parse_duration(text).map_err(|error| {
         let cause = match error {

@@ -1,0 +1,131 @@
+//! The options of `taskrunner run` and of its helper processes.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use super::values::{duration, grace_period};
+use super::{GroupOptions, LeaseOptions};
+
+/// A service's lease lasts longer than that of a program with callbacks: a short outage must not restart the service.
+#[derive(clap::Args)]
+#[command(
+    mut_arg("ttl", |arg| arg.default_value("15s")),
+    mut_arg("safety_margin", |arg| arg.help("Kill the command this long before an unrenewed lease expires [default: ttl/10]")),
+    mut_arg("name", |arg| arg.help("Instance name, used as a prefix of its random id [default: the host name]")),
+    mut_arg("on_renew_error", |arg| arg.default_value("retry")),
+)]
+pub(crate) struct RunOptions {
+    #[command(flatten)]
+    pub(crate) target: GroupOptions,
+
+    #[command(flatten)]
+    pub(crate) lease: LeaseOptions,
+
+    /// Maximum time between asking the command to stop and killing it
+    #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = grace_period)]
+    pub(crate) grace: Duration,
+
+    /// Exit with status 75 instead of waiting if another instance leads
+    #[arg(long = "try", conflicts_with = "try_for")]
+    try_once: bool,
+
+    /// Wait this long to become the leader, then exit with status 75; 0 means --try
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) try_for: Option<Duration>,
+
+    /// Restart the command when it exits, and whenever this instance regains leadership
+    #[arg(long)]
+    pub(crate) restart: bool,
+
+    /// Run the command once per period across all machines (for cron jobs)
+    ///
+    /// The machines may start up to half a period apart. The first runs the command; the others wait, and exit with
+    /// status 0 if it succeeds.
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "restart")]
+    pub(crate) once_per: Option<Duration>,
+
+    /// With --once-per, what to do when the command exits with a nonzero status
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnFailure::Retry, requires = "once_per")]
+    pub(crate) on_failure: OnFailure,
+
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+impl RunOptions {
+    /// Whether to give up after the first attempt. A time limit of zero still allows that one.
+    pub(crate) fn tries_once(&self) -> bool {
+        self.try_once || self.try_for == Some(Duration::ZERO)
+    }
+}
+
+/// For the second process of `run`, which is the parent of the command.
+#[derive(clap::Args)]
+pub(crate) struct KeeperOptions {
+    #[arg(long, value_parser = duration)]
+    pub(crate) grace: Duration,
+
+    #[arg(long, value_parser = duration)]
+    pub(crate) warning: Duration,
+
+    #[arg(long)]
+    pub(crate) until: u64,
+
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// For the third process of `run`, which becomes the command.
+#[derive(clap::Args)]
+pub(crate) struct ExecOptions {
+    #[arg(long)]
+    pub(crate) parent: u32,
+
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum OnFailure {
+    /// Run the command again on the next waiting machine
+    Retry,
+    /// Count the run as done
+    Skip,
+}
+
+pub(super) const ABOUT: &str = "\
+Run a command on exactly one machine
+
+For a service, start the same line on every machine:
+  taskrunner run --group worker -- ./worker
+
+For a job that runs every 15 minutes, use this in every machine's crontab:
+  taskrunner run --group backup --once-per 15m -- ./backup.sh
+
+The group's leader runs the command while the other machines wait. When the
+command exits, taskrunner releases the lease and exits with the same status.
+A leader that cannot renew its lease stops the command before the lease expires.";
+
+pub(super) const NOTES: &str = "\
+Durations need a unit: 250ms, 5s, 15m, 1.5h, 7d.
+
+To stop the command, taskrunner sends SIGTERM, then SIGKILL after the grace
+period or at the lease's deadline, whichever comes first. SIGTERM, SIGINT and
+SIGQUIT are forwarded and start the grace period; SIGHUP, SIGUSR1 and SIGUSR2
+are only forwarded. Processes that the command leaves behind are terminated, so
+it must stay in the foreground.
+
+The command gets its group in TASKRUNNER_GROUP and its fencing token in
+TASKRUNNER_TOKEN. Set RUST_LOG=info to log when this machine becomes the leader.
+
+Exit status: the command's own, or
+  0         this period's run is already done (with --once-per)
+  64        invalid option or URL
+  69        Redis error, or a process could not be started
+  75        did not become the leader (with --try or --try-for)
+  76        leadership was lost, and the command was stopped
+  126, 127  the command is not executable, or was not found
+  128 + N   the command was terminated by signal N";
