@@ -9,7 +9,7 @@ use super::term::LeaderTerm;
 use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Missed, ScheduleTiming, StoredSchedule, millis};
+use crate::runner::model::{Missed, StoredSchedule, millis};
 use crate::runner::store::{BoundedConnection, ChoreError};
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.
@@ -26,9 +26,6 @@ const MAX_TASKS: usize = 100;
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long, in ms, a leader removes none: after a long pause of the whole group, instances first have to declare theirs.
 pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
-/// What is later than this, in ms, counts as missed even if somebody led: the server's clock has jumped, or the machine stood
-/// still. A schedule that is done up to a time so far ahead begins again now.
-const CLOCK_JUMP: u64 = 60_000;
 
 /// What the leader remembers about the schedules during its term.
 #[derive(Debug, Default)]
@@ -85,7 +82,8 @@ pub(super) fn run_schedule(
     let mut task = schedule.task()?;
     // Each run of a unique task has a lock of its own.
     let most = if task.unique { 1 } else { MAX_TASKS };
-    let (due, done_until) = plan(&timing, schedule.missed, schedule.done_until, leads_since, now, most);
+    let (due, done_until) =
+        timing.plan(schedule.missed, schedule.done_until, Missed::until(leads_since, now), now, most);
     if done_until == schedule.done_until {
         return Ok(timing.next_after(done_until));
     }
@@ -102,30 +100,6 @@ pub(super) fn run_schedule(
     Ok(if run.has_changed { Some(now) } else { timing.next_after(done_until) })
 }
 
-/// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.
-fn plan(
-    timing: &ScheduleTiming,
-    missed: Missed,
-    done_until: u64,
-    leads_since: u64,
-    now: u64,
-    most: usize,
-) -> (Vec<u64>, u64) {
-    let missed_until = leads_since.max(now.saturating_sub(CLOCK_JUMP));
-    let mut due = Vec::new();
-    let mut done_until = if done_until > now + CLOCK_JUMP { now } else { done_until };
-    while let Some(next) = timing.next_after(done_until).filter(|next| *next <= now && due.len() < most) {
-        done_until = match missed {
-            Missed::Once | Missed::Skip if next <= missed_until => missed_until,
-            _ => next,
-        };
-        if missed != Missed::Skip || next > missed_until {
-            due.push(next);
-        }
-    }
-    (due, done_until)
-}
-
 fn remove(
     term: &LeaderTerm<'_>,
     connection: &mut BoundedConnection,
@@ -139,51 +113,4 @@ fn remove(
         );
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::UNIX_EPOCH;
-
-    use super::*;
-    use crate::runner::model::Schedule;
-
-    /// What is planned for a schedule of every 10 s, in seconds.
-    fn planned(missed: Missed, done_until: u64, leads_since: u64, now: u64, most: usize) -> (Vec<u64>, u64) {
-        let payload = serde_json::value::to_raw_value(&()).expect("JSON");
-        let schedule = Schedule::every(Duration::from_secs(10)).declare(&"task".into(), &payload, UNIX_EPOCH);
-        let timing = ScheduleTiming::parse(&schedule.expect("a good schedule").timing).expect("the same");
-        let (due, done) = plan(&timing, missed, done_until * 1000, leads_since * 1000, now * 1000, most);
-        (due.into_iter().map(|ms| ms / 1000).collect(), done / 1000)
-    }
-
-    #[test]
-    fn what_was_missed_without_a_leader_runs_once_or_not_or_each_time_and_what_comes_later_always_runs() {
-        // Nobody led from 1000 to 1035, and now it is 1052.
-        let of = |missed| planned(missed, 1000, 1035, 1052, 100);
-        assert_eq!(of(Missed::Once), (vec![1010, 1040, 1050], 1050));
-        assert_eq!(of(Missed::Skip), (vec![1040, 1050], 1050));
-        assert_eq!(of(Missed::All), (vec![1010, 1020, 1030, 1040, 1050], 1050));
-        assert_eq!(
-            planned(Missed::All, 1000, 1035, 1052, 2),
-            (vec![1010, 1020], 1020),
-            "the rest comes later"
-        );
-        for missed in [Missed::Once, Missed::Skip, Missed::All] {
-            assert_eq!(planned(missed, 1050, 1035, 1059, 100), (vec![], 1050), "nothing is due");
-            assert_eq!(planned(missed, 1050, 1035, 1060, 100), (vec![1060], 1060), "it is due now");
-        }
-    }
-
-    #[test]
-    fn after_a_jump_of_the_servers_clock_a_schedule_goes_on_from_there() {
-        // A day forward, with a leader all the time.
-        assert_eq!(
-            planned(Missed::Once, 1000, 900, 87_400, 100).0,
-            [1010, 87_350, 87_360, 87_370, 87_380, 87_390, 87_400]
-        );
-        // A second back: nothing runs twice. And a day back.
-        assert_eq!(planned(Missed::Once, 1010, 900, 1009, 100), (vec![], 1010));
-        assert_eq!(planned(Missed::Once, 87_400, 900, 1000, 100), (vec![], 1000));
-    }
 }

@@ -1,6 +1,9 @@
 //! Periodic tasks, and when they are due.
 
-use std::str::FromStr;
+mod cron;
+#[cfg(test)]
+mod tests;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use croner::Cron;
@@ -17,6 +20,9 @@ const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// The longest message of a periodic task. The leader reads all of them each time when one is due.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// An occurrence that is this many ms late counts as missed even if there was a leader: the server's clock has jumped, or
+/// the machine was suspended. A schedule that is this far ahead of the clock restarts from now.
+const CLOCK_JUMP: u64 = 60_000;
 
 /// When a task is dispatched again and again; see [`Builder::periodic`](crate::runner::Builder::periodic).
 ///
@@ -54,10 +60,10 @@ impl Schedule {
     /// At the times of a cron expression, in a time zone such as `Europe/Berlin` or `UTC`.
     ///
     /// The expression has minute, hour, day of the month, month and day of the week, and can begin with seconds. `L`, `W`,
-    /// `#` and names such as `@daily` work, too.
+    /// `#`, `@daily` and `@every 5m` work, too; the [guide](crate::guide::periodic) describes the dialect.
     ///
-    /// When clocks change, a task with a fixed time of day runs once on that day: at its first time if there are two, and
-    /// right after the change if its time does not exist. One that runs each hour or minute goes on doing so.
+    /// When the clocks change, each fixed time of day runs once: the first time if it repeats, or right after the change
+    /// if it is skipped. An expression with `*` or `/` in its time of day runs whenever the clock matches.
     #[must_use]
     pub fn cron(expression: &str, zone: &str) -> Self {
         Self::new(ScheduleTiming::cron(expression, zone))
@@ -94,6 +100,41 @@ impl Schedule {
         self
     }
 
+    /// The first occurrence after `time`. `None` if there is none, or the schedule is invalid.
+    #[must_use]
+    pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
+        self.timing.as_ref().ok()?.next_after(unix_ms(time)).and_then(from_unix_ms)
+    }
+
+    /// For the command line: checks that the schedule is valid and due after `now`. Returns a warning if it is ambiguous.
+    #[doc(hidden)]
+    pub fn validate(&self, now: SystemTime) -> Result<Option<String>, Error> {
+        self.checked_timing(now).map(|timing| timing.warning.clone()).map_err(Error::options)
+    }
+
+    /// For the command line: the occurrence to run now, if any, and the value of `done_until` once it has run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn plan(
+        &self,
+        done_until: SystemTime,
+        leads_since: SystemTime,
+        now: SystemTime,
+    ) -> (Option<SystemTime>, SystemTime) {
+        let Ok(timing) = &self.timing else { return (None, done_until) };
+        let missed_until = Missed::until(unix_ms(leads_since), unix_ms(now));
+        let (due, done) = timing.plan(self.missed, unix_ms(done_until), missed_until, unix_ms(now), 1);
+        (due.first().copied().and_then(from_unix_ms), from_unix_ms(done).unwrap_or(done_until))
+    }
+
+    fn checked_timing(&self, now: SystemTime) -> Result<&ScheduleTiming, String> {
+        let timing = self.timing.as_ref()?;
+        if timing.next_after(unix_ms(now)).is_none() {
+            return Err(format!("{:?} is never due", timing.text));
+        }
+        Ok(timing)
+    }
+
     /// Checks the schedule, and prepares what is stored in Redis.
     pub(crate) fn declare(
         self,
@@ -101,16 +142,12 @@ impl Schedule {
         payload: &RawValue,
         now: SystemTime,
     ) -> Result<DeclaredSchedule, Error> {
-        let name = self.name.unwrap_or_else(|| task.name().to_string());
+        let name = self.name.clone().unwrap_or_else(|| task.name().to_string());
         let refused = |what: String| Error::options(format!("schedule {name:?}: {what}"));
         if name.is_empty() || name.contains(char::is_control) {
             return Err(refused("a name must not be empty, and have no control characters".to_owned()));
         }
-        let timing = self.timing.map_err(refused)?;
-        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        if timing.next_after(millis(now)).is_none() {
-            return Err(refused(format!("{:?} is never due", timing.text)));
-        }
+        let timing = self.checked_timing(now).map_err(refused)?.text.clone();
         // Each run takes a lock of its own.
         let lock = task.lock(payload)?;
         let message = task.message(lock.as_ref().map(|(name, _)| (name.as_str(), "")), payload).to_json();
@@ -121,7 +158,7 @@ impl Schedule {
                 message.len()
             )));
         }
-        Ok(DeclaredSchedule { timing: timing.text, missed: self.missed.as_str(), message, name })
+        Ok(DeclaredSchedule { timing, missed: self.missed.as_str(), message, name })
     }
 }
 
@@ -137,6 +174,11 @@ pub(crate) struct DeclaredSchedule {
 
 impl Missed {
     pub(crate) const ALL: [Self; 3] = [Self::Once, Self::Skip, Self::All];
+
+    /// The time up to which occurrences count as missed, for a schedule that has been able to run `since`. In Unix ms.
+    pub(crate) fn until(since: u64, now: u64) -> u64 {
+        since.max(now.saturating_sub(CLOCK_JUMP))
+    }
 
     /// `once`, `skip` or `all`.
     #[must_use]
@@ -155,6 +197,8 @@ pub(crate) struct ScheduleTiming {
     /// A cron expression and its time zone, such as `0 3 * * * Europe/Berlin`, or an interval, such as `every 30s`.
     text: String,
     rule: Rule,
+    /// Why the expression may not mean what its author expects.
+    warning: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -169,21 +213,20 @@ const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_0
 
 impl ScheduleTiming {
     fn cron(expression: &str, zone: &str) -> Result<Self, String> {
-        let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
-        let cron = Cron::from_str(&expression).map_err(|error| {
-            let why = error.to_string();
-            format!(
-                "{expression:?} is not a cron expression ({}); write minute, hour, day, month and day of the week, like \
-                 \"0 3 * * *\"",
-                why.trim_end_matches('.')
-            )
-        })?;
+        let expression = cron::normalize(expression, zone)?;
         let time_zone = TimeZone::get(zone).map_err(|_| {
             format!("there is no time zone {zone:?}; use a name like \"Europe/Berlin\" or \"UTC\"")
         })?;
-        let timing =
-            Self { text: format!("{expression} {zone}"), rule: Rule::Cron(Box::new(cron), time_zone) };
-        Ok(timing)
+        if let Some(interval) = expression.strip_prefix("@every ") {
+            return Self::every(parse_interval(interval)?);
+        }
+        let cron = cron::parse(&expression)?;
+        let warning = cron::warning(&expression, &cron);
+        Ok(Self {
+            text: format!("{expression} {zone}"),
+            rule: Rule::Cron(Box::new(cron), time_zone),
+            warning,
+        })
     }
 
     fn every(interval: Duration) -> Result<Self, String> {
@@ -195,7 +238,7 @@ impl ScheduleTiming {
         let ms = millis(interval);
         let (unit, length) =
             UNITS.into_iter().find(|(_, length)| ms.is_multiple_of(*length)).unwrap_or(("ms", 1));
-        Ok(Self { text: format!("every {}{unit}", ms / length), rule: Rule::Every(ms) })
+        Ok(Self { text: format!("every {}{unit}", ms / length), rule: Rule::Every(ms), warning: None })
     }
 
     /// Reads what is stored in Redis.
@@ -204,12 +247,30 @@ impl ScheduleTiming {
             let (expression, zone) = text.rsplit_once(' ').unwrap_or((text, ""));
             return Self::cron(expression, zone);
         };
-        let (number, unit) =
-            interval.split_at(interval.find(|c: char| !c.is_ascii_digit()).unwrap_or(interval.len()));
-        let length = UNITS.into_iter().find(|(name, _)| *name == unit).map(|(_, length)| length);
-        let ms =
-            number.parse::<u64>().ok().zip(length).and_then(|(number, length)| number.checked_mul(length));
-        Self::every(Duration::from_millis(ms.ok_or_else(|| format!("{text:?} is not an interval"))?))
+        Self::every(parse_interval(interval)?)
+    }
+
+    /// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.
+    pub(crate) fn plan(
+        &self,
+        missed: Missed,
+        done_until: u64,
+        missed_until: u64,
+        now: u64,
+        most: usize,
+    ) -> (Vec<u64>, u64) {
+        let mut due = Vec::new();
+        let mut done_until = if done_until > now.saturating_add(CLOCK_JUMP) { now } else { done_until };
+        while let Some(next) = self.next_after(done_until).filter(|next| *next <= now && due.len() < most) {
+            done_until = match missed {
+                Missed::Once | Missed::Skip if next <= missed_until => missed_until,
+                _ => next,
+            };
+            if missed != Missed::Skip || next > missed_until {
+                due.push(next);
+            }
+        }
+        (due, done_until)
     }
 
     /// The first time after this one, in Unix ms. `None` if no time follows.
@@ -223,6 +284,32 @@ impl ScheduleTiming {
             }
         }
     }
+}
+
+/// Parses an interval such as `30s` or `1h30m`.
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let sum = || {
+        let (mut rest, mut ms) = (text, 0_u64);
+        while !rest.is_empty() {
+            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+            let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+            let (_, length) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
+            ms = ms.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
+            rest = tail;
+        }
+        Some(Duration::from_millis(ms))
+    };
+    sum().ok_or_else(|| {
+        format!("{text:?} is not an interval; use whole numbers of d, h, m, s or ms, like \"1h30m\"")
+    })
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn from_unix_ms(ms: u64) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
 
 /// A schedule as it is in Redis.
@@ -281,7 +368,6 @@ pub struct ScheduleInfo {
 
 impl From<StoredSchedule> for ScheduleInfo {
     fn from(stored: StoredSchedule) -> Self {
-        let time = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
         let next = stored.timing().ok().and_then(|timing| timing.next_after(stored.done_until));
         let (task, payload) = stored.task().map_or_else(
             |_| Default::default(),
@@ -293,134 +379,10 @@ impl From<StoredSchedule> for ScheduleInfo {
             payload,
             missed: stored.missed,
             paused: stored.is_paused,
-            last: last.and_then(time),
-            next: next.filter(|_| !stored.is_paused).and_then(time),
+            last: last.and_then(from_unix_ms),
+            next: next.filter(|_| !stored.is_paused).and_then(from_unix_ms),
             name: stored.name,
             timing: stored.timing,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ms(time: &str) -> u64 {
-        let time = time.parse::<Timestamp>().unwrap_or_else(|error| panic!("{time}: {error}"));
-        u64::try_from(time.as_millisecond()).expect("a time after 1970")
-    }
-
-    /// The next times after `from`, by the clocks of the zone.
-    fn next_times(expression: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
-        let timing = ScheduleTiming::cron(expression, zone).expect("a good expression");
-        let time_zone = TimeZone::get(zone).expect("a zone");
-        let times = std::iter::successors(timing.next_after(ms(from)), |time| timing.next_after(*time));
-        let shown = times.take(count).map(|time| {
-            let time = Timestamp::from_millisecond(i64::try_from(time).expect("a time of this age"))
-                .expect("the same");
-            // Like 2027-03-28T03:00:00+02:00[Europe/Berlin].
-            let shown = time.to_zoned_datetime(time_zone.clone()).to_string();
-            format!("{} {}", &shown[5..16].replace('T', " "), &shown[19..25])
-        });
-        shown.collect()
-    }
-
-    /// A fixed time of day comes once a day, also if clocks show it never or twice. What runs each hour or half hour keeps its
-    /// distance.
-    #[test]
-    fn daylight_saving_neither_drops_nor_repeats_a_daily_task_in_three_time_zones() {
-        let (berlin, new_york, lord_howe) = ("Europe/Berlin", "America/New_York", "Australia/Lord_Howe");
-        let cases: [(&str, &str, &str, &[&str]); 13] = [
-            // Clocks go from 2:00 to 3:00 on 28 March, and from 3:00 back to 2:00 on 31 October.
-            (berlin, "30 2 * * *", "2027-03-27T12:00:00Z", &["03-28 03:00 +02:00", "03-29 02:30 +02:00"]),
-            (berlin, "0 3 * * *", "2027-03-27T12:00:00Z", &["03-28 03:00 +02:00", "03-29 03:00 +02:00"]),
-            (berlin, "30 2 * * *", "2027-10-30T12:00:00Z", &["10-31 02:30 +02:00", "11-01 02:30 +01:00"]),
-            (berlin, "0 3 * * *", "2027-10-30T12:00:00Z", &["10-31 03:00 +01:00", "11-01 03:00 +01:00"]),
-            (berlin, "0 * * * *", "2027-03-28T00:30:00Z", &["03-28 03:00 +02:00", "03-28 04:00 +02:00"]),
-            (
-                berlin,
-                "0 * * * *",
-                "2027-10-30T23:30:00Z",
-                &["10-31 02:00 +02:00", "10-31 02:00 +01:00", "10-31 03:00 +01:00"],
-            ),
-            // From 2:00 to 3:00 on 14 March, and from 2:00 back to 1:00 on 7 November.
-            (new_york, "15 2 * * *", "2027-03-13T12:00:00Z", &["03-14 03:00 -04:00", "03-15 02:15 -04:00"]),
-            (new_york, "30 1 * * *", "2027-11-06T12:00:00Z", &["11-07 01:30 -04:00", "11-08 01:30 -05:00"]),
-            // Sunday's run is not lost, and Monday has none.
-            (new_york, "30 2 * * SUN", "2027-03-13T12:00:00Z", &["03-14 03:00 -04:00", "03-21 02:30 -04:00"]),
-            // Only half an hour: from 2:00 back to 1:30 on 4 April, and from 2:00 to 2:30 on 3 October.
-            (lord_howe, "45 1 * * *", "2027-04-03T12:00:00Z", &["04-04 01:45 +11:00", "04-05 01:45 +10:30"]),
-            (lord_howe, "15 2 * * *", "2027-10-02T12:00:00Z", &["10-03 02:30 +11:00", "10-04 02:15 +11:00"]),
-            (lord_howe, "15 2 * * *", "2027-04-03T12:00:00Z", &["04-04 02:15 +10:30", "04-05 02:15 +10:30"]),
-            (
-                lord_howe,
-                "*/30 * * * *",
-                "2027-04-03T14:20:00Z",
-                &["04-04 01:30 +11:00", "04-04 01:30 +10:30", "04-04 02:00 +10:30"],
-            ),
-        ];
-        for (zone, expression, from, expected) in cases {
-            assert_eq!(next_times(expression, zone, from, expected.len()), expected, "{expression} {zone}");
-        }
-    }
-
-    #[test]
-    fn the_next_time_is_later_also_within_the_second_of_the_last_one() {
-        let timing = ScheduleTiming::cron("* * * * * *", "UTC").expect("a good expression");
-        assert_eq!(
-            [1000, 1001, 1999, 2000].map(|ms| timing.next_after(ms)),
-            [2000, 2000, 2000, 3000].map(Some)
-        );
-        let timing = ScheduleTiming::every(Duration::from_millis(250)).expect("a good interval");
-        assert_eq!([0, 249, 250, 251].map(|ms| timing.next_after(ms)), [250, 250, 500, 500].map(Some));
-    }
-
-    #[test]
-    fn a_timing_is_read_as_it_was_written() {
-        let every = |ms| ScheduleTiming::every(Duration::from_millis(ms)).expect("a good interval").text;
-        assert_eq!(
-            [10, 1500, 30_000, 5_400_000, 7_200_000, 172_800_000].map(every),
-            ["every 10ms", "every 1500ms", "every 30s", "every 90m", "every 2h", "every 2d"]
-        );
-        for text in ["every 1500ms", "every 2d", "0 3 * * * Europe/Berlin", "@daily UTC"] {
-            assert_eq!(ScheduleTiming::parse(text).expect("it was written so").text, text);
-        }
-        for odd in ["", "every", "every ", "every 5", "every s", "every 99999999999999999999d", "0 3 * * *"] {
-            ScheduleTiming::parse(odd).expect_err(odd);
-        }
-    }
-
-    #[test]
-    fn a_schedule_that_cannot_run_is_refused_with_its_name_and_the_reason() {
-        let payload = RawValue::from_string("1".to_owned()).expect("JSON");
-        let large = RawValue::from_string(format!("{:?}", "x".repeat(MAX_MESSAGE_BYTES))).expect("JSON");
-        let refused = |schedule: Schedule, payload| {
-            let error = schedule.declare(&"report".into(), payload, SystemTime::now()).expect_err("refused");
-            assert_eq!(error.kind(), ErrorKind::Permanent);
-            error.to_string()
-        };
-        let cases = [
-            (
-                Schedule::cron("0 25 * * *", "UTC"),
-                "schedule \"report\": \"0 25 * * *\" is not a cron expression",
-            ),
-            (Schedule::cron("0 3 * *", "UTC"), "5"),
-            (Schedule::cron("0 0 30 2 *", "UTC"), "\"0 0 30 2 * UTC\" is never due"),
-            (
-                Schedule::cron("0 3 * * *", "Europe/Berln").name("n"),
-                "schedule \"n\": there is no time zone \"Europe/Berln\"",
-            ),
-            (Schedule::cron("0 3 * * *", ""), "time zone \"\""),
-            (Schedule::every(Duration::ZERO), "the interval (0ns) must be from 10ms"),
-            (Schedule::every(Duration::MAX), "must be from 10ms"),
-            (Schedule::every(Duration::from_secs(1)).name(""), "must not be empty"),
-        ];
-        for (schedule, expected) in cases {
-            let error = refused(schedule, &payload);
-            assert!(error.contains(expected), "{error} / {expected}");
-        }
-        assert!(
-            refused(Schedule::every(Duration::from_secs(1)), &large).contains("store the data elsewhere")
-        );
     }
 }

@@ -1,0 +1,71 @@
+//! The cron dialect: croner's, plus common spellings from other schedulers.
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+
+/// The highest second, minute, hour, day and month. Schedulers disagree on the last day of the week.
+const HIGHEST: [u8; 5] = [59, 59, 23, 31, 12];
+
+/// Rewrites an expression in croner's dialect. That form is stored, so that a leader of any release can read it.
+pub(super) fn normalize(expression: &str, zone: &str) -> Result<String, String> {
+    let mut fields: Vec<_> = expression.split_whitespace().collect();
+    if let Some(("CRON_TZ" | "TZ", named)) = fields.first().and_then(|first| first.split_once('=')) {
+        fields.remove(0);
+        if !named.eq_ignore_ascii_case(zone) {
+            return Err(format!(
+                "{expression:?} conflicts with the time zone {zone:?}; write {:?} and set the time zone to {named:?}",
+                fields.join(" ")
+            ));
+        }
+    }
+    match fields[..] {
+        [name] if name.eq_ignore_ascii_case("@midnight") => return Ok("@daily".to_owned()),
+        [name] if name.eq_ignore_ascii_case("@reboot") => {
+            return Err("\"@reboot\" is not a time; run the job when your program starts instead".to_owned());
+        }
+        _ => {}
+    }
+    let mut highest = HIGHEST.into_iter().skip(usize::from(fields.len() == 5));
+    let fields = fields.into_iter().map(|field| match highest.next() {
+        Some(highest) => {
+            field.split(',').map(|item| close_range(item, highest)).collect::<Vec<_>>().join(",")
+        }
+        None => field.to_owned(),
+    });
+    Ok(fields.collect::<Vec<_>>().join(" "))
+}
+
+/// Turns `5/15` into `5-59/15`.
+fn close_range(item: &str, highest: u8) -> String {
+    match item.split_once('/') {
+        Some((start, step)) if start.parse::<u8>().is_ok() => format!("{start}-{highest}/{step}"),
+        _ => item.to_owned(),
+    }
+}
+
+/// Parses a normalized expression.
+pub(super) fn parse(expression: &str) -> Result<Cron, String> {
+    let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
+    parser.parse(expression).map_err(|error| {
+        format!(
+            "{expression:?} is not a cron expression ({}); write minute, hour, day, month and day of the week, like \
+             \"0 3 * * *\"",
+            error.to_string().trim_end_matches('.').replace(char::is_control, "?")
+        )
+    })
+}
+
+/// A warning if Debian's cron would run this valid expression on other days. It requires both day fields to match
+/// whenever one starts with `*`, while croner treats `*/n` like any other restriction.
+pub(super) fn warning(expression: &str, cron: &Cron) -> Option<String> {
+    let fields: Vec<_> = expression.split(' ').collect();
+    let &[day, _, weekday, ..] = fields.get(if fields.len() == 5 { 2 } else { 3 }..)? else { return None };
+    let pattern = &cron.pattern;
+    let needs_both = pattern.is_dom_wildcard() || pattern.is_dow_wildcard() || pattern.matches_dom_and_dow();
+    (!needs_both && (day.starts_with('*') || weekday.starts_with('*'))).then(|| {
+        format!(
+            "{expression:?} runs when either the day of the month or the day of the week matches, but Debian's cron \
+             requires both; to require both, write the day of the week as \"+{weekday}\""
+        )
+    })
+}
