@@ -476,7 +476,12 @@ impl Client {
         let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
         let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
         let prepared = match message.unique {
-            true => PreparedTask::with_lock(&task, (message.unique_key.into_owned(), lasts), message.payload),
+            true => PreparedTask::with_lock(
+                self.stream(),
+                &task,
+                (message.unique_key.into_owned(), lasts),
+                message.payload,
+            ),
             false => Ok(PreparedTask { message: schedule.message.clone(), lock: None }),
         };
         let id = self.add_all(&task, iter::once(prepared)).swap_remove(0)?;
@@ -538,7 +543,7 @@ impl Client {
     /// See [`dispatch`](Self::dispatch).
     fn add(&self, task: &AnyTask, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
         task.check()?;
-        self.add_all(task, iter::once(Preparer::new(task).prepare(payload))).swap_remove(0)
+        self.add_all(task, iter::once(Preparer::new(self.stream(), task).prepare(payload))).swap_remove(0)
     }
 
     /// See [`dispatch_many`](Self::dispatch_many).
@@ -551,7 +556,7 @@ impl Client {
         if let Err(error) = task.check() {
             return payloads.into_iter().map(|_| Err(error.clone())).collect();
         }
-        let preparer = Preparer::new(task);
+        let preparer = Preparer::new(self.stream(), task);
         self.add_all(task, payloads.into_iter().map(|payload| prepare(&preparer, payload)))
     }
 
@@ -625,6 +630,13 @@ impl Client {
             store.dispatch_at(connection, self.0.replicas, task, micros, &delayed.entry)
         })?;
         Ok(delayed)
+    }
+
+    pub(super) fn stream(&self) -> &str {
+        match &self.0.backend {
+            Backend::Redis(store) => &store.keys.stream,
+            Backend::Test(_) => "test",
+        }
     }
 
     pub(super) fn queue(&self) -> &Queue {

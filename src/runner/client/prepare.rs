@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use base32::Alphabet::Rfc4648;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
@@ -17,34 +16,36 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 impl PreparedTask {
     /// A task that needs a unique lock with this name, for this long.
     pub(super) fn with_lock(
+        stream: &str,
         task: &AnyTask,
         (name, lasts): (String, Duration),
         payload: &RawValue,
     ) -> Result<Self, Error> {
-        let value = base32::encode(Rfc4648 { padding: false }, &random_bytes()?);
-        let message = check_size(task, task.message(Some((&name, &value)), payload).to_json())?;
-        Ok(Self { message, lock: Some((UniqueLock { name, value }, lasts)) })
+        let lock = UniqueLock::new(stream, task.name(), name, &random_bytes()?);
+        let message = check_size(task, task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
+        Ok(Self { message, lock: Some((lock, lasts)) })
     }
 }
 
 /// Prepares tasks of one name. The messages of those without a lock differ only in their payloads.
 pub(super) struct Preparer<'a> {
+    stream: &'a str,
     task: &'a AnyTask,
     before_payload: String,
 }
 
 impl<'a> Preparer<'a> {
-    pub(super) fn new(task: &'a AnyTask) -> Self {
+    pub(super) fn new(stream: &'a str, task: &'a AnyTask) -> Self {
         let mut before_payload = task.message(None, RawValue::NULL).to_json();
         before_payload.truncate(before_payload.len() - "null}".len());
-        Self { task, before_payload }
+        Self { stream, task, before_payload }
     }
 
     pub(super) fn prepare(&self, payload: &(impl Serialize + ?Sized)) -> Result<PreparedTask, Error> {
         if self.task.is_unique() {
             let payload = to_json(self.task.name(), payload)?;
             let lock = self.task.lock(&payload)?.expect("the task is unique");
-            return PreparedTask::with_lock(self.task, lock, &payload);
+            return PreparedTask::with_lock(self.stream, self.task, lock, &payload);
         }
         // Room for most payloads.
         let mut message = Vec::with_capacity(self.before_payload.len() + 256);

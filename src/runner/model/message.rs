@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use base32::Alphabet::Rfc4648;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
+use sha1::{Digest, Sha1};
 
 /// The field of a stream's entry that has the task. Most entries have no other.
 pub(crate) const FIELD: &str = "payload";
@@ -105,6 +107,38 @@ pub(crate) struct UniqueLock {
     pub(crate) name: String,
     /// Identifies the holder.
     pub(crate) value: String,
+}
+
+impl UniqueLock {
+    /// A new lock for a task of this stream. Its value is the `nonce` followed by the scope.
+    pub(crate) fn new(stream: &str, task: &str, name: String, nonce: &[u8]) -> Self {
+        Self {
+            name,
+            value: base32::encode(Rfc4648 { padding: false }, nonce) + &Self::scope_of(stream, task),
+        }
+    }
+
+    /// `@` and 16 characters that identify a task of one stream. Locks with different scopes do not exclude each other.
+    pub(crate) fn scope_of(stream: &str, task: &str) -> String {
+        // A stream's name has no control characters, so the separator is unambiguous.
+        let digest = Sha1::digest(format!("{stream}\n{task}"));
+        format!("@{}", base32::encode(Rfc4648 { padding: false }, &digest[..10]))
+    }
+
+    /// The scope in the value. Go and older releases write none.
+    pub(crate) fn scope(&self) -> &str {
+        self.value.rfind('@').map_or("", |at| &self.value[at..])
+    }
+
+    /// Makes a message name this lock.
+    pub(crate) fn put_into<'a>(&self, message: &'a str) -> Cow<'a, str> {
+        match TaskMessage::parse(message.as_bytes()) {
+            Ok(parsed) if parsed.lock().is_some_and(|lock| lock.name != self.name) => {
+                TaskMessage { unique_key: self.name.as_str().into(), ..parsed }.to_json().into()
+            }
+            _ => message.into(),
+        }
+    }
 }
 
 /// A task in the sorted set of delayed tasks.

@@ -11,16 +11,20 @@ use std::time::{Duration, UNIX_EPOCH};
 use redis::{Cmd, Value, cmd};
 
 use super::connection::{BoundedConnection, USAGE};
+use super::dispatch::{LOCK_RULES, LockRequest};
 use super::keys::{QueueKeys, unique_lock};
 use super::queue::QueueStore;
 use super::reply::{list, lossy, malformed, text, unsigned};
-use super::scripts::{self, fits_script};
+use super::scripts::{self, Script, fits_script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{
-    DeadLetter, DeadLetterFilter, DelayedMessage, Entry, RETRY_FIELD, Requeued, Retried, TaskMessage,
+    DeadLetter, DeadLetterFilter, DelayedMessage, Entry, FIELD, RETRY_FIELD, Requeued, Retried, TaskMessage,
     UniqueLock, millis,
 };
+
+/// Only if all keys are on one server.
+const REQUEUE: Script = Script(&[LOCK_RULES, include_str!("scripts/requeue.lua")]);
 
 /// How many dead letters one call reads, moves or deletes at most.
 const MAX_ENTRIES: usize = 100;
@@ -134,15 +138,17 @@ fn requeue_by_script(
     if entries.is_empty() {
         return Ok(());
     }
-    let locks: Vec<_> = entries.iter().map(lock).collect();
-    let lock_keys: Vec<_> = locks.iter().flatten().map(|(lock, _)| unique_lock(&lock.name)).collect();
-    let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&lock_keys);
-    let mut eval = scripts::REQUEUE.eval(&all.map(String::as_str).collect::<Vec<_>>());
+    let locks: Vec<_> = entries.iter().map(|entry| needed_lock(entry, keys)).collect();
+    let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
+    let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(lock_keys);
+    let mut eval = REQUEUE.eval(&all.map(String::as_str).collect::<Vec<_>>());
     for (entry, lock) in entries.iter().zip(&locks) {
         eval.arg(&*entry.id).arg(2 * own_fields(entry).len()).arg(retry_field(entry, keys));
         match lock {
-            Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
-            None => eval.arg("").arg(""),
+            Some(NeededLock { stored, lasts, .. }) => {
+                eval.arg(&stored.value).arg(millis(*lasts)).arg(unique_lock(&stored.name))
+            }
+            None => eval.arg(&[""; 3]),
         };
     }
     let outcomes = list(connection.send(&keys.dead_letters, &eval)?).ok_or_else(malformed)?;
@@ -158,30 +164,54 @@ fn requeue_by_script(
     refused.map_or(Ok(()), Err)
 }
 
-/// Adds a task to the queue, and then deletes its dead letter: on a cluster, where the keys can be on different nodes, and for
-/// a task with too many fields for a script. If the process dies in between, the next attempt adds the task again.
+/// Requeues a dead letter in several steps: on a cluster, where the keys can be on different nodes, and for a task with
+/// too many fields for a script. Skips it if another client is doing the same.
 fn requeue_by_copy(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
     entry: &Entry,
     done: &mut Requeued,
 ) -> Result<(), CallError> {
-    // Once more, since it may have been cut.
+    let (claim, value) = (keys.requeue_claim(&entry.id), rand::random::<u64>());
+    // Long enough for this call and the four of the copy.
+    let lasts = millis(5 * connection.call_limit());
+    let copied =
+        match connection.send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts)) {
+            Ok(Value::Nil) => return Ok(()),
+            Ok(_) => copy_and_delete(connection, keys, entry, done),
+            Err(error) => Err(error),
+        };
+    // If this fails, the claim expires.
+    connection.send(&claim, &scripts::UNLOCK.eval_with(&[&claim], &[value])).ok();
+    copied
+}
+
+/// Adds a task to the queue, and then deletes its dead letter. If the process dies in between, the next attempt adds the
+/// task again.
+fn copy_and_delete(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    entry: &Entry,
+    done: &mut Requeued,
+) -> Result<(), CallError> {
+    // Once more, since it may have been cut, or requeued by another client.
     let reply = connection
         .send(&keys.dead_letters, cmd("XRANGE").arg(&keys.dead_letters).arg(&*entry.id).arg(&*entry.id))?;
     let Some(entry) = &list(reply).and_then(|mut found| Entry::from_value(found.pop()?)) else {
         return Ok(());
     };
-    if let Some((lock, lasts)) = lock(entry) {
-        let key = unique_lock(&lock.name);
+    let mut own = own_fields(entry).to_vec();
+    if let Some(NeededLock { stored, keys, lasts }) = needed_lock(entry, keys) {
         // If the task is not added, the lock stays until it expires, or until the next attempt, which recognises its value.
-        let take = scripts::LOCK.eval_with(&[&key], &[&lock.value, &millis(lasts).to_string()]);
-        if text(&connection.send(&key, &take)?) == Some("held") {
+        let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
+        let Some(taken) = request.take(connection, connection.call_limit())? else {
             done.duplicates.push(entry.id.to_string());
             return Ok(());
+        };
+        if let Some((_, message)) = own.iter_mut().find(|(field, _)| field == FIELD.as_bytes()) {
+            *message = taken.lock.put_into(&lossy(message)).into_owned().into_bytes();
         }
     }
-    let own = own_fields(entry);
     if let (Some(delayed), true) = (delayed(entry), own.is_empty()) {
         connection.send(&keys.delayed, cmd("ZADD").arg(&keys.delayed).arg(0).arg(delayed))?;
     } else {
@@ -332,11 +362,20 @@ fn without_cut_payload(message: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// The lock that a unique task needs again, and for how long.
-fn lock(entry: &Entry) -> Option<(UniqueLock, Duration)> {
+/// The lock that a unique task takes when it is requeued.
+struct NeededLock {
+    /// The lock that its message names.
+    stored: UniqueLock,
+    keys: [String; 2],
+    lasts: Duration,
+}
+
+fn needed_lock(entry: &Entry, keys: &QueueKeys) -> Option<NeededLock> {
     let message = without_cut_payload(entry.message()?);
     let message = TaskMessage::parse(&message).ok()?;
-    Some((message.lock()?, message.lock_lasts())).filter(|(_, lasts)| !lasts.is_zero())
+    let (stored, lasts) = (message.lock()?, message.lock_lasts());
+    let keys = keys.stored_lock_keys(&stored.name, &UniqueLock::scope_of(&keys.stream, &message.task_name));
+    (!lasts.is_zero()).then_some(NeededLock { stored, keys, lasts })
 }
 
 /// The name of the task in an entry, if its message can be read.

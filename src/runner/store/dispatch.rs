@@ -6,14 +6,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use redis::{Cmd, Value};
 
 use super::connection::BoundedConnection;
-use super::keys::unique_lock;
+use super::keys::{LOCK_PREFIX, QueueKeys};
 use super::queue::QueueStore;
-use super::reply::{bytes, malformed, text, unexpected};
-use super::scripts;
+use super::reply::{bytes, list, malformed, text, unexpected};
+use super::scripts::{self, Script};
 use crate::clock::Instant;
-use crate::redis::{Outcome, Reply, Request};
+use crate::redis::{CallError, Outcome, Reply, Request};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, FIELD, PreparedTask, millis};
+use crate::runner::model::{AnyTask, FIELD, PreparedTask, UniqueLock, millis};
+
+/// The functions that every script needs which takes a unique lock.
+pub(super) const LOCK_RULES: &str = include_str!("scripts/lock_rules.lua");
+const TAKE_LOCK: Script = Script(&[LOCK_RULES, include_str!("scripts/take_lock.lua")]);
+const DISPATCH_UNIQUE: Script = Script(&[LOCK_RULES, include_str!("scripts/dispatch_unique.lua")]);
 
 /// How many tasks are sent together.
 const MAX_TASKS_IN_PART: usize = 1000;
@@ -26,28 +31,27 @@ impl QueueStore {
     pub(crate) fn dispatch(
         &self,
         connection: &mut BoundedConnection,
-
         replicas: u32,
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        let stream = &self.keys.stream;
-        if self.keys.is_cluster && task.is_unique() {
+        let keys = &self.keys;
+        if keys.is_cluster && task.is_unique() {
             let mut failed = None;
             let add_one = |prepared: Result<PreparedTask, Error>| {
                 if let Some(error) = &failed {
                     return Err(Error::clone(error));
                 }
-                let added = add_unique_on_cluster(connection, stream, replicas, task, &prepared?);
+                let added = add_unique_on_cluster(connection, keys, replicas, task, &prepared?);
                 failed = added.as_ref().err().and_then(|error| error_of_later(task, error));
                 added
             };
             return tasks.map(add_one).collect();
         }
         let (mut tasks, mut results) = (tasks.fuse(), Vec::new());
-        let mut part = Part::next(&mut tasks, stream);
+        let mut part = Part::next(&mut tasks, keys);
         while !part.tasks.is_empty() {
-            let mut prepare = || Part::next(&mut tasks, stream);
+            let mut prepare = || Part::next(&mut tasks, keys);
             let (replies, next) = match replicas {
                 // While the server adds these tasks, the next ones are prepared.
                 0 => connection.send_and(&part.request, prepare),
@@ -143,13 +147,13 @@ struct Part {
 
 impl Part {
     /// Takes as many tasks as fit.
-    fn next(tasks: &mut impl Iterator<Item = Result<PreparedTask, Error>>, stream: &str) -> Self {
-        let (mut part, mut bytes) = (Self { request: Request::about(stream), tasks: Vec::new() }, 0);
+    fn next(tasks: &mut impl Iterator<Item = Result<PreparedTask, Error>>, keys: &QueueKeys) -> Self {
+        let (mut part, mut bytes) = (Self { request: Request::about(&keys.stream), tasks: Vec::new() }, 0);
         while part.tasks.len() < MAX_TASKS_IN_PART && bytes < MAX_BYTES_IN_PART {
             let Some(task) = tasks.next() else { break };
             part.tasks.push(task.map(|task| {
                 bytes += task.message.len();
-                part.request.add(&task.command(stream));
+                part.request.add(&task.command(keys));
                 task.lock.map(|(lock, _)| lock.name)
             }));
         }
@@ -171,7 +175,7 @@ impl Part {
 /// dies in between, the lock stays until it expires.
 fn add_unique_on_cluster(
     connection: &mut BoundedConnection,
-    stream: &str,
+    keys: &QueueKeys,
     replicas: u32,
     task: &AnyTask,
     prepared: &PreparedTask,
@@ -180,46 +184,93 @@ fn add_unique_on_cluster(
     let deadline = Instant::now() + connection.call_limit();
     // Each step leaves time for those after it.
     let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
-    let key = unique_lock(&lock.name);
-    let take = scripts::LOCK.eval_with(&[&key], &[&lock.value, &millis(*lasts).to_string()]);
-    let release = scripts::UNLOCK.eval_with(&[&key], &[&lock.value]);
-    let is_unknown = |reply: &Reply| reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
-    let mut reply = connection.send_within(quarters(2), &key, &take);
-    let may_be_taken = is_unknown(&reply);
+    let lock_keys = keys.lock_keys(&lock.name, lock.scope());
+    let request =
+        LockRequest { keys: lock_keys, value: &lock.value, lasts: *lasts, ignores_maxmemory: false };
+    let is_unknown = |error: &CallError| error.outcome() == Outcome::Unknown;
+    let mut taken = request.take(connection, quarters(2));
+    let may_be_taken = taken.as_ref().is_err_and(is_unknown);
     if may_be_taken {
         // If the first attempt has taken the lock, the script recognises its value.
-        reply = connection.send_within(quarters(2), &key, &take);
+        taken = request.take(connection, quarters(2));
     }
-    match reply {
-        Ok(reply) if text(&reply) == Some("held") => return Err(duplicate(task, &lock.name)),
-        Ok(_) => {}
+    let message = match taken {
+        Ok(None) => return Err(duplicate(task, &lock.name)),
+        Ok(Some(taken)) => taken.lock.put_into(&prepared.message),
         Err(error) => {
             let (task, lock) = (task.name(), &lock.name);
             let mut action = format!("take the lock {lock:?}, so task {task:?} was not dispatched");
-            if may_be_taken && connection.send_within(quarters(4), &key, &release).is_err() {
+            if may_be_taken && request.release(connection, quarters(4)).is_err() {
                 action.push_str(&format!("; the lock may be held until it expires, in {lasts:?}"));
             }
             // Whether or not the lock is taken, the task was not added.
             return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
         }
-    }
-    let request = Request::one(stream, &xadd(stream, &prepared.message));
-    let added = connection.send_durably(quarters(3), &request, replicas).swap_remove(0);
-    if added.is_err() && !is_unknown(&added) {
+    };
+    let add = Request::one(&keys.stream, &xadd(&keys.stream, &message));
+    let added = connection.send_durably(quarters(3), &add, replicas).swap_remove(0);
+    if added.as_ref().is_err_and(|error| !is_unknown(error)) {
         // If this fails, the lock expires.
-        connection.send_within(quarters(4), &key, &release).ok();
+        request.release(connection, quarters(4)).ok();
     }
     entry_id(task, added)?.ok_or_else(|| Error::call(dispatching(task), malformed()))
 }
 
+/// A unique lock that is taken in a step of its own, because a cluster can have it on another node than the stream.
+pub(super) struct LockRequest<'a> {
+    /// See [`QueueKeys::lock_keys`].
+    pub(super) keys: [String; 2],
+    pub(super) value: &'a str,
+    pub(super) lasts: Duration,
+    /// The leader takes locks even on a full server, since only running the tasks frees its memory.
+    pub(super) ignores_maxmemory: bool,
+}
+
+pub(super) struct TakenLock {
+    /// The lock that the task's message must name.
+    pub(super) lock: UniqueLock,
+    /// False if an earlier attempt had taken it.
+    pub(super) was_free: bool,
+}
+
+impl LockRequest<'_> {
+    /// Returns `None` if another task holds the lock. It is safe to repeat.
+    pub(super) fn take(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: Duration,
+    ) -> Result<Option<TakenLock>, CallError> {
+        let [shared, scoped] = &self.keys;
+        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
+        eval.arg(self.value).arg(millis(self.lasts)).arg(u8::from(self.ignores_maxmemory));
+        match list(connection.send_within(limit, shared, &eval)?).as_deref() {
+            Some([]) => Ok(None),
+            Some([key, is_own]) => {
+                let name = text(key).and_then(|key| key.strip_prefix(LOCK_PREFIX)).ok_or_else(malformed)?;
+                let lock = UniqueLock { name: name.to_owned(), value: self.value.to_owned() };
+                Ok(Some(TakenLock { lock, was_free: *is_own == Value::Int(0) }))
+            }
+            _ => Err(malformed()),
+        }
+    }
+
+    /// Releases whichever key was taken.
+    pub(super) fn release(&self, connection: &mut BoundedConnection, limit: Duration) -> Reply {
+        let [shared, scoped] = &self.keys;
+        connection.send_within(limit, shared, &scripts::UNLOCK.eval_with(&[shared, scoped], &[self.value]))
+    }
+}
+
 impl PreparedTask {
     /// The command that adds it, and takes the lock if it needs one. Without a cluster, one server has both.
-    fn command(&self, stream: &str) -> Cmd {
+    fn command(&self, keys: &QueueKeys) -> Cmd {
+        let stream = &keys.stream;
         match &self.lock {
             None => xadd(stream, &self.message),
             Some((lock, lasts)) => {
-                let (key, millis) = (unique_lock(&lock.name), millis(*lasts).to_string());
-                scripts::DISPATCH_UNIQUE.eval_with(&[&key, stream], &[&lock.value, &millis, &self.message])
+                let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
+                let millis = millis(*lasts).to_string();
+                DISPATCH_UNIQUE.eval_with(&[&shared, &scoped, stream], &[&lock.value, &millis, &self.message])
             }
         }
     }

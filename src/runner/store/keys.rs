@@ -3,7 +3,11 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use crate::redis::slot;
 use crate::runner::error::Error;
+
+/// What the key of a unique lock has in front of its name.
+pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";
 
 /// The names that belong to one consumer group and its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +92,40 @@ impl QueueKeys {
         self.beside_stream("schedules")
     }
 
+    /// The hash that records which instance declares which schedules. It is in the stream's slot.
+    pub(super) fn declarations(&self) -> String {
+        self.beside_stream("declarations")
+    }
+
+    /// The shared and the scoped key of a unique lock, which are in one slot.
+    ///
+    /// Go and older releases know only the shared key, so a task takes that one if it can. It takes the scoped key if a
+    /// task with another [scope](crate::runner::model::UniqueLock::scope_of) holds the shared one. Its message names the
+    /// key that it has taken, so workers of every version release the right one.
+    pub(super) fn lock_keys(&self, name: &str, scope: &str) -> [String; 2] {
+        let shared = unique_lock(name);
+        let scoped = match self.is_cluster && hash_tag(&shared).is_none() {
+            true => format!("{LOCK_PREFIX}{{{}}}{name}{scope}", tag_for_slot_of(&shared)),
+            false => format!("{shared}{scope}"),
+        };
+        [shared, scoped]
+    }
+
+    /// Like [`lock_keys`](Self::lock_keys), for the name in a stored message, which may be that of either key.
+    pub(super) fn stored_lock_keys(&self, stored: &str, scope: &str) -> [String; 2] {
+        let name = stored.strip_suffix(scope).unwrap_or(stored);
+        let untagged = name.split_once('}').map(|(_, name)| self.lock_keys(name, scope));
+        untagged
+            .filter(|[_, scoped]| *scoped == unique_lock(stored))
+            .unwrap_or_else(|| self.lock_keys(name, scope))
+    }
+
+    /// The key that a client holds while it requeues this dead letter in several steps.
+    pub(super) fn requeue_claim(&self, id: &str) -> String {
+        let (key, suffix) = (&self.dead_letters, format!("requeue:{id}"));
+        if self.is_cluster { beside(key, suffix) } else { format!("{key}:{suffix}") }
+    }
+
     /// A key of this group in the stream's slot.
     fn beside_stream(&self, name: &str) -> String {
         let suffix = format!("{name}:{}", self.group);
@@ -152,7 +190,7 @@ pub(super) fn replication(host: &str) -> String {
 
 /// The key of a unique lock, whose name is `<task>` or `<task>:<key>`.
 pub(super) fn unique_lock(name: &str) -> String {
-    format!("taskrunner:unique:{name}")
+    format!("{LOCK_PREFIX}{name}")
 }
 
 /// A key in the same cluster slot as `key`: `{key}:suffix`, or `key:suffix` if `key` has a hash tag.
@@ -163,6 +201,16 @@ pub(super) fn beside(key: &str, suffix: impl Display) -> String {
         Some(_) => format!("{key}:{suffix}"),
         None => format!("{{{key}}}:{suffix}"),
     }
+}
+
+/// A hash tag for the slot of a key that has none: the key itself, unless a `}` in it would end the tag.
+fn tag_for_slot_of(key: &str) -> Cow<'_, str> {
+    if !key.contains('}') {
+        return key.into();
+    }
+    let wanted = slot(key.as_bytes());
+    let mut tags = (0_u32..).map(|number| number.to_string());
+    tags.find(|tag| slot(tag.as_bytes()) == wanted).expect("every slot has a number below 110,000").into()
 }
 
 /// The part of a key that a cluster hashes, if that is not the whole key.

@@ -1,8 +1,9 @@
 -- Moves dead letters back to the queue, or to the delayed tasks if they come from there. The server copies them, so that
 -- large ones do not have to be sent.
--- KEYS: dead letters, stream, delayed tasks, then the lock of each unique task.
--- ARGV, five for each: its id; how many of its values the task had in the queue, which come first (0 for a delayed task);
--- its new field `retry`; the value of its lock, and for how many ms that lasts (both empty if it has no lock).
+-- KEYS: dead letters, stream, delayed tasks, then the shared and the scoped key of each unique lock.
+-- ARGV, six for each: its id; how many of its values the task had in the queue, which come first (0 for a delayed task);
+-- its new field `retry`; the value of its lock, for how many ms that lasts, and the key that its message names (all
+-- empty if it has no lock).
 -- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
 local dead, stream, delayed = KEYS[1], KEYS[2], KEYS[3]
@@ -10,7 +11,17 @@ local dead, stream, delayed = KEYS[1], KEYS[2], KEYS[3]
 -- after a script's first write, a server that is out of memory lets it finish.
 redis.call('XDEL', dead, '0-0')
 
-local function requeue(id, own, retry, lock, value, lasts)
+-- Makes the message among these fields name another lock. Returns whether that was possible.
+local function rename_lock(fields, lock)
+  for i = 1, #fields, 2 do
+    if fields[i] == 'payload' then
+      fields[i + 1] = with_lock(fields[i + 1], lock)
+      return fields[i + 1] ~= nil
+    end
+  end
+end
+
+local function requeue(id, own, retry, lock_at, value, lasts, named)
   local entry = redis.call('XRANGE', dead, id, id)[1]
   if not entry then return 'gone' end
   local fields, added = entry[2], nil
@@ -18,11 +29,9 @@ local function requeue(id, own, retry, lock, value, lasts)
     -- It is due at once.
     added = redis.pcall('ZADD', delayed, 0, fields[2])
   else
-    if lock then
-      local holder = redis.pcall('GET', lock)
-      if type(holder) == 'table' then return holder end
-      -- It has the lock still if that could not be released.
-      if holder and holder ~= value then return 'held' end
+    local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
+    if lock_at then
+      if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'held' end
       local taken = redis.pcall('SET', lock, value, 'PX', lasts)
       if taken.err then return taken end
     end
@@ -36,9 +45,9 @@ local function requeue(id, own, retry, lock, value, lasts)
 end
 
 local outcomes, next_lock = {}, 4
-for i = 1, #ARGV, 5 do
-  local lock = nil
-  if ARGV[i + 3] ~= '' then lock, next_lock = KEYS[next_lock], next_lock + 1 end
-  outcomes[#outcomes + 1] = requeue(ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], lock, ARGV[i + 3], ARGV[i + 4])
+for i = 1, #ARGV, 6 do
+  local lock_at = nil
+  if ARGV[i + 3] ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
+  outcomes[#outcomes + 1] = requeue(ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], lock_at, unpack(ARGV, i + 3, i + 5))
 end
 return outcomes

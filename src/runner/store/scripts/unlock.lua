@@ -1,5 +1,7 @@
 -- Releases a unique lock if it still has this value.
--- KEYS: lock.
+-- KEYS: each key that the lock may have.
 -- ARGV: value.
-if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end
+for _, key in ipairs(KEYS) do
+  if redis.call('GET', key) == ARGV[1] then return redis.call('DEL', key) end
+end
 return 0
