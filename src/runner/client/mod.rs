@@ -1,11 +1,19 @@
 //! Dispatching and inspecting tasks from any process, and the test client. It reaches Redis only through the store.
 
+mod cancel;
+mod dispatch;
+mod failures;
 mod handle;
+mod inspect;
 mod migration;
+mod payload;
 mod prepare;
+mod schedules;
+mod test_queue;
 mod testing;
 
-pub use handle::{Client, ClientBuilder, DelayedTask};
+pub use dispatch::DelayedTask;
+pub use handle::{Client, ClientBuilder};
 pub use testing::TestClient;
 
-pub(crate) use prepare::to_json;
+pub(crate) use payload::to_json;

@@ -7,11 +7,9 @@ use rand::rngs::SysRng;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, PreparedTask, UniqueLock};
-
-/// The longest message that is dispatched. Redis itself takes up to 512 MiB.
-const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 impl PreparedTask {
     /// A task that needs a unique lock with this name, for this long.
@@ -22,7 +20,8 @@ impl PreparedTask {
         payload: &RawValue,
     ) -> Result<Self, Error> {
         let lock = UniqueLock::new(stream, task.name(), name, &random_bytes()?);
-        let message = check_size(task, task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
+        let message =
+            check_size(task.name(), task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
         Ok(Self { message, lock: Some((lock, lasts)) })
     }
 }
@@ -47,36 +46,8 @@ impl<'a> Preparer<'a> {
             let lock = self.task.lock(&payload)?.expect("the task is unique");
             return PreparedTask::with_lock(self.stream, self.task, lock, &payload);
         }
-        // Room for most payloads.
-        let mut message = Vec::with_capacity(self.before_payload.len() + 256);
-        message.extend_from_slice(self.before_payload.as_bytes());
-        serde_json::to_writer(&mut message, payload).map_err(|error| unwritable(self.task.name(), error))?;
-        message.push(b'}');
-        let message = String::from_utf8(message).expect("JSON is text");
-        Ok(PreparedTask { message: check_size(self.task, message)?, lock: None })
-    }
-}
-
-pub(crate) fn to_json(task: &str, payload: &(impl Serialize + ?Sized)) -> Result<Box<RawValue>, Error> {
-    serde_json::value::to_raw_value(payload).map_err(|error| unwritable(task, error))
-}
-
-fn unwritable(task: &str, error: serde_json::Error) -> Error {
-    let what = format!("could not write the payload of task {task:?} as JSON");
-    Error::with(ErrorKind::Payload, what, error)
-}
-
-pub(super) fn check_size(task: &AnyTask, message: String) -> Result<String, Error> {
-    match message.len() {
-        0..=MAX_MESSAGE_BYTES => Ok(message),
-        bytes => Err(Error::new(
-            ErrorKind::Payload,
-            format!(
-                "the message of task {:?} has {bytes} bytes, and must not have more than {MAX_MESSAGE_BYTES}; store the \
-                 data elsewhere, and put its name into the payload",
-                task.name(),
-            ),
-        )),
+        let message = write_between(self.task.name(), &self.before_payload, payload, "}")?;
+        Ok(PreparedTask { message, lock: None })
     }
 }
 

@@ -1,26 +1,26 @@
 //! Tests of tasks, and of code that dispatches them, without a server.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::error::Error as StdError;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
+use crossbeam_channel::bounded;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
-use super::handle::{Client, DelayedTask};
-use super::prepare::to_json;
+use super::handle::Client;
+use super::payload::to_json;
+use super::test_queue::{DispatchedTask, TestQueue};
 use crate::clock::Instant;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{
-    AnyTask, Cancellation, DUE_FIELD, DelayedMessage, Entry, NextAttempt, PreparedTask, Task, TaskMessage,
-    TextError, millis,
-};
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, NextAttempt, Task, TextError, millis};
 use crate::runner::shared::context::Context;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
-use crate::runner::store::duplicate;
 
 /// A [`Client`] for unit tests, which needs no server: it keeps what is dispatched in memory, and runs it when the test
 /// says so, delayed tasks included.
@@ -28,8 +28,8 @@ use crate::runner::store::duplicate;
 /// Give it to your code in place of a client. It dispatches and cancels tasks. Its other calls fail, since they are about
 /// a server.
 ///
-/// It refuses a unique task like a server, but only if it is not delayed. A task that is dispatched by its name needs no
-/// declaration, and has the default options.
+/// Unique locks, timeouts and cancellation work as on a server, in real time. A delayed task takes its lock when
+/// [`run`](Self::run) reaches it. A task that is dispatched by its name needs no declaration, and has the default options.
 ///
 /// # Examples
 ///
@@ -95,7 +95,7 @@ impl TestClient {
     #[must_use]
     pub fn dispatched<P: DeserializeOwned>(&self, task: impl Into<Task<P>>) -> Vec<P> {
         let task = AnyTask::from(task.into());
-        let tasks = self.queue.lock();
+        let tasks = self.queue.dispatched();
         tasks.iter().filter(|dispatched| dispatched.is(&task)).map(DispatchedTask::payload).collect()
     }
 
@@ -127,10 +127,9 @@ impl TestClient {
     #[track_caller]
     fn assert(&self, task: &AnyTask, payload: &(impl Serialize + ?Sized), delay: Option<Duration>) {
         let json = to_json(task.name(), payload).unwrap_or_else(|error| panic!("{}", error.to_string()));
-        let payload = serde_json::from_str::<Value>(json.get()).expect("it was just written");
-        let tasks = self.queue.lock();
+        let tasks = self.queue.dispatched();
         let is_it = |other: &DispatchedTask| {
-            other.is(task) && (delay.is_none() || other.delay == delay) && other.payload::<Value>() == payload
+            other.is(task) && (delay.is_none() || other.delay == delay) && is_same_json(&other.payload, &json)
         };
         if tasks.iter().any(is_it) {
             return;
@@ -141,10 +140,10 @@ impl TestClient {
                 delay.map_or_else(String::new, |delay| format!(" after {delay:?}"))
             )
         };
-        let others = tasks.iter().filter(|other| other.state != State::Cancelled);
-        let list: String =
-            others.map(|other| format!("\n  {}", shown(&other.task, &other.payload, other.delay))).collect();
-        drop(tasks);
+        let list: String = tasks
+            .iter()
+            .map(|other| format!("\n  {}", shown(&other.task, other.payload.get(), other.delay)))
+            .collect();
         let others = if list.is_empty() { "no task was" } else { "these tasks were:" };
         panic!("this task was not dispatched:\n  {}\n{others}{list}", shown(task.name(), json.get(), delay));
     }
@@ -171,18 +170,27 @@ impl TestClient {
     {
         let task = AnyTask::from(task.into());
         let mut count = 0;
-        for id in self.queue.waiting(&task) {
-            // One that ran before it may have cancelled it.
-            let Some((payload, attempt)) = self.queue.begin(&id) else { continue };
-            let context = Context::for_test(task.clone()).with_id(&id).with_attempt(attempt);
-            let Err(error) = run(&context, payload) else {
-                self.queue.end(&id, State::Ended);
+        for (index, waiting) in self.queue.waiting(&task) {
+            let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
+            self.queue.make_due(index, &task)?;
+            let context = Context::for_test(task.clone()).with_id(id).with_attempt(attempt);
+            // It may be a delayed duplicate, or an earlier task may have cancelled it.
+            if !self.queue.begin(index, &context.entry) {
+                continue;
+            }
+            let Err(error) = with_timeout(&context, || run(&context, payload)) else {
+                self.queue.end(index, &task, None);
                 count += 1;
                 continue;
             };
             let error = error.into();
-            let is_given_up = attempt > task.retries() || NextAttempt::of(&*error) == NextAttempt::Never;
-            self.queue.end(&id, if is_given_up { State::Ended } else { State::Waiting });
+            let backoff = match NextAttempt::of(&*error) {
+                _ if attempt > task.retries() => None,
+                NextAttempt::Never => None,
+                NextAttempt::After(delay) => Some(delay),
+                NextAttempt::ByBackoff => Some(task.delay_after(attempt, 0.5).unwrap_or_default()),
+            };
+            self.queue.end(index, &task, backoff);
             let what = format!("task {:?} ({id}, attempt {attempt}) failed", task.name());
             return Err(Error::with(ErrorKind::Failed, what, TextError::new(&*error)));
         }
@@ -190,136 +198,33 @@ impl TestClient {
     }
 }
 
-/// What was dispatched to a [`TestClient`].
-#[derive(Debug, Default)]
-pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>);
-
-#[derive(Debug)]
-struct DispatchedTask {
-    id: String,
-    task: String,
-    /// As JSON.
-    payload: String,
-    due: SystemTime,
-    /// The delay with which it was dispatched.
-    delay: Option<Duration>,
-    /// The name of its unique lock.
-    lock: Option<String>,
-    /// How many attempts have begun.
-    attempts: u32,
-    state: State,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// For its first attempt, or for the next one.
-    Waiting,
-    Running,
-    Ended,
-    Cancelled,
-}
-
-impl DispatchedTask {
-    /// Whether it is this task, and was not cancelled.
-    fn is(&self, task: &AnyTask) -> bool {
-        self.task == **task.name() && self.state != State::Cancelled
-    }
-
-    fn has_ended(&self) -> bool {
-        matches!(self.state, State::Ended | State::Cancelled)
-    }
-
-    fn payload<P: DeserializeOwned>(&self) -> P {
-        let (task, payload) = (&self.task, &self.payload);
-        serde_json::from_str(payload).unwrap_or_else(|error| {
-            panic!("task {task:?} was dispatched with a payload of another type, {payload}: {error}")
-        })
-    }
-}
-
-impl TestQueue {
-    fn lock(&self) -> MutexGuard<'_, Vec<DispatchedTask>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds a task, and returns its id.
-    pub(super) fn add(&self, task: &AnyTask, prepared: &PreparedTask) -> Result<String, Error> {
-        let message = TaskMessage::parse(prepared.message.as_bytes()).expect("it was just written");
-        let lock = prepared.lock.as_ref().map(|(lock, _)| lock.name.clone());
-        let mut tasks = self.lock();
-        if let Some(name) = &lock
-            && tasks.iter().any(|other| !other.has_ended() && other.lock == lock)
-        {
-            return Err(duplicate(task, name));
-        }
-        let id = format!("{}-0", tasks.len() + 1);
-        tasks.push(DispatchedTask {
-            id: id.clone(),
-            task: message.task_name.into_owned(),
-            payload: message.payload.get().to_owned(),
-            due: SystemTime::now(),
-            delay: None,
-            lock,
-            attempts: 0,
-            state: State::Waiting,
+/// Calls `run`, and signals the task's timeout meanwhile, as an instance does.
+fn with_timeout<T>(context: &Context, run: impl FnOnce() -> T) -> T {
+    let Some((deadline, task_run)) = context.deadline().zip(context.entry.run()) else { return run() };
+    thread::scope(|scope| {
+        // Dropped when `run` returns or panics.
+        let (_running, returned) = bounded::<()>(0);
+        scope.spawn(move || {
+            returned.recv_deadline(deadline).ok();
+            task_run.end().set();
         });
-        Ok(id)
-    }
+        run()
+    })
+}
 
-    pub(super) fn add_delayed(&self, delayed: &DelayedTask) {
-        let message = DelayedMessage::parse(delayed.entry().as_bytes()).expect("it was just written");
-        self.lock().push(DispatchedTask {
-            id: delayed.id().to_owned(),
-            task: message.task.into_owned(),
-            payload: message.payload.get().to_owned(),
-            due: delayed.due(),
-            delay: None,
-            lock: None,
-            attempts: 0,
-            state: State::Waiting,
-        });
+/// Compares JSON regardless of the order of keys. A `Value` alone would round integers beyond 64 bits.
+fn is_same_json(one: &RawValue, other: &RawValue) -> bool {
+    fn both<'a, T: Deserialize<'a>>(one: &'a RawValue, other: &'a RawValue) -> Option<(T, T)> {
+        serde_json::from_str(one.get()).ok().zip(serde_json::from_str(other.get()).ok())
     }
-
-    pub(super) fn set_delay(&self, delayed: &DelayedTask, delay: Duration) {
-        self.lock()
-            .iter_mut()
-            .filter(|task| task.id == delayed.id())
-            .for_each(|task| task.delay = Some(delay));
-    }
-
-    pub(super) fn cancel(&self, id: &str) -> Cancellation {
-        let mut tasks = self.lock();
-        let Some(task) = tasks.iter_mut().find(|task| task.id == id && !task.has_ended()) else {
-            return Cancellation::NotFound;
-        };
-        match std::mem::replace(&mut task.state, State::Cancelled) {
-            State::Running => Cancellation::Requested,
-            _ => Cancellation::Removed,
-        }
-    }
-
-    /// The ids of all tasks of this name that wait, the one that is due first at the beginning.
-    fn waiting(&self, task: &AnyTask) -> Vec<String> {
-        let tasks = self.lock();
-        let mut waiting: Vec<_> =
-            tasks.iter().filter(|other| other.is(task) && other.state == State::Waiting).collect();
-        waiting.sort_by_key(|task| task.due);
-        waiting.into_iter().map(|task| task.id.clone()).collect()
-    }
-
-    /// Begins an attempt, unless the task was cancelled. Returns the payload and the number of the attempt.
-    fn begin<P: DeserializeOwned>(&self, id: &str) -> Option<(P, u32)> {
-        let mut tasks = self.lock();
-        let task = tasks.iter_mut().find(|task| task.id == id && task.state == State::Waiting)?;
-        (task.state, task.attempts) = (State::Running, task.attempts + 1);
-        Some((task.payload(), task.attempts))
-    }
-
-    /// Ends an attempt, unless the task was cancelled meanwhile.
-    fn end(&self, id: &str, state: State) {
-        let mut tasks = self.lock();
-        let running = tasks.iter_mut().find(|task| task.id == id && task.state == State::Running);
-        running.into_iter().for_each(|task| task.state = state);
+    let is_integer = one.get().bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
+    if let Some((one, other)) = both::<BTreeMap<String, &RawValue>>(one, other) {
+        one.keys().eq(other.keys()) && one.iter().all(|(key, value)| is_same_json(value, other[key]))
+    } else if let Some((one, other)) = both::<Vec<&RawValue>>(one, other) {
+        one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same_json(one, other))
+    } else {
+        one.get() == other.get()
+            || (!is_integer && both::<Value>(one, other).is_some_and(|(one, other)| one == other))
     }
 }
 

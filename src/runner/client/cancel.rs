@@ -1,0 +1,63 @@
+//! Cancelling tasks.
+
+use super::dispatch::DelayedTask;
+use super::handle::{Backend, Client};
+use crate::runner::error::Error;
+#[cfg(doc)]
+use crate::runner::error::ErrorKind;
+use crate::runner::model::{Cancellation, DelayedMessage};
+
+impl Client {
+    /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
+    /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
+    ///
+    /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another
+    /// one can be dispatched: at once if it was removed, otherwise when it has ended.
+    ///
+    /// A task that runs should [end soon](crate::runner::Context::is_cancelled). It learns of this within milliseconds,
+    /// or within 5 s if the message is lost. One that does not end is reported, see
+    /// [`Task::timeout`](crate::runner::Task::timeout). Go instances let the task run on.
+    ///
+    /// A task that is delayed or was tried again has to be searched for, as does one that has ended: the more tasks wait, the
+    /// longer that takes. [`cancel_delayed`](Self::cancel_delayed) is always fast.
+    ///
+    /// If several groups share a queue, a task that this group has not fetched is removed for all of them. On a cluster, a
+    /// delayed task that is cancelled at the moment at which it is due may run nevertheless.
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient) and [`Permanent`](ErrorKind::Permanent); [`Unknown`](ErrorKind::Unknown) if
+    /// no reply came: try again.
+    pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
+        match self.backend() {
+            Backend::Redis(_) => self.with_store(|store, connection| store.cancel(connection, id)),
+            Backend::Test(queue) => Ok(queue.cancel(id)),
+        }
+    }
+
+    /// Cancels a delayed task. Returns true if it was still delayed, and will never run; false if it had gone to the
+    /// queue or was cancelled before.
+    ///
+    /// On a cluster, a task that is cancelled at the moment at which it is due may run nevertheless.
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient) and [`Permanent`](ErrorKind::Permanent); [`Unknown`](ErrorKind::Unknown) if
+    /// no reply came: try again.
+    pub fn cancel_delayed(&self, delayed: &DelayedTask) -> Result<bool, Error> {
+        self.cancel_entry(delayed.entry())
+    }
+
+    /// Cancels a delayed task by its [entry](DelayedTask::entry), like [`cancel_delayed`](Self::cancel_delayed).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`cancel_delayed`](Self::cancel_delayed).
+    pub fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
+        if let Backend::Test(queue) = self.backend() {
+            let id = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.id.into_owned());
+            return Ok(id.is_ok_and(|id| queue.cancel_delayed(&id)));
+        }
+        self.with_store(|store, connection| store.cancel_entry(connection, entry))
+    }
+}

@@ -1,0 +1,78 @@
+//! Managing failed tasks: those that wait for a retry, and the dead letters.
+
+use std::collections::BTreeMap;
+
+use super::handle::Client;
+use crate::runner::error::Error;
+use crate::runner::model::{DeadLetter, DeadLetterFilter, FailingTask, Requeued};
+
+impl Client {
+    /// Lists at most `limit` failed tasks that wait for their next attempt, the one that is due first at the beginning. If some
+    /// become due while many are read, a task can be missing.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn failing(&self, limit: u32) -> Result<Vec<FailingTask>, Error> {
+        self.with_store(|store, connection| store.failing(connection, limit))
+    }
+
+    /// Tries failed tasks now that wait for their next attempt: all, or those with this name. Returns how many.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that some may be tried already. Call it again for the rest.
+    pub fn retry_now(&self, task: Option<&str>) -> Result<u64, Error> {
+        self.with_store(|store, connection| store.retry_now(connection, task))
+    }
+
+    /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
+    /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.
+    ///
+    /// The leader deletes dead letters after 30 days, and the oldest ones if there are more than 100,000.
+    ///
+    /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn dead_letters(&self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
+        self.with_store(|store, connection| store.dead_letters(connection, filter, limit))
+    }
+
+    /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read
+    /// are under the empty name.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn count_dead_letters(&self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
+        self.with_store(|store, connection| store.count_dead_letters(connection, filter))
+    }
+
+    /// Puts the dead letters that the filter selects back into the queue, the oldest at the beginning. Those that are added
+    /// meanwhile stay.
+    ///
+    /// A task starts afresh, with its payload, its id, and its first attempt. A unique one takes its lock again. If another
+    /// task holds the lock, it stays a dead letter, and the result names it. A delayed task that could not be moved to the
+    /// queue is due at once.
+    ///
+    /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
+    /// process dies in between. Other clients skip that dead letter meanwhile, for at most five call limits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that some may have been requeued already. Call it again for the rest.
+    pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
+        self.with_store(|store, connection| store.requeue(connection, filter))
+    }
+
+    /// Deletes the dead letters that the filter selects, and returns how many.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that some may have been deleted already. Call it again for the rest.
+    pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
+        self.with_store(|store, connection| store.delete_dead_letters(connection, filter))
+    }
+}

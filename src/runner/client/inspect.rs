@@ -1,0 +1,34 @@
+//! Reading the state of the queue.
+
+use super::handle::Client;
+use crate::runner::error::Error;
+#[cfg(doc)]
+use crate::runner::error::ErrorKind;
+use crate::runner::model::{DelayedTaskInfo, Stats};
+
+impl Client {
+    /// Reads the state of the group and its queue. It takes at most the [call limit](super::ClientBuilder::call_limit), and 2
+    /// s to look up the leader.
+    ///
+    /// A queue or a group that does not exist yet is empty.
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent):
+    /// the server does not answer, or a key has an unexpected type. Nothing was changed.
+    pub fn stats(&self) -> Result<Stats, Error> {
+        let leader = self.store()?.leader()?;
+        self.with_store(|store, connection| store.stats(connection, leader))
+    }
+
+    /// Lists at most `limit` delayed tasks, the one that is due first at the beginning.
+    ///
+    /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn delayed(&self, limit: u32) -> Result<Vec<DelayedTaskInfo>, Error> {
+        self.with_store(|store, connection| store.delayed(connection, limit))
+    }
+}

@@ -1,0 +1,114 @@
+//! Writing a payload as JSON. It is refused as soon as it is too large, or nested too deeply for a worker to read.
+
+use std::io::{self, Write};
+
+use serde::Serialize;
+use serde_json::Serializer;
+use serde_json::ser::Formatter;
+use serde_json::value::RawValue;
+
+use crate::runner::error::{Error, ErrorKind};
+
+/// The longest message that is dispatched. Redis itself takes up to 512 MiB.
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// The deepest nesting of arrays and objects that `serde_json` reads.
+const MAX_DEPTH: u32 = 127;
+
+pub(crate) fn to_json(task: &str, payload: &(impl Serialize + ?Sized)) -> Result<Box<RawValue>, Error> {
+    RawValue::from_string(write_between(task, "", payload, "")?).map_err(|error| unwritable(task, error))
+}
+
+/// Writes a payload between the two halves of its message.
+pub(super) fn write_between(
+    task: &str,
+    before: &str,
+    payload: &(impl Serialize + ?Sized),
+    after: &str,
+) -> Result<String, Error> {
+    // Room for most payloads.
+    let mut message = LimitedBuffer(Vec::with_capacity(before.len() + 256));
+    message.0.extend_from_slice(before.as_bytes());
+    let mut serializer = Serializer::with_formatter(&mut message, LimitedDepth(0));
+    payload.serialize(&mut serializer).map_err(|error| unwritable(task, error))?;
+    message.0.extend_from_slice(after.as_bytes());
+    check_size(task, String::from_utf8(message.0).expect("JSON is text"))
+}
+
+pub(super) fn check_size(task: &str, message: String) -> Result<String, Error> {
+    match message.len() {
+        0..=MAX_MESSAGE_BYTES => Ok(message),
+        _ => Err(unwritable(task, serde_json::Error::io(too_large()))),
+    }
+}
+
+fn unwritable(task: &str, error: serde_json::Error) -> Error {
+    Error::with(ErrorKind::Payload, format!("could not write the payload of task {task:?} as JSON"), error)
+}
+
+#[cold]
+fn too_large() -> io::Error {
+    io::Error::other(format!(
+        "the message is longer than {MAX_MESSAGE_BYTES} bytes; store the data elsewhere and dispatch a reference to it"
+    ))
+}
+
+#[cold]
+fn too_deep() -> io::Error {
+    io::Error::other(format!(
+        "it is nested more than {MAX_DEPTH} levels deep, which workers cannot read; flatten it"
+    ))
+}
+
+struct LimitedBuffer(Vec<u8>);
+
+impl Write for LimitedBuffer {
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.0.len() + bytes.len() > MAX_MESSAGE_BYTES {
+            return Err(too_large());
+        }
+        self.0.write_all(bytes)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes compact JSON and counts the open brackets. Those inside a `RawValue` do not count, because a worker can read
+/// one at any depth.
+struct LimitedDepth(u32);
+
+impl LimitedDepth {
+    fn open(&mut self, writer: &mut (impl Write + ?Sized), bracket: u8) -> io::Result<()> {
+        self.0 += 1;
+        if self.0 > MAX_DEPTH { Err(too_deep()) } else { writer.write_all(&[bracket]) }
+    }
+
+    fn close(&mut self, writer: &mut (impl Write + ?Sized), bracket: u8) -> io::Result<()> {
+        self.0 -= 1;
+        writer.write_all(&[bracket])
+    }
+}
+
+impl Formatter for LimitedDepth {
+    fn begin_array<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.open(writer, b'[')
+    }
+
+    fn end_array<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.close(writer, b']')
+    }
+
+    fn begin_object<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.open(writer, b'{')
+    }
+
+    fn end_object<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
+        self.close(writer, b'}')
+    }
+}

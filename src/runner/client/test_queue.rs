@@ -1,0 +1,204 @@
+//! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use crate::clock::Instant;
+use crate::runner::error::Error;
+use crate::runner::model::{AnyTask, Cancellation, DelayedMessage, PreparedTask, TaskMessage};
+use crate::runner::shared::held::HeldEntry;
+use crate::runner::store::duplicate;
+
+/// Every task that was dispatched, in order. None is ever removed, so an index identifies a task.
+#[derive(Debug, Default)]
+pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>);
+
+#[derive(Clone, Debug)]
+pub(super) struct DispatchedTask {
+    pub(super) id: String,
+    pub(super) task: String,
+    pub(super) payload: Box<RawValue>,
+    /// The delay with which it was dispatched.
+    pub(super) delay: Option<Duration>,
+    /// How many attempts have begun.
+    pub(super) attempts: u32,
+    due: SystemTime,
+    lock: Option<TestLock>,
+    state: State,
+    is_cancelled: bool,
+}
+
+#[derive(Clone, Debug)]
+struct TestLock {
+    name: String,
+    lasts: Duration,
+    expires: Instant,
+}
+
+impl TestLock {
+    fn new((name, lasts): (String, Duration)) -> Self {
+        Self { name, lasts, expires: Instant::now() + lasts }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    Delayed,
+    /// For its first attempt, or for the next one.
+    Waiting,
+    Running(HeldEntry),
+    Ended,
+}
+
+impl DispatchedTask {
+    fn new(id: &str, task: &str, payload: &RawValue) -> Self {
+        Self {
+            id: id.to_owned(),
+            task: task.to_owned(),
+            payload: payload.to_owned(),
+            delay: None,
+            attempts: 0,
+            due: SystemTime::now(),
+            lock: None,
+            state: State::Waiting,
+            is_cancelled: false,
+        }
+    }
+
+    pub(super) fn is(&self, task: &AnyTask) -> bool {
+        self.task == **task.name()
+    }
+
+    pub(super) fn payload<P: DeserializeOwned>(&self) -> P {
+        let (task, payload) = (&self.task, self.payload.get());
+        serde_json::from_str(payload).unwrap_or_else(|error| {
+            panic!("task {task:?} was dispatched with a payload of another type, {payload}: {error}")
+        })
+    }
+
+    fn holds(&self, task: &AnyTask, wanted: &TestLock) -> bool {
+        let is_it = |lock: &TestLock| lock.name == wanted.name && Instant::now() < lock.expires;
+        self.is(task) && !matches!(self.state, State::Ended) && self.lock.as_ref().is_some_and(is_it)
+    }
+
+    fn cancel(&mut self) -> Cancellation {
+        let outcome = match &self.state {
+            State::Ended => return Cancellation::NotFound,
+            State::Running(entry) => {
+                entry.batch.cancel(&HashSet::from([self.id.clone()]));
+                Cancellation::Requested
+            }
+            State::Delayed | State::Waiting => {
+                self.state = State::Ended;
+                Cancellation::Removed
+            }
+        };
+        self.is_cancelled = true;
+        outcome
+    }
+}
+
+impl TestQueue {
+    /// Adds a task, and returns its id.
+    pub(super) fn add(&self, task: &AnyTask, prepared: &PreparedTask) -> Result<String, Error> {
+        let message = TaskMessage::parse(prepared.message.as_bytes()).expect("it was just written");
+        let lock = prepared.lock.as_ref().map(|(lock, lasts)| TestLock::new((lock.name.clone(), *lasts)));
+        let mut tasks = self.tasks();
+        if let Some(lock) = lock.as_ref().filter(|lock| is_held(&tasks, task, lock)) {
+            return Err(duplicate(task, &lock.name));
+        }
+        let id = format!("{}-0", tasks.len() + 1);
+        tasks.push(DispatchedTask { lock, ..DispatchedTask::new(&id, task.name(), message.payload) });
+        Ok(id)
+    }
+
+    pub(super) fn add_delayed(&self, entry: &str, due: SystemTime) {
+        let message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
+        let task = DispatchedTask::new(&message.id, &message.task, message.payload);
+        self.tasks().push(DispatchedTask { due, state: State::Delayed, ..task });
+    }
+
+    pub(super) fn set_delay(&self, id: &str, delay: Duration) {
+        self.tasks().iter_mut().filter(|task| task.id == id).for_each(|task| task.delay = Some(delay));
+    }
+
+    pub(super) fn cancel(&self, id: &str) -> Cancellation {
+        self.tasks()
+            .iter_mut()
+            .find(|task| task.id == id)
+            .map_or(Cancellation::NotFound, DispatchedTask::cancel)
+    }
+
+    /// Cancels a task if it is still delayed, and returns whether it was.
+    pub(super) fn cancel_delayed(&self, id: &str) -> bool {
+        let mut tasks = self.tasks();
+        let delayed = tasks.iter_mut().find(|task| task.id == id && matches!(task.state, State::Delayed));
+        delayed.map(DispatchedTask::cancel).is_some()
+    }
+
+    /// All tasks that were not cancelled.
+    pub(super) fn dispatched(&self) -> Vec<DispatchedTask> {
+        self.tasks().iter().filter(|task| !task.is_cancelled).cloned().collect()
+    }
+
+    /// The tasks of this name that wait or are delayed, with their indices, earliest first.
+    pub(super) fn waiting(&self, task: &AnyTask) -> Vec<(usize, DispatchedTask)> {
+        let tasks = self.tasks();
+        let waits =
+            |other: &DispatchedTask| other.is(task) && matches!(other.state, State::Delayed | State::Waiting);
+        let waiting = tasks.iter().enumerate().filter(|(_, other)| waits(other));
+        let mut waiting: Vec<_> = waiting.map(|(index, task)| (index, task.clone())).collect();
+        waiting.sort_by_key(|(_, task)| task.due);
+        waiting
+    }
+
+    /// Lets a task become due if it is delayed. It takes its unique lock, or ends if it cannot.
+    pub(super) fn make_due(&self, index: usize, task: &AnyTask) -> Result<(), Error> {
+        let payload = match &self.tasks()[index] {
+            DispatchedTask { state: State::Delayed, payload, .. } => payload.clone(),
+            _ => return Ok(()),
+        };
+        // This calls the user's closure, so the mutex must not be held.
+        let lock = task.lock(&payload).inspect_err(|_| self.end(index, task, None))?.map(TestLock::new);
+        let mut tasks = self.tasks();
+        let is_duplicate = lock.as_ref().is_some_and(|lock| is_held(&tasks, task, lock));
+        if let due @ DispatchedTask { state: State::Delayed, .. } = &mut tasks[index] {
+            (due.state, due.lock) = (if is_duplicate { State::Ended } else { State::Waiting }, lock);
+        }
+        Ok(())
+    }
+
+    /// Begins an attempt. Returns false if the task no longer waits.
+    pub(super) fn begin(&self, index: usize, entry: &HeldEntry) -> bool {
+        let task = &mut self.tasks()[index];
+        let waits = matches!(task.state, State::Waiting);
+        if waits {
+            (task.state, task.attempts) = (State::Running(entry.clone()), task.attempts + 1);
+        }
+        waits
+    }
+
+    /// Ends an attempt. With a `backoff` the task waits for another one, unless it was cancelled.
+    pub(super) fn end(&self, index: usize, task: &AnyTask, backoff: Option<Duration>) {
+        let mut tasks = self.tasks();
+        tasks[index].state = State::Ended;
+        let Some(backoff) = backoff.filter(|_| !tasks[index].is_cancelled) else { return };
+        // The lock may have expired, and belong to another task by now.
+        if let Some(lock) = tasks[index].lock.clone().filter(|lock| !is_held(&tasks, task, lock)) {
+            tasks[index].lock = Some(TestLock { expires: Instant::now() + backoff + lock.lasts, ..lock });
+        }
+        tasks[index].state = State::Waiting;
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, Vec<DispatchedTask>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_held(tasks: &[DispatchedTask], task: &AnyTask, lock: &TestLock) -> bool {
+    tasks.iter().any(|other| other.holds(task, lock))
+}
