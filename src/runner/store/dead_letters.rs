@@ -24,7 +24,8 @@ use crate::runner::model::{
 };
 
 /// Only if all keys are on one server.
-const REQUEUE: Script = Script(&[LOCK_RULES, include_str!("scripts/requeue.lua")]);
+const REQUEUE: Script =
+    Script(&[LOCK_RULES, include_str!("scripts/append_task.lua"), include_str!("scripts/requeue.lua")]);
 
 /// How many dead letters one call reads, moves or deletes at most.
 const MAX_ENTRIES: usize = 100;

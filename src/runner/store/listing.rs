@@ -83,10 +83,14 @@ impl QueueStore {
         let keys = &self.keys;
         let key = keys.retries();
         let failed = |error| Error::call(format!("make the failed tasks in {key:?} due"), error);
-        let name = task.map(|task| serde_json::Value::from(task).to_string()).unwrap_or_default();
+        // No task has an empty name, which the script would take for all tasks.
+        if task == Some("") {
+            return Ok(0);
+        }
+        let name = task.unwrap_or_default();
         let (mut done, mut from) = (0, [String::new(), "0".to_owned()]);
         loop {
-            let arguments = [&name, &keys.retries_channel(), &from[0], &from[1]];
+            let arguments = [name, &keys.retries_channel(), &from[0], &from[1]];
             let reply =
                 connection.send(&key, &scripts::RETRY_NOW.eval_with(&[&key], &arguments)).map_err(failed)?;
             let reply = list(reply).unwrap_or_default();

@@ -17,12 +17,13 @@ for _, info in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
   end
 end
 local length = redis.call('XLEN', KEYS[1])
-local open, is_estimate = length, 0
-if ARGV[2] ~= '1' and lag then
-  open = pending + lag
-elseif ARGV[2] ~= '1' and delivered ~= '0-0' then
-  -- The server does not know the lag after a deletion, and never before 7.0. Entries are read one by one, since a whole
-  -- range could be too large.
+-- A task that is running can have been trimmed from the stream.
+local open, is_estimate = math.max(length, pending), 0
+if ARGV[2] ~= '1' and #redis.call('XRANGE', KEYS[1], '-', delivered, 'COUNT', 1) == 0 then
+  open = pending + length
+elseif ARGV[2] ~= '1' then
+  -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
+  -- counted: one by one, since a whole range could be too large.
   local new, at, left = 0, delivered, tonumber(ARGV[3])
   while at and left > 0 do
     local entry = redis.call('XRANGE', KEYS[1], '(' .. at, '+', 'COUNT', 1)[1]
@@ -30,7 +31,9 @@ elseif ARGV[2] ~= '1' and delivered ~= '0-0' then
     if entry then new = new + 1 end
     for _, text in ipairs(entry and entry[2] or {}) do left = left - #text end
   end
-  if at then
+  if at and lag and lag >= new and lag < length then
+    new, is_estimate = lag, 1
+  elseif at then
     -- The rest is estimated as if entries were added at a constant rate.
     local stream = flat(redis.call('XINFO', 'STREAM', KEYS[1]))
     local function ms(id) return tonumber(string.match(id, '^%d+')) end
@@ -38,7 +41,7 @@ elseif ARGV[2] ~= '1' and delivered ~= '0-0' then
     new = new + math.floor(length * (last - ms(at)) / math.max(last - first, 1))
     is_estimate = 1
   end
-  open = math.min(pending + new, length)
+  open = pending + math.min(new, length)
 end
 local oldest = redis.pcall('XPENDING', KEYS[1], ARGV[1], '-', '+', 1)
 if oldest.err then oldest = {} end

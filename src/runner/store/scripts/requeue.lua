@@ -35,8 +35,7 @@ local function requeue(id, own, retry, lock_at, value, lasts, named)
       local taken = redis.pcall('SET', lock, value, 'PX', lasts)
       if taken.err then return taken end
     end
-    fields[own + 1], fields[own + 2] = 'retry', retry
-    added = redis.pcall('XADD', stream, '*', unpack(fields, 1, own + 2))
+    added = append_task(stream, {unpack(fields, 1, own)}, retry)
     if lock and type(added) == 'table' then redis.call('DEL', lock) end
   end
   if type(added) == 'table' then return added end

@@ -1,9 +1,19 @@
 -- Makes failed tasks due that wait for their next attempt. Looks at some of them, and is called again for the rest.
 -- KEYS: retries.
--- ARGV: the task's name as JSON, or nothing for all tasks; the channel that notifies the leader; and where to go on: a time in
+-- ARGV: the task's name, or nothing for all tasks; the channel that notifies the leader; and where to go on: a time in
 -- Unix ms, and how many tasks that are due then to skip. The first call has no time.
 -- Returns how many it has made due, and where to go on if there are more.
 local retries, name, at, skipped = KEYS[1], ARGV[1], ARGV[3], tonumber(ARGV[4])
+
+-- The name comes before the payload, which could contain the same text.
+local function task_name(task)
+  local from = string.match(task, '"task_name":%s*()"')
+  local to = from and string.find(task, '["\\]', from + 1)
+  while to and string.sub(task, to, to) ~= '"' do to = string.find(task, '["\\]', to + 2) end
+  local is_json, decoded = pcall(cjson.decode, to and string.sub(task, from, to))
+  return is_json and decoded
+end
+
 local time = redis.call('TIME')
 local now = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
 -- Those that are due already come first.
@@ -15,8 +25,7 @@ for _ = 1, 1000 do
   has_more = task ~= nil
   if not task or left < 0 then break end
   if due ~= at then at, skipped = due, 0 end
-  -- The name comes before the payload, which could have such a text, too.
-  if name == '' or string.match(task, '"task_name":%s*("[^"]*")') == name then
+  if name == '' or task_name(task) == name then
     redis.call('ZADD', retries, now, task)
     count = count + 1
   else
