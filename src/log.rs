@@ -15,7 +15,10 @@ use crate::clock::Instant;
 macro_rules! log_at {
     ($level:ident, $($message:tt)+) => {{
         // The program's panic hook has shown the panic.
-        $crate::panics::caught(|| ::log::log!(::log::Level::$level, $($message)+)).ok();
+        $crate::panics::caught(|| {
+            ::log::log!(::log::Level::$level, "{}", $crate::log::escape_controls(&format!($($message)+)));
+        })
+        .ok();
     }};
 }
 
@@ -42,6 +45,18 @@ macro_rules! log_trace {
 pub(crate) use {
     log_at, log_debug as debug, log_error as error, log_info as info, log_trace as trace, log_warn as warn,
 };
+
+/// Escapes control characters, so that text from a user or a server cannot forge a log line or control a terminal.
+pub(crate) fn escape_controls(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() {
+            true => line.extend(character.escape_default()),
+            false => line.push(character),
+        }
+    }
+    line
+}
 
 /// Decides which errors are logged as warnings. If they repeat themselves: at once, and then once a minute with the count.
 #[derive(Debug)]

@@ -11,8 +11,8 @@ use redis::{FromRedisValue, Value};
 use super::keys::{Migration, Part};
 use super::survey::Survey;
 use crate::runner::error::{Error, counted};
-use crate::runner::model::millis;
-use crate::runner::store::keys::beside;
+use crate::runner::model::{TaskMessage, millis};
+use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::reply::{malformed, unsigned};
 use crate::runner::store::scripts::Script;
 
@@ -54,6 +54,9 @@ const APPEND: &str = include_str!("scripts/append.lua");
 const TAKE: Script = Script(&[include_str!("scripts/common.lua"), APPEND, include_str!("scripts/take.lua")]);
 const DELIVER: Script = Script(&[APPEND, include_str!("scripts/deliver.lua")]);
 const CONFIRM: Script = Script(&[include_str!("scripts/confirm.lua")]);
+/// Releases a unique lock. It needs no fence, since it compares the value.
+const UNLOCK: Script =
+    Script(&["if redis.call('GET', KEYS[3]) == ARGV[3] then redis.call('DEL', KEYS[3]) end"]);
 
 impl Migration<'_> {
     /// Moves a batch each of tasks, retries and dead letters, if the survey allows it, and counts them in `done`.
@@ -106,9 +109,17 @@ impl Migration<'_> {
             [self.quiet_period(), self.queue.reclaim_delay].map(|time| millis(time).to_string());
         let arguments = [*kind, &self.own.group, scope, is_shared, deletes, &quiet, &reclaim];
         let reply = run(TAKE, &keys, &arguments.map(str::as_bytes))?;
-        let (has_more, moved, number, batch): (bool, u64, Option<String>, Option<Vec<u8>>) =
-            FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action, malformed()))?;
+        let (has_more, moved, number, batch, dropped): (
+            bool,
+            u64,
+            Option<String>,
+            Option<Vec<u8>>,
+            Vec<Vec<_>>,
+        ) = FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action, malformed()))?;
         *count += moved;
+        for lock in dropped.iter().filter_map(|message| TaskMessage::parse(message).ok()?.lock()) {
+            run(UNLOCK, &[&unique_lock(&lock.name)], &[lock.value.as_bytes()])?;
+        }
         if let Some((number, batch)) = number.zip(batch) {
             let receipt = beside(target, "migrated");
             let added = run(DELIVER, &[target, &receipt], &[kind.as_bytes(), number.as_bytes(), &batch])?;

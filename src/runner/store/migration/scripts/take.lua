@@ -3,11 +3,12 @@
 -- ARGV[3..]: 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or 'claimed'); whether other groups
 -- use the stream (1 or 0); whether to delete acknowledged entries (1 or 0); for how many ms all consumers must have
 -- been idle; the reclaim delay in ms.
--- Returns whether there may be more, how many items reached the target, and the number and content of a staged batch.
+-- Returns whether there may be more, how many items reached the target, the number and content of a staged batch, and
+-- the messages of the cancelled tasks that were dropped, without their payloads.
 if not leads() then return redis.status_reply('NOTLEADER') end
 local outbox, source, cancelled, target = KEYS[3], KEYS[4], KEYS[5], KEYS[6]
 local kind, group, scope, is_shared, deletes = ARGV[3], ARGV[4], ARGV[5], ARGV[6] == '1', ARGV[7] == '1'
-local items = {}
+local items, dropped = {}, {}
 
 -- Lua cannot pass thousands of fields to XADD, so such an entry keeps them packed in one field.
 local function add_entry(fields, added)
@@ -42,7 +43,10 @@ function read.tasks()
       fields[#fields], fields[#fields - 1] = nil, nil
     end
     ids[#ids + 1] = id
-    if redis.call('ZSCORE', cancelled, first_id or id) then return end
+    if redis.call('ZSCORE', cancelled, first_id or id) then
+      dropped[#dropped + 1] = (string.match(to_map(fields).payload or '', '^(.-),"payload":') or '{') .. '}'
+      return
+    end
     attempts = string.format('%.0f', (attempts or 0) + deliveries)
     add_entry(fields, {'retry', (first_id or id) .. ' ' .. attempts .. ' ' .. group})
   end
@@ -106,8 +110,8 @@ function read.dead()
 end
 
 local number, batch = unpack(redis.call('HMGET', outbox, 'number', 'batch'))
-if batch then return {1, 0, number, batch} end
-if scope == 'staged' then return {0, 0, false, false} end
+if batch then return {1, 0, number, batch, {}} end
+if scope == 'staged' then return {0, 0, false, false, {}} end
 local has_more, remove = read[kind]()
 if target then
   append(kind, target, items)
@@ -119,4 +123,4 @@ elseif #items > 0 then
   redis.call('HSET', outbox, 'number', number, 'batch', batch, 'count', #items)
 end
 if remove then remove() end
-return {has_more and 1 or 0, target and #items or 0, number, batch}
+return {has_more and 1 or 0, target and #items or 0, number, batch, dropped}
