@@ -248,6 +248,16 @@ impl Builder {
         self.leader_work.is_some()
     }
 
+    /// Checks the timing options and the instance's name as [`start`](Self::start) does, without contacting the store.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](super::ErrorKind::Permanent) if one is invalid.
+    pub fn validate(&self) -> Result<(), Error> {
+        self.options.check()?;
+        self.name.as_deref().map_or(Ok(()), check_name)
+    }
+
     /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
     /// reports an error and tries again.
     ///

@@ -234,6 +234,10 @@ impl Election {
         let (now, sent_at) = (Instant::now(), self.sent_at);
         let error = match result {
             Ok(_) => {
+                // The lease is still renewed during the grace period of leader work.
+                if self.term.is_none() && matches!(result, Ok(Answer::Renewed { .. })) {
+                    self.shared.update_status(|status| status.renewed_at = Some(sent_at));
+                }
                 self.shared.measure(|it| it.answered(now.saturating_duration_since(sent_at)));
                 return self.shared.update_status(|status| status.failing_since = None);
             }
