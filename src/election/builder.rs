@@ -15,6 +15,7 @@ use super::elector::{Elector, ElectorThreads};
 use super::error::Error;
 use super::event::Demotion;
 use super::key::{Group, InstanceId};
+use super::kind::GroupKind;
 use super::leadership::{Leadership, SharedState};
 use super::options::{Options, RenewErrorPolicy, Strict};
 use super::store::LeaseStore;
@@ -32,6 +33,7 @@ const LONGEST_NAME: usize = 256;
 pub struct Builder {
     store: Result<Box<dyn LeaseStore>, Error>,
     group: String,
+    kind: GroupKind,
     name: Option<String>,
     options: Options,
     callbacks: ElectionCallbacks,
@@ -41,7 +43,7 @@ pub struct Builder {
 impl Builder {
     pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
         let (options, callbacks) = (Options::default(), ElectionCallbacks::default());
-        Self { store, group, name: None, options, callbacks, leader_work: None }
+        Self { store, group, kind: GroupKind::Election, name: None, options, callbacks, leader_work: None }
     }
 
     /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
@@ -244,6 +246,11 @@ impl Builder {
     }
 
     #[cfg(feature = "runner")]
+    pub(crate) fn kind(self, kind: GroupKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
         self.leader_work.is_some()
     }
@@ -268,7 +275,7 @@ impl Builder {
     /// - [`System`](super::ErrorKind::System) if the system refuses a thread or a file descriptor.
     pub fn start(self) -> Result<Elector, Error> {
         let timing = self.options.check()?;
-        let group = Group::new(&self.group)?;
+        let group = Group::new(&self.group)?.with_kind(self.kind);
         if let Some(name) = &self.name {
             check_name(name)?;
         }
@@ -294,7 +301,7 @@ impl Builder {
         let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
         let shared = {
             let commands = commands.clone();
-            Arc::new(SharedState::new(move |token| commands.end_term(token)))
+            Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
         };
         driver.add(Election::new(
             ELECTION,

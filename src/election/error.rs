@@ -265,6 +265,12 @@ impl Error {
             .with_source(error)
     }
 
+    pub(crate) fn listing(error: CallError) -> Self {
+        Self::new(error.class().into(), "could not list the groups")
+            .with_operation(Operation::Look)
+            .with_source(error)
+    }
+
     /// The store answered, but somebody has to change what the answer shows.
     pub(crate) fn misconfigured(operation: Operation, message: String) -> Self {
         Self::options(message).with_operation(operation)

@@ -9,6 +9,7 @@ use rand::rngs::SysRng;
 use sha1::{Digest, Sha1};
 
 use super::error::Error;
+use super::kind::GroupKind;
 use super::names::warn_if_odd;
 
 /// A group's name, and the two keys of its lease.
@@ -19,6 +20,7 @@ pub struct Group {
     name: Arc<str>,
     lease: Arc<str>,
     term: Arc<str>,
+    kind: GroupKind,
 }
 
 impl Group {
@@ -32,7 +34,15 @@ impl Group {
         warn_if_odd("group", name);
         let lease = lease_key(name);
         let term = format!("{{{lease}}}:term");
-        Ok(Self { name: name.into(), lease: lease.into(), term: term.into() })
+        Ok(Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Election })
+    }
+
+    pub(crate) fn with_kind(self, kind: GroupKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    pub(crate) fn kind(&self) -> GroupKind {
+        self.kind
     }
 
     pub(crate) fn name(&self) -> &str {

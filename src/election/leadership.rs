@@ -12,6 +12,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::error::{Error, ErrorKind};
+use super::key::Group;
 use super::measurements::Measurements;
 use super::status::{Role, Status};
 use crate::clock::Instant;
@@ -165,6 +166,8 @@ impl fmt::Debug for Leadership {
 pub(crate) struct SharedState {
     state: Mutex<ElectorState>,
     changed: Condvar,
+    /// The keys that fenced writes check. A term made for a test has none.
+    group: Option<Group>,
     /// Asks the driver to end the term with this token.
     step_down: Box<dyn Fn(u64) + Send + Sync>,
 }
@@ -214,7 +217,16 @@ impl SharedState {
     pub(crate) fn new(step_down: impl Fn(u64) + Send + Sync + 'static) -> Self {
         let (status, measurements) = (Status::default(), Measurements::default());
         let state = ElectorState { term: None, outcome: None, obstacle: None, status, measurements };
-        Self { state: Mutex::new(state), changed: Condvar::new(), step_down: Box::new(step_down) }
+        Self {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            group: None,
+            step_down: Box::new(step_down),
+        }
+    }
+
+    pub(crate) fn in_group(self, group: Group) -> Self {
+        Self { group: Some(group), ..self }
     }
 
     pub(crate) fn is_leader(&self) -> bool {

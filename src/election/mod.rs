@@ -10,12 +10,14 @@ mod elector;
 mod error;
 mod event;
 mod key;
+mod kind;
 mod leadership;
 mod machine;
 mod measurements;
 pub(crate) mod names;
 mod options;
 mod periodic;
+mod record;
 mod status;
 mod store;
 mod term;
@@ -35,9 +37,13 @@ pub use error::{Error, ErrorKind, Operation};
 pub use event::{Demotion, Event, Reason};
 #[cfg(feature = "runner")]
 pub(crate) use key::{Group, InstanceId};
+pub use kind::GroupKind;
 pub use leadership::Leadership;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
+pub use record::{
+    GroupStatus, History, RunLog, RunOutcome, RunRecord, TermEnd, TermRecord, group_status, groups, history,
+};
 pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign};
 #[cfg(feature = "tls")]
 pub use store::Tls;

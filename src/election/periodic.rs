@@ -196,7 +196,8 @@ impl PeriodicRun {
     fn execute(&self, action: Action) -> Result<Answer, CallError> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         let (id, ttl) = (InstanceId::default(), Duration::ZERO);
-        let operation = LeaseOperation { group: self.group.clone(), id, ttl, action, strict: None };
+        let operation =
+            LeaseOperation { group: self.group.clone(), id, ttl, action, strict: None, reason: None };
         let deadline = Deadline::new(Instant::now() + CALL_LIMIT, &session.waker());
         session.execute_one(operation, &deadline)
     }

@@ -179,7 +179,7 @@ pub fn resign(store: &impl LeaseStore, group: &str) -> Result<Option<Leader>, Er
 /// The operation that reads who holds a lease.
 pub(crate) fn look(group: &Group) -> LeaseOperation {
     let (id, ttl) = (InstanceId::default(), Duration::ZERO);
-    LeaseOperation { group: group.clone(), id, ttl, action: Action::Look, strict: None }
+    LeaseOperation { group: group.clone(), id, ttl, action: Action::Look, strict: None, reason: None }
 }
 
 /// Reads the answer to [`look`].

@@ -157,7 +157,14 @@ impl Instance {
     pub(super) fn operation(&self, action: Action) -> LeaseOperation {
         let group = self.group.clone();
         let timing = &self.settings.timing;
-        LeaseOperation { group, id: self.id.clone(), ttl: timing.ttl, action, strict: timing.strict }
+        LeaseOperation {
+            group,
+            id: self.id.clone(),
+            ttl: timing.ttl,
+            action,
+            strict: timing.strict,
+            reason: None,
+        }
     }
 
     /// What `is_leader()` returns.

@@ -92,7 +92,8 @@ impl<'a> Pair<'a> {
 
     /// Executes an operation on both. The answers must be the same.
     fn act(&mut self, Manner { id, ttl, strict }: Manner<'_>, action: Action) -> Result<Answer, CallError> {
-        let operation = LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, action, strict };
+        let operation =
+            LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, action, strict, reason: None };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let real = self.session.execute(std::slice::from_ref(&operation), &budget).remove(0);
         let (now, time) = (self.set_clock(), Instant::now());

@@ -35,6 +35,8 @@ pub(crate) struct Election {
     leader_work: LeaderWork,
     /// The token of the present term.
     term: Option<u64>,
+    /// The last term that ended, and why. Its release records the reason.
+    ended: Option<(u64, Reason)>,
     /// Callers of `step_down()`, who wait until the lease is released.
     waiting: Vec<Sender<Result<(), Error>>>,
     /// When the last request to the store was sent.
@@ -85,6 +87,7 @@ impl Election {
             events,
             leader_work,
             term: None,
+            ended: None,
             waiting: Vec::new(),
             sent_at: now.at,
             work_runs: false,
@@ -268,7 +271,9 @@ impl Election {
                     self.shared.update_status(|status| status.counters.attempts += 1);
                 }
                 let (group, id, ttl) = (self.group.clone(), self.id.clone(), self.timing.ttl);
-                let operation = LeaseOperation { group, id, ttl, action, strict: self.timing.strict };
+                let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
+                let reason = ended.map(|(_, reason)| reason.as_str());
+                let operation = LeaseOperation { group, id, ttl, action, strict: self.timing.strict, reason };
                 orders.push(StoreOrder::Send { op, until, operation });
             }
             Effect::Shorten { op, until } => orders.push(StoreOrder::Shorten { op, until }),
@@ -361,6 +366,7 @@ impl Election {
         if self.term.take() != Some(token) {
             return;
         }
+        self.ended = Some((token, reason));
         let deadline = self.shared.deadline();
         let at = self.shared.end_term();
         let deadline = deadline.unwrap_or(at);

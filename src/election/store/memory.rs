@@ -1,6 +1,7 @@
 //! The embedded store: leases in this process's memory.
 
 mod keys;
+mod record;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
+use super::record::RecordSession;
 use super::strict::{DataSetId, ScriptCall, ScriptReply, StrictState, after_follow_up};
 use super::{Answer, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::clock::Instant;
@@ -119,6 +121,10 @@ impl sealed::Open for MemoryStore {
         Ok(Box::new(MemorySession { store: self.clone(), strict_state: StrictState::default() }))
     }
 
+    fn open_records(&self) -> io::Result<Box<dyn RecordSession>> {
+        Ok(Box::new(record::MemoryRecordSession(self.clone())))
+    }
+
     fn open_with_listener(&self) -> io::Result<(Box<dyn Session>, Box<dyn Listener>)> {
         Ok((self.open()?, Box::new(MemoryListener::new(self)?)))
     }
@@ -185,6 +191,7 @@ impl MemoryConnection {
 struct MemoryState {
     /// By lease key.
     groups: HashMap<String, GroupKeys>,
+    records: record::MemoryRecords,
     listeners: Vec<ReleaseQueue>,
     /// The time of a store with a manual clock.
     manual_clock: Option<Duration>,
@@ -212,6 +219,9 @@ impl MemoryState {
         // All leases of a process are in one data set.
         let server = ServerState { now, time_us, data_set: &DataSetId::default() };
         let reply = keys.execute(&operation.id, operation.ttl, call, server);
+        if let Ok(reply) = &reply {
+            self.records.note(operation, &reply.answer, time_us);
+        }
         if let ScriptCall::Release { token, notify: true } = call
             && reply.as_ref().is_ok_and(|reply| reply.answer == Answer::Released)
         {

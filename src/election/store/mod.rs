@@ -4,6 +4,7 @@
 //! effect.
 
 mod memory;
+pub(crate) mod record;
 mod redis;
 mod source;
 pub(crate) mod strict;
@@ -41,6 +42,11 @@ pub(crate) mod sealed {
 
         /// A session and a listener for one elector. They share their name look-ups.
         fn open_with_listener(&self) -> io::Result<(Box<dyn super::Session>, Box<dyn super::Listener>)>;
+
+        /// A session for the records of terms and runs.
+        fn open_records(&self) -> io::Result<Box<dyn super::record::RecordSession>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
 
         /// Whether the groups are spread over several servers. Then each group needs its own session, so that a server
         /// that hangs delays only its own groups.
@@ -111,6 +117,8 @@ pub struct LeaseOperation {
     /// to the ttl that it was won with.
     pub(crate) ttl: Duration,
     pub(crate) action: Action,
+    /// For a release: why the term ended.
+    pub(crate) reason: Option<&'static str>,
     pub(crate) strict: Option<Strictness>,
 }
 

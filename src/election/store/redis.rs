@@ -1,6 +1,8 @@
 //! Leases in Redis or Valkey: each operation is a call of one script.
 
 mod check;
+mod eviction;
+mod record;
 #[cfg(test)]
 mod tests;
 
@@ -9,8 +11,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 pub use check::Finding;
+use eviction::EvictionCheck;
 use redis::{Cmd, Value};
 
+use super::record::{RecordSession, UNUSED};
 use super::strict::{
     DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
     Strictness, after_follow_up,
@@ -266,6 +270,10 @@ impl sealed::Open for RedisStore {
         Ok((Box::new(RedisSession::new(connection)), Box::new(RedisListener::new(subscription))))
     }
 
+    fn open_records(&self) -> io::Result<Box<dyn RecordSession>> {
+        record::open(&self.endpoint)
+    }
+
     fn spreads_groups(&self) -> bool {
         self.endpoint.is_cluster()
     }
@@ -275,11 +283,12 @@ impl sealed::Open for RedisStore {
 struct RedisSession {
     connection: Connection,
     strict_state: StrictState,
+    eviction: EvictionCheck,
 }
 
 impl RedisSession {
     fn new(connection: Connection) -> Self {
-        Self { connection, strict_state: StrictState::default() }
+        Self { connection, strict_state: StrictState::default(), eviction: EvictionCheck::default() }
     }
 
     /// Sends the follow-up calls, and updates the results.
@@ -314,10 +323,14 @@ impl Session for RedisSession {
         let calls: Vec<_> =
             batch.iter().map(|operation| self.strict_state.script_call(operation, now)).collect();
         let mut request = Request::about(first.group.lease());
-        batch.iter().zip(&calls).for_each(|(operation, call)| request.add(&command(operation, call)));
+        for (operation, call) in batch.iter().zip(&calls) {
+            request.add(&self.eviction.extend(request.len(), call, command(operation, call)));
+        }
         let wait = ReplicaWait::for_batch(batch);
         let wait_command = wait.as_ref().map(ReplicaWait::command);
-        let (replies, wait_reply) = self.connection.call_and_wait(&request, wait_command.as_ref(), deadline);
+        let (mut replies, wait_reply) =
+            self.connection.call_and_wait(&request, wait_command.as_ref(), deadline);
+        self.eviction.read(first.group.name(), &mut replies);
 
         let acknowledged = wait_reply.map_or(Ok(0), |reply| reply.map(|reply| replica_count(&reply)));
         let now = Instant::now();
@@ -411,14 +424,14 @@ fn read_notification(channel: &str, payload: &str, groups: &[Group]) -> Option<L
 }
 
 macro_rules! script {
-    ($file:literal) => {
-        concat!(include_str!("redis/scripts/prelude.lua"), include_str!(concat!("redis/scripts/", $file)))
+    ($($file:literal),+) => {
+        concat!(include_str!("redis/scripts/prelude.lua"), $(include_str!(concat!("redis/scripts/", $file))),+)
     };
 }
 
-const ACQUIRE: &str = script!("acquire.lua");
+const ACQUIRE: &str = script!("term_began.lua", "acquire.lua");
 const RENEW: &str = script!("renew.lua");
-const RELEASE: &str = script!("release.lua");
+const RELEASE: &str = script!("term_ended.lua", "release.lua");
 const LOOK: &str = script!("look.lua");
 const RESIGN: &str = script!("resign.lua");
 const LAST_RUN: &str = script!("last_run.lua");
@@ -458,6 +471,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
             if let Some(strict) = strict {
                 command.arg(millis(strict.longest)).arg(strict.replicas);
             }
+            command.arg(operation.group.name()).arg(operation.group.kind().as_str());
         }
         ScriptCall::Renew { token, strict } => {
             command.arg(id).arg(token).arg(ttl);
@@ -466,7 +480,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
             }
         }
         ScriptCall::Release { token, notify } => {
-            command.arg(id).arg(token).arg(u8::from(*notify));
+            command.arg(id).arg(token).arg(u8::from(*notify)).arg(operation.reason.unwrap_or(UNUSED));
         }
         ScriptCall::Look | ScriptCall::Resign | ScriptCall::LastRun => {}
         ScriptCall::RecordRun { token, requested } => {

@@ -305,7 +305,7 @@ mod tests {
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {
         let strict = replicas.into().map(|replicas| Strictness { replicas, longest: 9_000 * MS });
         let group = Group::new("example").expect("a good name");
-        LeaseOperation { group, id: InstanceId::from("me"), ttl, action, strict }
+        LeaseOperation { group, id: InstanceId::from("me"), ttl, action, strict, reason: None }
     }
 
     #[test]

@@ -67,6 +67,7 @@ impl TestInstance {
             id: self.id.clone(),
             ttl: self.ttl,
             action,
+            reason: None,
             strict: self.strict,
         }
     }

@@ -19,7 +19,14 @@ use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, se
 
 fn operation(action: Action) -> LeaseOperation {
     let group = Group::new("example").expect("a good name");
-    LeaseOperation { group, id: InstanceId::from("me"), ttl: Duration::from_secs(5), action, strict: None }
+    LeaseOperation {
+        group,
+        id: InstanceId::from("me"),
+        ttl: Duration::from_secs(5),
+        action,
+        strict: None,
+        reason: None,
+    }
 }
 
 fn execute(session: &mut Box<dyn Session>, action: Action) -> Result<Answer, CallError> {

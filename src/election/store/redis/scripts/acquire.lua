@@ -82,6 +82,8 @@ if parked_for > 0 then
   redis.call('SET', KEYS[1], parked_id, 'PX', text(parked_for))
   return {'parked', parked_id, parked_for, term[4] ~= data_set and data_set or nil}
 end
+-- A damaged record must not stop the election.
+pcall(record_term, text(token), text(now_us), id)
 redis.call(
   'HSET', KEYS[2], 'token', text(token), 'holder', id, 'since', text(now_us), 'ttl', ttl, 'attempt', attempt)
 if strict then

@@ -15,6 +15,7 @@ if term[1] == token and term[2] == id and term[3] then redis.call('HSET', KEYS[2
 if not holder then return {'vacant'} end
 
 redis.call('DEL', KEYS[1])
+pcall(record_end, token)
 -- A user without the right to publish can still release. The followers then notice it later.
 local published = notify == '1' and redis.pcall('PUBLISH', KEYS[1] .. ':wake', token)
 return {'released', type(published) == 'table' and published.err or nil}

@@ -160,7 +160,7 @@ proptest! {
     #[test]
     fn an_operation_succeeds_only_with_the_exact_reply(reply in reply(), action in action()) {
         let ttl = Duration::from_secs(5);
-        let operation = LeaseOperation { group: group(), id: InstanceId::from("me"), ttl, action, strict: None };
+        let operation = LeaseOperation { group: group(), id: InstanceId::from("me"), ttl, action, strict: None, reason: None };
         let call = StrictState::default().script_call(&operation, Instant::now());
         let answer = |reply: &Value| parse_reply(&operation, &call, reply).map(|reply| reply.answer);
         let is_success = |answer: &Answer| {

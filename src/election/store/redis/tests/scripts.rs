@@ -11,7 +11,7 @@ const RELEASES: Action = Action::Release { token: 42 };
 fn operation(action: Action) -> LeaseOperation {
     let group = Group::new("example").expect("a good name");
     let (id, ttl) = (InstanceId::from("me"), Duration::from_millis(5_000));
-    LeaseOperation { group, id, ttl, action, strict: None }
+    LeaseOperation { group, id, ttl, action, strict: None, reason: None }
 }
 
 fn strict(action: Action) -> LeaseOperation {

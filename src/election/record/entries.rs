@@ -1,0 +1,195 @@
+//! The entries of a record, and their stored form: words separated by spaces, times in µs, and `-` for no time.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::election::event::Reason;
+use crate::election::store::record::UNUSED;
+
+/// One term of a group. Times are by the store's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TermRecord {
+    /// The leader's instance id.
+    pub instance: String,
+    /// The term's fencing token.
+    pub token: u64,
+    /// When the lease was acquired.
+    pub started_at: SystemTime,
+    /// When the lease was released. The time of an expiry is not recorded.
+    pub ended_at: Option<SystemTime>,
+    /// How the term ended, or `None` for the current term.
+    pub end: Option<TermEnd>,
+}
+
+/// How a term ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum TermEnd {
+    /// The leader released the lease for this reason.
+    Released(Reason),
+    /// The lease expired or was deleted. The leader crashed, hung or could not reach the store.
+    Abandoned,
+    /// The instance won the lease and released it without leading, for example because it was stopping.
+    Unused,
+    /// The leader ran another version, which recorded no reason that this one knows.
+    Unknown,
+}
+
+/// One run of a job. Times are by the store's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RunRecord {
+    /// The id of the instance that ran it.
+    pub instance: String,
+    /// The fencing token of the term in which it started.
+    pub token: u64,
+    /// Its due time, if it belongs to a schedule.
+    pub due: Option<SystemTime>,
+    /// When it started.
+    pub started_at: SystemTime,
+    /// When its outcome was recorded.
+    pub ended_at: Option<SystemTime>,
+    /// How it ended.
+    pub outcome: RunOutcome,
+    /// Free text about the outcome, such as `exit status 3`.
+    pub detail: String,
+    /// Counts the group's runs from 1.
+    pub(super) number: u64,
+}
+
+/// The state or result of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RunOutcome {
+    /// It has no result yet, and its term still holds the lease.
+    Running,
+    /// It succeeded.
+    Succeeded,
+    /// It failed.
+    Failed,
+    /// It exceeded its timeout.
+    TimedOut,
+    /// It was stopped by a shutdown or by the end of its term.
+    Interrupted,
+    /// Its term ended without a result, usually because its machine died or was cut off.
+    Abandoned,
+}
+
+impl TermEnd {
+    /// The name in the command line's JSON, which is a stable interface.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Released(reason) => reason.as_str(),
+            Self::Abandoned => "abandoned",
+            Self::Unused => UNUSED,
+            Self::Unknown => "unknown",
+        }
+    }
+
+    fn parse(name: &str) -> Self {
+        use Reason::{Expired, Lost, RenewError, Resigned, Silent, SteppedDown, Stopped, WorkFailed};
+        let reasons = [Expired, Lost, RenewError, SteppedDown, Resigned, Silent, WorkFailed, Stopped];
+        let mut ends = reasons.into_iter().map(Self::Released).chain([Self::Unused]);
+        ends.find(|end| end.as_str() == name).unwrap_or(Self::Unknown)
+    }
+}
+
+impl fmt::Display for TermEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Released(reason) => reason.fmt(f),
+            Self::Abandoned => f.write_str("not released: the leader crashed, hung or was cut off"),
+            Self::Unused => f.write_str("released without leading"),
+            Self::Unknown => f.write_str("unknown: the leader ran another version"),
+        }
+    }
+}
+
+impl RunOutcome {
+    /// The name in the command line's JSON, which is a stable interface.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::TimedOut => "timed_out",
+            Self::Interrupted => "interrupted",
+            Self::Abandoned => "abandoned",
+        }
+    }
+
+    /// An outcome that only a later version knows counts as a failure.
+    fn parse(name: &str) -> Self {
+        let others = [Self::Running, Self::Succeeded, Self::TimedOut, Self::Interrupted, Self::Abandoned];
+        others.into_iter().find(|outcome| outcome.as_str() == name).unwrap_or(Self::Failed)
+    }
+}
+
+impl fmt::Display for RunOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.as_str().replace('_', " "))
+    }
+}
+
+impl TermRecord {
+    /// Parses a stored term. `current` is the token that holds the lease.
+    pub(super) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+        let [token, since, ended, reason, instance] = words(text)?;
+        let token = token.parse().ok()?;
+        let end = if reason == "open" { TermEnd::Abandoned } else { TermEnd::parse(reason) };
+        Some(Self {
+            instance: instance.to_owned(),
+            token,
+            started_at: parse_time(since)?,
+            ended_at: parse_time(ended),
+            end: (current != Some(token)).then_some(end),
+        })
+    }
+}
+
+impl RunRecord {
+    /// Parses a stored run. `current` is the token that holds the lease.
+    pub(super) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+        let (head, detail) = text.split_once('\n')?;
+        let [number, token, due, started, ended, outcome, instance] = words(head)?;
+        let token = token.parse().ok()?;
+        let outcome = match RunOutcome::parse(outcome) {
+            RunOutcome::Running if current != Some(token) => RunOutcome::Abandoned,
+            outcome => outcome,
+        };
+        Some(Self {
+            instance: instance.to_owned(),
+            token,
+            due: parse_time(due),
+            started_at: parse_time(started)?,
+            ended_at: parse_time(ended),
+            outcome,
+            detail: detail.to_owned(),
+            number: number.parse().ok()?,
+        })
+    }
+
+    /// An instance id may contain spaces, but no line break.
+    pub(super) fn encode(&self) -> String {
+        let Self { number, token, outcome, instance, detail, .. } = self;
+        let times = [self.due, Some(self.started_at), self.ended_at].map(encode_time).join(" ");
+        format!("{number} {token} {times} {} {instance}\n{detail}", outcome.as_str())
+    }
+}
+
+/// The last word takes the rest of the text.
+fn words<const N: usize>(text: &str) -> Option<[&str; N]> {
+    text.splitn(N, ' ').collect::<Vec<_>>().try_into().ok()
+}
+
+pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_micros(text.parse().ok()?))
+}
+
+pub(super) fn encode_time(time: Option<SystemTime>) -> String {
+    let Some(time) = time else { return "-".to_owned() };
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros().to_string()
+}

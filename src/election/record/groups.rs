@@ -1,0 +1,68 @@
+//! Reads the records of one group or of all groups.
+
+use super::snapshot::{GroupStatus, History, history_fields, status_fields};
+use crate::election::error::{Error, Operation};
+use crate::election::key::Group;
+use crate::election::store::record::RawRecord;
+use crate::election::store::{CallError, LeaseStore};
+use crate::log;
+
+/// Reads a group's leader, last run, last success and next due time. Blocks for at most 2 s, and writes nothing.
+///
+/// # Errors
+///
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) for an empty name. A group
+/// that does not [exist](GroupStatus::exists) is not an error.
+pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus, Error> {
+    let group = Group::new(group)?;
+    Ok(read(store, &group, &status_fields())?.status(group.lease(), Some(group.name())))
+}
+
+/// Reads a group's last 50 terms and last 50 runs. Blocks for at most 2 s, and writes nothing.
+///
+/// [The guide](crate::guide::history) has an example.
+///
+/// # Errors
+///
+/// The same as [`group_status`].
+pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
+    let group = Group::new(group)?;
+    Ok(read(store, &group, &history_fields())?.history(group.lease(), group.name()))
+}
+
+/// Lists the groups in a store, sorted by name. Groups without a recorded name come last.
+///
+/// On Redis this scans the whole database, with one round trip of at most 2 s for every 1,000 keys. The user needs
+/// `+scan`, and in a cluster `+cluster|slots`. Groups whose keys the user may not read, or whose keys have the wrong
+/// type, are left out with a warning.
+///
+/// # Errors
+///
+/// Why the store did not answer.
+pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
+    let mut session = store.open_records().map_err(Error::session)?;
+    let leases = session.leases().map_err(Error::listing)?;
+    let mut groups = Vec::new();
+    for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
+        match record {
+            Ok(record) => groups.push(record.status(lease, None)),
+            Err(error) if is_about_key(&error) => log::warn!("skipped the group with key {lease}: {error}"),
+            Err(error) => return Err(Error::listing(error)),
+        }
+    }
+    groups.retain(|group| group.exists);
+    groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
+    Ok(groups)
+}
+
+fn is_about_key(error: &CallError) -> bool {
+    let text = error.to_string();
+    text.contains("WRONGTYPE") || text.contains("NOPERM") && text.contains(" key")
+}
+
+fn read(store: &impl LeaseStore, group: &Group, fields: &[String]) -> Result<RawRecord, Error> {
+    let mut session = store.open_records().map_err(Error::session)?;
+    session
+        .read_one(group.lease(), fields, false)
+        .map_err(|error| Error::store(Operation::Look, group.name(), error))
+}

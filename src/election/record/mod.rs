@@ -1,0 +1,13 @@
+//! What has happened in a group: its terms and runs.
+//!
+//! This folder reaches a store only through `store::record`, and takes no part in an election.
+
+mod entries;
+mod groups;
+mod run_log;
+mod snapshot;
+
+pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
+pub use groups::{group_status, groups, history};
+pub use run_log::RunLog;
+pub use snapshot::{GroupStatus, History};

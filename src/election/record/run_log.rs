@@ -1,0 +1,215 @@
+//! Writes a job's runs and due times to its group's record.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+use std::{fmt, thread};
+
+use super::entries::{RunOutcome, RunRecord, encode_time};
+use super::snapshot::{GroupStatus, status_fields};
+use crate::clock::Instant;
+use crate::election::error::{Error, Operation};
+use crate::election::key::Group;
+use crate::election::leadership::Leadership;
+use crate::election::store::record::{KEPT, RawRecord, RecordSession, ring_field};
+use crate::election::store::{CallError, ErrorClass, LeaseStore};
+
+/// No retry of a write begins later than this after the first attempt.
+const RETRY_LIMIT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// In characters.
+const LONGEST_DETAIL: usize = 200;
+
+/// Records the runs of a job, for [`group_status`](super::group_status), [`history`](super::history) and the command
+/// line.
+///
+/// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
+/// transient errors for a second, and blocks for at most 5 s. [The guide](crate::guide::history) has an example.
+pub struct RunLog {
+    session: Mutex<Box<dyn RecordSession>>,
+    group: Group,
+}
+
+type Fields = Vec<(String, String)>;
+
+impl RunLog {
+    /// Opens the log of a group. It connects on first use, and keeps the connection.
+    ///
+    /// # Errors
+    ///
+    /// The group's name is empty, or the system has no file descriptor left.
+    pub fn open(store: &impl LeaseStore, group: &str) -> Result<Self, Error> {
+        let session = Mutex::new(store.open_records().map_err(Error::session)?);
+        Ok(Self { session, group: Group::new(group)? })
+    }
+
+    /// Reads the group's status, which includes the store's clock. Blocks for at most 2 s.
+    ///
+    /// # Errors
+    ///
+    /// Why the store did not answer. A replica is an error too, because it may not have the last run yet.
+    pub fn status(&self) -> Result<GroupStatus, Error> {
+        let (lease, name) = (self.group.lease(), self.group.name());
+        let record = self.session().read_one(lease, &status_fields(), true);
+        Ok(record.map_err(|error| Error::store(Operation::Look, name, error))?.status(lease, Some(name)))
+    }
+
+    /// Announces a schedule's next due time. With `last_due`, also marks all times up to that one as done.
+    ///
+    /// # Errors
+    ///
+    /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if another term has begun, or why the store did not
+    /// answer.
+    pub fn set_due(
+        &self,
+        leadership: &Leadership,
+        last_due: Option<SystemTime>,
+        next_due: Option<SystemTime>,
+    ) -> Result<(), Error> {
+        self.update(leadership.token(), |_, fields| {
+            fields.push(time_field("next_due", next_due));
+            fields.extend(last_due.map(|_| time_field("last_due", last_due)));
+            Ok(())
+        })
+    }
+
+    /// Records the start of a run. Without a due time the job counts as unscheduled, and its next due time is cleared.
+    ///
+    /// A group has one run at a time. If this term's last run has no result and the same due time, it is replaced, so
+    /// the call is safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term has ended, or why the store did not answer.
+    pub fn start(&self, leadership: &Leadership, due: Option<SystemTime>) -> Result<RunRecord, Error> {
+        let token = leadership.token();
+        self.update(token, |record, fields| {
+            leadership.check()?;
+            let instance = record.current_token().and(record.holder.clone());
+            let is_repeat = record.last_run().is_some_and(|last| {
+                last.outcome == RunOutcome::Running && encode_time(last.due) == encode_time(due)
+            });
+            let run = RunRecord {
+                instance: instance.ok_or_else(|| Error::not_leading(token))?,
+                token,
+                due,
+                started_at: record.now(),
+                ended_at: None,
+                outcome: RunOutcome::Running,
+                detail: String::new(),
+                number: record.count("runs") + u64::from(!is_repeat),
+            };
+            fields.extend([
+                ("runs".to_owned(), run.number.to_string()),
+                ("last_run".to_owned(), run.encode()),
+                (ring_field("run", run.number), run.encode()),
+                time_field("last_success", record.last_success()),
+                ("run_seen".to_owned(), record.field("run").unwrap_or_default().to_owned()),
+            ]);
+            fields.extend(due.is_none().then(|| time_field("next_due", None)));
+            Ok(run)
+        })
+    }
+
+    /// Records a run's outcome and the first 200 characters of `detail`. Its due time stays open.
+    ///
+    /// This works until the next term begins, so work that is being stopped can still report. It is safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if another term has begun, or why the store did not
+    /// answer.
+    pub fn finish(&self, run: &RunRecord, outcome: RunOutcome, detail: &str) -> Result<(), Error> {
+        self.end(run, outcome, detail, None)
+    }
+
+    /// Like [`finish`](Self::finish), and atomically marks all due times up to `last_due` as done.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`finish`](Self::finish).
+    pub fn complete(
+        &self,
+        run: &RunRecord,
+        outcome: RunOutcome,
+        detail: &str,
+        last_due: SystemTime,
+    ) -> Result<(), Error> {
+        self.end(run, outcome, detail, Some(last_due))
+    }
+
+    fn end(
+        &self,
+        run: &RunRecord,
+        outcome: RunOutcome,
+        detail: &str,
+        done: Option<SystemTime>,
+    ) -> Result<(), Error> {
+        self.update(run.token, |record, fields| {
+            let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
+            let entry = RunRecord { ended_at, outcome, detail, ..run.clone() }.encode();
+            let later_runs = record.count("runs").saturating_sub(run.number);
+            if later_runs == 0 {
+                // A failover may have lost the start.
+                fields.extend([
+                    ("runs".to_owned(), run.number.to_string()),
+                    ("last_run".to_owned(), entry.clone()),
+                ]);
+            }
+            fields.extend((later_runs < KEPT).then(|| (ring_field("run", run.number), entry)));
+            fields.extend((outcome == RunOutcome::Succeeded).then(|| time_field("last_success", ended_at)));
+            fields.extend(done.map(|_| time_field("last_due", done)));
+            Ok(())
+        })
+    }
+
+    /// Reads the record, and writes the fields that `change` derives from it. The revision keeps a request that timed
+    /// out and arrives late from overwriting a newer one.
+    fn update<T>(
+        &self,
+        token: u64,
+        change: impl Fn(&RawRecord, &mut Fields) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let lease = self.group.lease();
+        let until = Instant::now() + RETRY_LIMIT;
+        loop {
+            let record = self.session().read_one(lease, &status_fields(), true);
+            let error = match record {
+                Ok(record) if record.latest_token() != Some(token) => return Err(Error::not_leading(token)),
+                Ok(record) => {
+                    let mut fields =
+                        vec![("revision".to_owned(), (record.count("revision") + 1).to_string())];
+                    let result = change(&record, &mut fields)?;
+                    match self.session().write(
+                        lease,
+                        token,
+                        record.field("revision").unwrap_or_default(),
+                        &fields,
+                    ) {
+                        Ok(true) => return Ok(result),
+                        Ok(false) => CallError::not_sent("the record changed during the update"),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            if error.class() == ErrorClass::Permanent || Instant::now() + RETRY_PAUSE >= until {
+                return Err(Error::store(Operation::Record, self.group.name(), error));
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn session(&self) -> MutexGuard<'_, Box<dyn RecordSession>> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for RunLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunLog").field("group", &self.group.name()).finish_non_exhaustive()
+    }
+}
+
+fn time_field(name: &str, time: Option<SystemTime>) -> (String, String) {
+    (name.to_owned(), encode_time(time))
+}

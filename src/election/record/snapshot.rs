@@ -1,0 +1,164 @@
+//! What a record means at the moment when it was read. No I/O.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
+use crate::election::kind::GroupKind;
+use crate::election::status::{Inspection, Leader};
+use crate::election::store::record::{KEPT, RawRecord, ring_field};
+use crate::election::store::strict::PARKED_PREFIX;
+use crate::election::term::parse_token;
+use crate::redis::shortened;
+
+/// The state of a group in its store. Times are by the store's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The group's name. In a [list](super::groups), it is `None` if only Go instances or older versions have led.
+    pub name: Option<String>,
+    /// What the group is used for, if a leader has recorded that.
+    pub kind: Option<GroupKind>,
+    /// Whether the store has a lease or an earlier term of this group.
+    pub exists: bool,
+    /// When this status was read. It is the local time if the Redis user may not call `TIME`.
+    pub now: SystemTime,
+    /// The lease and its holder.
+    pub lease: Inspection,
+    /// When the current term began. `None` if nobody leads, or a Go instance does.
+    pub leader_since: Option<SystemTime>,
+    /// The run that started last. It may still be running.
+    pub last_run: Option<RunRecord>,
+    /// When the last successful run ended.
+    pub last_success: Option<SystemTime>,
+    /// The last due time of the schedule that was completed or skipped.
+    pub last_due: Option<SystemTime>,
+    /// The next due time, as the last leader announced it. It is in the past if the job is overdue.
+    pub next_due: Option<SystemTime>,
+}
+
+impl GroupStatus {
+    /// Whether a run has succeeded within `max_age` before this status was read.
+    #[must_use]
+    pub fn has_succeeded_within(&self, max_age: Duration) -> bool {
+        self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
+    }
+}
+
+/// The recent terms and runs of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct History {
+    /// The group's state at the same moment.
+    pub status: GroupStatus,
+    /// The last 50 terms, newest first.
+    pub terms: Vec<TermRecord>,
+    /// The last 50 runs, newest first.
+    pub runs: Vec<RunRecord>,
+}
+
+/// The fields that [`RawRecord::status`] and updates need.
+pub(super) fn status_fields() -> Vec<String> {
+    let names = "name kind token holder since run run_by run_seen runs last_run last_success last_due next_due revision";
+    names.split(' ').map(str::to_owned).collect()
+}
+
+/// The fields that [`RawRecord::history`] needs.
+pub(super) fn history_fields() -> Vec<String> {
+    let rings = (0..KEPT).flat_map(|number| [ring_field("term", number), ring_field("run", number)]);
+    rings.chain(status_fields()).chain(["terms".to_owned()]).collect()
+}
+
+impl RawRecord {
+    pub(super) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
+        let token = self.current_token();
+        let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
+        let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token });
+        let is_job = ["runs", "next_due", "run"].iter().any(|name| self.field(name).is_some());
+        let kind = match self.field("kind").and_then(GroupKind::parse) {
+            Some(GroupKind::Election) | None if is_job => Some(GroupKind::Job),
+            kind => kind,
+        };
+        GroupStatus {
+            name: name.or(self.field("name")).map(str::to_owned),
+            kind,
+            exists: self.holder.is_some() || !self.fields.is_empty(),
+            now: self.now(),
+            lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
+            leader_since: token.and(self.time_in("since")),
+            last_run: self.last_run(),
+            last_success: self.last_success(),
+            last_due: self.time_in("last_due"),
+            next_due: self.time_in("next_due"),
+        }
+    }
+
+    pub(super) fn history(&self, key: &str, name: &str) -> History {
+        let current = self.current_token();
+        let mut terms: Vec<_> = self.ring("term").filter_map(|it| TermRecord::parse(it, current)).collect();
+        // Older versions leave only their latest term.
+        if let Some(latest) = self.latest_term()
+            && terms.first().is_none_or(|newest| newest.token != latest.token)
+        {
+            terms.insert(0, latest);
+            terms.truncate(KEPT as usize);
+        }
+        let runs = self.ring("run").filter_map(|it| RunRecord::parse(it, current)).collect();
+        History { status: self.status(key, Some(name)), terms, runs }
+    }
+
+    pub(super) fn now(&self) -> SystemTime {
+        self.time.map_or_else(SystemTime::now, |time| UNIX_EPOCH + Duration::from_micros(time))
+    }
+
+    /// The token of the term that holds the lease.
+    pub(super) fn current_token(&self) -> Option<u64> {
+        self.holder.as_ref().filter(|holder| !holder.starts_with(PARKED_PREFIX)).and(self.latest_token())
+    }
+
+    /// The token of the latest term, even if that has ended. `None` while a Go instance holds the lease.
+    pub(super) fn latest_token(&self) -> Option<u64> {
+        let is_latest = self.holder.is_none() || self.holder.as_deref() == self.field("holder");
+        self.field("token").filter(|_| is_latest).and_then(parse_token)
+    }
+
+    pub(super) fn last_run(&self) -> Option<RunRecord> {
+        RunRecord::parse(self.field("last_run")?, self.current_token())
+    }
+
+    pub(super) fn count(&self, name: &str) -> u64 {
+        self.field(name).and_then(parse_token).unwrap_or(0)
+    }
+
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.fields.get(name).map(String::as_str)
+    }
+
+    pub(super) fn time_in(&self, name: &str) -> Option<SystemTime> {
+        self.field(name).and_then(parse_time)
+    }
+
+    /// Older versions record only when a completed `once_per` run was requested, in the field `run`. That counts as a
+    /// success unless the run is in the log, which knows whether it failed and was merely marked as done. The start
+    /// of the next run stores this result, and notes in `run_seen` that it has.
+    pub(super) fn last_success(&self) -> Option<SystemTime> {
+        let is_logged = self.field("run") == self.field("run_seen")
+            || self.last_run().is_some_and(|run| Some(&*run.instance) == self.field("run_by"));
+        self.time_in("last_success").max(self.time_in("run").filter(|_| !is_logged))
+    }
+
+    fn latest_term(&self) -> Option<TermRecord> {
+        Some(TermRecord {
+            instance: self.field("holder").filter(|holder| !holder.starts_with(PARKED_PREFIX))?.to_owned(),
+            token: parse_token(self.field("token")?)?,
+            started_at: self.time_in("since")?,
+            ended_at: None,
+            end: self.current_token().is_none().then_some(TermEnd::Unknown),
+        })
+    }
+
+    /// The entries of the ring `term` or `run`, newest first.
+    fn ring(&self, ring: &str) -> impl Iterator<Item = &str> {
+        let numbers = (1..=self.count(&format!("{ring}s"))).rev().take(KEPT as usize);
+        numbers.filter_map(move |number| self.field(&ring_field(ring, number)))
+    }
+}

@@ -1,0 +1,90 @@
+//! Records in the embedded store, in the same format as on a server.
+
+use std::collections::HashMap;
+
+use super::{MemoryConnection, MemoryState, MemoryStore};
+use crate::election::kind::GroupKind;
+use crate::election::store::record::{RawRecord, RecordSession, UNUSED, ring_field};
+use crate::election::store::{Answer, LeaseOperation};
+use crate::redis::CallError;
+
+/// The fields of each group's record, by lease key.
+#[derive(Default)]
+pub(super) struct MemoryRecords(HashMap<String, HashMap<String, String>>);
+
+impl MemoryRecords {
+    /// Does what `term_began.lua` and `term_ended.lua` do.
+    pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
+        if !matches!(answer, Answer::Won { .. } | Answer::Released) {
+            return;
+        }
+        let LeaseOperation { group, id, reason, .. } = operation;
+        let fields = self.0.entry(group.lease().to_owned()).or_default();
+        let count: u64 = fields.get("terms").and_then(|count| count.parse().ok()).unwrap_or(0);
+        if let Answer::Won { token, .. } = answer {
+            let mut set = |name: &str, value: String| fields.insert(name.to_owned(), value);
+            set("name", group.name().to_owned());
+            set("kind", group.kind().to_string());
+            set("since", time_us.to_string());
+            if group.kind() != GroupKind::Shards {
+                set("terms", (count + 1).to_string());
+                set(&ring_field("term", count + 1), format!("{token} {time_us} - open {id}"));
+            }
+        } else if let Some(term) = fields.get_mut(&ring_field("term", count)) {
+            *term = term.replacen("- open", &format!("{time_us} {}", reason.unwrap_or(UNUSED)), 1);
+        }
+    }
+}
+
+pub(super) struct MemoryRecordSession(pub(super) MemoryStore);
+
+impl MemoryRecordSession {
+    fn with_state<T>(&self, access: impl FnOnce(&mut MemoryState) -> T) -> Result<T, CallError> {
+        let mut state = self.0.lock();
+        if self.0.connection.is_cut() { Err(MemoryConnection::error()) } else { Ok(access(&mut state)) }
+    }
+}
+
+impl RecordSession for MemoryRecordSession {
+    fn read(&mut self, leases: &[String], _: &[String], _: bool) -> Vec<Result<RawRecord, CallError>> {
+        leases.iter().map(|lease| self.with_state(|state| read(state, lease))).collect()
+    }
+
+    fn write(
+        &mut self,
+        lease: &str,
+        token: u64,
+        revision: &str,
+        fields: &[(String, String)],
+    ) -> Result<bool, CallError> {
+        self.with_state(|state| {
+            let term = state.groups.get(lease).and_then(|keys| keys.term.as_ref());
+            let Some(stored) = state.records.0.get_mut(lease) else { return false };
+            let is_current = term.is_some_and(|term| term.token == token)
+                && stored.get("revision").map_or("", String::as_str) == revision;
+            if is_current {
+                stored.extend(fields.iter().cloned());
+            }
+            is_current
+        })
+    }
+
+    fn leases(&mut self) -> Result<Vec<String>, CallError> {
+        self.with_state(|state| state.records.0.keys().cloned().collect())
+    }
+}
+
+fn read(state: &MemoryState, lease: &str) -> RawRecord {
+    let now = state.now();
+    let mut keys = state.groups.get(lease).cloned().unwrap_or_default();
+    keys.expire(|end| end <= now);
+    let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
+    if let Some(term) = keys.term {
+        fields.extend([("token".into(), term.token.to_string()), ("holder".into(), term.holder.to_string())]);
+    }
+    if let Some((requested, by)) = keys.run {
+        fields.extend([("run".into(), requested.to_string()), ("run_by".into(), by)]);
+    }
+    let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
+    RawRecord { time: None, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
+}

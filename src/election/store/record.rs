@@ -1,0 +1,61 @@
+//! Access to a group's record of terms and runs.
+//!
+//! The record is a set of fields in the term key, so it needs no further key or permission. Terms and runs are rings:
+//! `terms` counts the terms, and term number N is in the field `term:(N mod 50)` as `TOKEN SINCE ENDED REASON HOLDER`.
+//! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crate::redis::CallError;
+
+/// How many terms, and how many runs, a group keeps. The scripts have the same number.
+pub(crate) const KEPT: u64 = 50;
+
+/// The recorded reason for releasing a lease under which nobody was promoted.
+pub(crate) const UNUSED: &str = "unused";
+
+/// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
+pub trait RecordSession: Send {
+    /// Reads these fields of each group. With `for_update`, a replica is an error, because its data may be stale.
+    fn read(
+        &mut self,
+        leases: &[String],
+        fields: &[String],
+        for_update: bool,
+    ) -> Vec<Result<RawRecord, CallError>>;
+
+    /// Reads a single group.
+    fn read_one(&mut self, lease: &str, fields: &[String], for_update: bool) -> Result<RawRecord, CallError> {
+        self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")
+    }
+
+    /// Sets fields, if no term has begun after this token's and the field `revision` has this value. Returns whether
+    /// it did.
+    fn write(
+        &mut self,
+        lease: &str,
+        token: u64,
+        revision: &str,
+        fields: &[(String, String)],
+    ) -> Result<bool, CallError>;
+
+    /// The lease keys of all groups that have a lease or a term key.
+    fn leases(&mut self) -> Result<Vec<String>, CallError>;
+}
+
+/// A lease and fields of its term key, read atomically.
+#[derive(Debug)]
+pub struct RawRecord {
+    /// The store's clock in µs, if the user may read it.
+    pub(crate) time: Option<u64>,
+    /// The lease's value.
+    pub(crate) holder: Option<String>,
+    pub(crate) remaining: Option<Duration>,
+    pub(crate) fields: HashMap<String, String>,
+}
+
+/// The field of the `term` or `run` with this number.
+pub(crate) fn ring_field(ring: &str, number: u64) -> String {
+    format!("{ring}:{}", number % KEPT)
+}

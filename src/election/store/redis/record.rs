@@ -1,0 +1,167 @@
+//! Records on a Redis server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use redis::{Cmd, FromRedisValue, Value, cmd};
+
+use crate::clock::Instant;
+use crate::election::store::record::{RawRecord, RecordSession};
+use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
+
+const READ: &str = concat!(include_str!("scripts/prelude.lua"), include_str!("scripts/read_record.lua"));
+const WRITE: &str = concat!(include_str!("scripts/prelude.lua"), include_str!("scripts/write_record.lua"));
+
+const LEASE_PREFIX: &str = "taskrunner:leader:";
+const CALL_LIMIT: Duration = Duration::from_secs(2);
+/// How many groups are read in one round trip.
+const BATCH: usize = 100;
+
+static USAGE: Usage = Usage {
+    longest_reply: 4 << 20,
+    rights: &[
+        ("'scan'", "listing groups needs +scan"),
+        ("'cluster", "listing the groups of a cluster needs +cluster|slots"),
+        (
+            "can't run this command",
+            "the scripts need get, pttl, hmget and time, and to write also hset and hdel",
+        ),
+        (" key", "the user needs the keys ~taskrunner:leader:* and ~{taskrunner:leader:*"),
+    ],
+};
+
+pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
+    Ok(Box::new(RedisRecords { connection: endpoint.connection(&USAGE)?, is_cluster: endpoint.is_cluster() }))
+}
+
+struct RedisRecords {
+    connection: Connection,
+    is_cluster: bool,
+}
+
+impl RecordSession for RedisRecords {
+    fn read(
+        &mut self,
+        leases: &[String],
+        fields: &[String],
+        for_update: bool,
+    ) -> Vec<Result<RawRecord, CallError>> {
+        let mut records: Vec<Result<RawRecord, CallError>> = Vec::with_capacity(leases.len());
+        for batch in leases.chunks(if self.is_cluster { 1 } else { BATCH }) {
+            let mut request = Request::about(&batch[0]);
+            for lease in batch {
+                request.add(script(READ, lease).arg(u8::from(for_update)).arg(fields));
+            }
+            for reply in self.send(&request) {
+                records.push(self.parse_record(reply, fields));
+            }
+            // A server that does not answer would cost the time limit again for every batch.
+            if let Some(Err(error)) = records.last()
+                && error.outcome() != Outcome::Refused
+            {
+                let error = error.clone();
+                records.resize_with(leases.len(), || Err(error.clone()));
+                break;
+            }
+        }
+        records
+    }
+
+    fn write(
+        &mut self,
+        lease: &str,
+        token: u64,
+        revision: &str,
+        fields: &[(String, String)],
+    ) -> Result<bool, CallError> {
+        self.call(lease, script(WRITE, lease).arg(token).arg(revision).arg(fields))
+    }
+
+    fn leases(&mut self) -> Result<Vec<String>, CallError> {
+        let pattern = format!("*{LEASE_PREFIX}*");
+        let mut leases = BTreeSet::new();
+        for route in self.key_on_each_node()? {
+            if self.is_cluster {
+                // SCAN has no key and is never redirected, so this finds the node for it.
+                self.call::<Value>(&route, cmd("PTTL").arg(&route))?;
+            }
+            let mut cursor = "0".to_owned();
+            loop {
+                let keys: Vec<Vec<u8>>;
+                (cursor, keys) =
+                    self.call(&route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
+                leases.extend(keys.iter().filter_map(|key| lease_of(key)));
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        Ok(leases.into_iter().collect())
+    }
+}
+
+impl RedisRecords {
+    /// For each primary, a key that it serves and that an election's ACL allows.
+    fn key_on_each_node(&mut self) -> Result<Vec<String>, CallError> {
+        if !self.is_cluster {
+            return Ok(vec![LEASE_PREFIX.to_owned()]);
+        }
+        let ranges: Vec<Vec<Value>> = match self.call(LEASE_PREFIX, cmd("CLUSTER").arg("SLOTS")) {
+            // A sharded proxy has no such command, and scans all its shards itself.
+            Err(error) if error.to_string().contains(": ERR ") => return Ok(vec![LEASE_PREFIX.to_owned()]),
+            ranges => ranges?,
+        };
+        let mut nodes = BTreeMap::new();
+        for range in &ranges {
+            match &range[..] {
+                [Value::Int(first @ 0..16384), Value::Int(last), primary, ..] if first <= last => {
+                    nodes.insert(format!("{primary:?}"), *first..=*last);
+                }
+                _ => return Err(self.connection.unexpected_reply()),
+            }
+        }
+        let keys = (0..u32::MAX).map(|number| format!("{LEASE_PREFIX}{number}"));
+        let found = nodes
+            .values()
+            .filter_map(|slots| keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes())))));
+        Ok(found.collect())
+    }
+
+    fn parse_record(&self, reply: Reply, names: &[String]) -> Result<RawRecord, CallError> {
+        type Bytes = Option<Vec<u8>>;
+        let (time, holder, left, values): (Option<u64>, Bytes, i64, Vec<Bytes>) = self.parse(reply)?;
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        let fields = names.iter().zip(values).filter_map(|(name, value)| Some((name.clone(), text(value?))));
+        let remaining = u64::try_from(left).ok().map(Duration::from_millis);
+        Ok(RawRecord { time, holder: holder.map(text), remaining, fields: fields.collect() })
+    }
+
+    fn call<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
+        let reply = self.send(&Request::one(key, command)).pop().expect("one reply for each command");
+        self.parse(reply)
+    }
+
+    fn send(&mut self, request: &Request) -> Vec<Reply> {
+        let deadline = Deadline::new(Instant::now() + CALL_LIMIT, &self.connection.waker());
+        self.connection.call(request, &deadline)
+    }
+
+    fn parse<T: FromRedisValue>(&self, reply: Reply) -> Result<T, CallError> {
+        T::from_redis_value(reply?).map_err(|_| self.connection.unexpected_reply())
+    }
+}
+
+fn script(text: &str, lease: &str) -> Cmd {
+    let mut command = cmd("EVAL");
+    command.arg(text).arg(2).arg(lease).arg(format!("{{{lease}}}:term"));
+    command
+}
+
+/// The lease key, if this is a lease key or a term key.
+fn lease_of(key: &[u8]) -> Option<String> {
+    let key = str::from_utf8(key).ok()?;
+    let lease = key.strip_prefix('{').and_then(|key| key.strip_suffix("}:term")).unwrap_or(key);
+    let hash = lease.strip_prefix(LEASE_PREFIX)?;
+    (hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_alphanumeric())).then(|| lease.to_owned())
+}
