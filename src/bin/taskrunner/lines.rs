@@ -207,8 +207,13 @@ impl JsonObject {
 
     /// Adds a field whose value is JSON text already, so that its numbers are not changed.
     pub(crate) fn json(mut self, key: &'static str, value: Option<&str>) -> Self {
-        // JSON strings have no control characters, so all of them are white space between values.
-        let value = value.unwrap_or("null").replace(char::is_control, " ");
+        // JSON has U+0000 to U+001F only as white space, and the other control characters only in strings.
+        let printable = |character: char| match character {
+            ..' ' => " ".to_owned(),
+            _ if character.is_control() => format!("\\u{:04x}", u32::from(character)),
+            _ => character.to_string(),
+        };
+        let value: String = value.unwrap_or("null").chars().map(printable).collect();
         self.0.push_str(&format!(",{}:{value}", Value::from(key)));
         self
     }
