@@ -65,11 +65,11 @@ pub enum Operation {
     Release,
     /// Subscribing to release notifications.
     Subscribe,
-    /// Reading who holds the lease, or the last periodic run.
+    /// Reading who holds the lease, or a group's record.
     Look,
     /// Asking the leader to step down.
     Resign,
-    /// Recording a periodic run.
+    /// Recording a run or a due time.
     Record,
 }
 
@@ -159,8 +159,33 @@ impl Error {
     }
 
     pub(crate) fn not_leading(token: u64) -> Self {
-        let message = format!("the term with token {token} has ended; stop its work");
-        Self::new(ErrorKind::NotLeading, message)
+        Self::new(
+            ErrorKind::NotLeading,
+            format!("the term with token {token} has ended; {}", TermEnded(token)),
+        )
+        .with_source(TermEnded(token))
+    }
+
+    /// Whether an error of leader work only says that the term with this token has ended, however it was wrapped.
+    pub(crate) fn is_end_of_term(error: &(dyn StdError + 'static), token: u64) -> bool {
+        let mut causes = std::iter::successors(Some(error), |&error| error.source());
+        error.downcast_ref::<Self>().is_some_and(|error| error.kind == ErrorKind::NotLeading)
+            || causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
+    }
+
+    pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
+        let is_permanent = error.kind() == redis::ErrorKind::Parse
+            || !error.is_io_error()
+                && !matches!(error.code(), Some("READONLY" | "OOM" | "BUSY" | "NOREPLICAS"))
+                && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
+        let message = match error.code() {
+            Some("CROSSSLOT") => {
+                "the fenced write spans several slots; use Fence::by_key, and give all keys one hash tag"
+            }
+            _ => "the fenced write failed",
+        };
+        Self::new(if is_permanent { ErrorKind::Permanent } else { ErrorKind::Transient }, message)
+            .with_source(error)
     }
 
     /// The callback of this name, or the leader work, has panicked.
@@ -276,6 +301,19 @@ impl Error {
         Self::options(message).with_operation(operation)
     }
 }
+
+/// The source of a `NotLeading` error, with the term's token. Wrappers such as a boxed `anyhow::Error` hide the type of
+/// the error that they contain, but pass on its source.
+#[derive(Debug, PartialEq)]
+struct TermEnded(u64);
+
+impl fmt::Display for TermEnded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("stop its work")
+    }
+}
+
+impl StdError for TermEnded {}
 
 /// Lets calls that take a store also take a URL, whose conversion can fail.
 impl From<Infallible> for Error {

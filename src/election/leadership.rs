@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::panic::RefUnwindSafe;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 #[cfg(not(loom))]
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::clock::Instant;
 ///
 /// Every call compares the term's deadline with the clock, so no thread has to run for the term to end. The term can
 /// still end between a check and the effect of what you do after it: pass the [`token`](Self::token) to the resource that
-/// you change, and have that refuse older tokens.
+/// you change, and have that refuse older tokens. For Redis, [`Fence`](super::Fence) does that.
 ///
 /// Clones are cheap.
 #[derive(Clone)]
@@ -137,9 +137,44 @@ impl Leadership {
     pub fn step_down(&self) {
         (self.shared.step_down)(self.token);
     }
+
+    /// A term for unit tests of leader work. It needs no elector, store or thread, and lasts until
+    /// [`step_down`](Self::step_down), which ends it before returning.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::Leadership;
+    ///
+    /// let leadership = Leadership::for_test(7);
+    /// assert!(leadership.check().is_ok());
+    /// leadership.step_down();
+    /// assert!(leadership.check().is_err());
+    /// ```
+    #[must_use]
+    pub fn for_test(token: u64) -> Self {
+        let shared = Arc::new_cyclic(|shared: &Weak<SharedState>| {
+            let shared = Weak::clone(shared);
+            SharedState::new(move |_| _ = shared.upgrade().map(|shared| shared.end_term()))
+        });
+        let term = ProvenTerm {
+            token,
+            since: Instant::now(),
+            deadline: Instant::NEVER,
+            alive_at: None,
+            lost: bounded(0),
+        };
+        let leadership = shared.leadership_of(&term);
+        shared.lock().term = Some(term);
+        leadership
+    }
 }
 
 impl Leadership {
+    pub(crate) fn group(&self) -> Option<&Group> {
+        self.shared.group.as_ref()
+    }
+
     /// Notes that the leader work begins to run, or has ended.
     pub(crate) fn set_working(&self, works: bool) {
         if let Some(term) = self.shared.lock().term.as_mut().filter(|term| term.token == self.token) {

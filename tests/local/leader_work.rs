@@ -373,3 +373,47 @@ fn work_that_hangs_after_a_slow_callback_is_noticed_before_the_next_renewal() {
         .expect("good options");
     eventually(CAP, || (elector.status().counters.demotions > 0).then_some(()).ok_or("it still leads"));
 }
+
+#[test]
+fn the_end_of_its_own_term_is_no_failure_however_the_work_wraps_it() {
+    use anyhow::Context;
+    type Work = fn(&Leadership) -> anyhow::Result<()>;
+    let cases: [(Work, u64); 5] = [
+        (|term| Ok(term.check()?), 0),
+        (|term| term.check().context("page 3").context("the report"), 0),
+        (|term| Ok(term.check().map_err(std::io::Error::other)?), 0),
+        (|_| anyhow::bail!("the disk is full"), 1),
+        (
+            |_| {
+                let other = Leadership::for_test(1);
+                other.step_down();
+                Ok(other.check()?)
+            },
+            1,
+        ),
+    ];
+    for (case, (work, errors)) in cases.into_iter().enumerate() {
+        let builder = slow(&MemoryStore::new()).lead(move |leadership| {
+            leadership.lost().recv().expect_err("no message is ever sent");
+            Ok(work(&leadership)?)
+        });
+        let elector = builder.start().expect("good options");
+        leads(&elector);
+        elector.stop().expect("released");
+        assert_eq!(elector.status().counters.errors, errors, "case {case}");
+    }
+}
+
+#[test]
+fn a_leadership_for_tests_lasts_until_it_steps_down_and_then_wakes_its_work() {
+    let leadership = Leadership::for_test(7);
+    assert_eq!(leadership.token(), 7);
+    leadership.sleep(MS).expect("it lasts");
+    thread::scope(|scope| {
+        let work = scope.spawn(|| leadership.sleep(CAP));
+        leadership.step_down();
+        assert!(!leadership.is_valid());
+        assert!(leadership.lost().try_recv().is_err_and(|error| error.is_disconnected()));
+        assert_eq!(work.join().expect("no panic").expect_err("ended").kind(), ErrorKind::NotLeading);
+    });
+}

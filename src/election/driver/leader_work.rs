@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::callbacks::PromotionSignal;
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::election::error::{Error, ErrorKind};
+use crate::election::error::Error;
 use crate::election::leadership::Leadership;
 use crate::panics::caught;
 
@@ -16,6 +16,8 @@ use crate::panics::caught;
 ///
 /// `Ok(())` means that there is nothing more to do in this term, and the instance goes on leading. After an error it steps down
 /// and does not contend for one `wait`, so that another instance can try.
+///
+/// The error of [`Leadership::check`] is not a failure, even if `anyhow` or your own error type wraps it.
 pub type WorkResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 /// What is given to [`Builder::lead`](crate::election::Builder::lead).
@@ -68,7 +70,7 @@ impl LeaderWork {
             }
             leadership.set_working(true);
             guard.failure = match caught(|| work(leadership)) {
-                Ok(result) => failure(result),
+                Ok(result) => failure(result, guard.leadership.token()),
                 Err(panic) => Some(Error::panicked("the leader work", &panic)),
             };
         })?;
@@ -101,7 +103,7 @@ impl LeaderWork {
         leadership.set_working(true);
         let panic = "its message went on to the caller of run()";
         guard.failure = Some(Error::panicked("the leader work", panic));
-        guard.failure = failure(self.owner.run_as(ThreadRole::LeaderWork, || work(leadership)));
+        guard.failure = failure(self.owner.run_as(ThreadRole::LeaderWork, || work(leadership)), token);
         guard.wait();
         Ok(())
     }
@@ -122,10 +124,8 @@ impl LeaderWork {
 }
 
 /// Why the work has failed, if it has. That its term has ended is no failure.
-fn failure(result: WorkResult) -> Option<Error> {
-    let error = result.err()?;
-    let is_end = error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::NotLeading);
-    (!is_end).then(|| Error::work_failed(error))
+fn failure(result: WorkResult, token: u64) -> Option<Error> {
+    result.err().filter(|error| !Error::is_end_of_term(&**error, token)).map(Error::work_failed)
 }
 
 /// Reports to the driver that leader work has returned or panicked, when it is dropped.

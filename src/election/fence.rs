@@ -1,0 +1,157 @@
+//! Runs the user's Redis commands only while a term is current.
+
+use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
+
+use super::error::Error;
+use super::leadership::Leadership;
+use crate::log;
+
+const SCRIPT: &str = include_str!("store/redis/scripts/fenced_write.lua");
+
+/// Lua's stack holds about 8,000 values. A longer command would fail after the ones before it had run.
+const MOST_ARGUMENTS: usize = 7000;
+
+/// Runs Redis commands on your own connection, atomically and only while a term is current.
+///
+/// [The guide](crate::guide::fenced_writes) has an example and compares the two kinds of fence.
+#[derive(Clone, Debug)]
+pub struct Fence {
+    leadership: Leadership,
+    /// The key with the highest token. Without one, the lease decides.
+    key: Option<String>,
+}
+
+impl Fence {
+    /// A fence for data in the lease's database, and in a cluster also in its slot.
+    ///
+    /// No command runs after the term has lost the lease.
+    #[must_use]
+    pub fn by_lease(leadership: &Leadership) -> Self {
+        Self { leadership: leadership.clone(), key: None }
+    }
+
+    /// A fence for data on any server. `key` stores the highest token that has passed.
+    ///
+    /// No command runs after a later term has used the same key. The key must be in the data's slot, and must belong to
+    /// one group or shard alone.
+    #[must_use]
+    pub fn by_key(leadership: &Leadership, key: impl Into<String>) -> Self {
+        Self { leadership: leadership.clone(), key: Some(key.into()) }
+    }
+
+    /// Checks the fence and runs the commands in one script. Returns their replies as [`Pipeline::query`] does.
+    ///
+    /// `keys` lists the keys that the commands use, as for any Redis script. The call takes one round trip, and only
+    /// the connection's own timeouts limit it.
+    ///
+    /// # Errors
+    ///
+    /// - [`NotLeading`](super::ErrorKind::NotLeading) if the term has ended or the fence rejects it. No command has
+    ///   run, and an instance that still considered itself the leader steps down.
+    /// - [`Transient`](super::ErrorKind::Transient) if the connection failed or the server is unavailable. The commands
+    ///   may have run.
+    /// - [`Permanent`](super::ErrorKind::Permanent) if a command is invalid, or the replies do not convert to `T`. The
+    ///   first command that fails ends the script, and Redis does not undo the ones before it.
+    ///
+    /// An error of the `redis` crate is available as the [`source`](std::error::Error::source).
+    pub fn query<T: FromRedisValue>(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        keys: &[&str],
+        commands: &Pipeline,
+    ) -> Result<T, Error> {
+        self.leadership.check()?;
+        match self.script_call(keys, commands)?.query(connection).map_err(Error::fenced_write)? {
+            Value::Nil => Err(self.rejected()),
+            Value::Array(replies) if !commands.is_empty() => {
+                let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
+                commands.query(&mut Replay(replies)).map_err(Error::fenced_write)
+            }
+            reply => T::from_redis_value(reply).map_err(|error| Error::fenced_write(error.into())),
+        }
+    }
+
+    /// Like [`query`](Self::query), but discards the replies.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`query`](Self::query).
+    pub fn exec(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        keys: &[&str],
+        commands: &Pipeline,
+    ) -> Result<(), Error> {
+        self.query(connection, keys, commands)
+    }
+
+    fn script_call(&self, keys: &[&str], commands: &Pipeline) -> Result<Cmd, Error> {
+        let (mode, own_keys) = match (&self.key, self.leadership.group()) {
+            (Some(key), _) => ("key", vec![key.as_str()]),
+            (None, Some(group)) => ("lease", vec![group.lease(), group.term()]),
+            (None, None) => {
+                return Err(Error::options("a leadership made for a test has no lease; use Fence::by_key"));
+            }
+        };
+        let mut call = redis::cmd("EVAL");
+        call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
+        call.arg(mode).arg(self.leadership.token());
+        for command in commands.cmd_iter() {
+            let length = command.args_iter().len();
+            if !(1..=MOST_ARGUMENTS).contains(&length) {
+                return Err(Error::options(format!(
+                    "a fenced command has {length} arguments, but must have from 1 to {MOST_ARGUMENTS}"
+                )));
+            }
+            call.arg(length);
+            for argument in command.args_iter() {
+                let Arg::Simple(argument) = argument else {
+                    return Err(Error::options(
+                        "a fenced command cannot use cursor_arg; pass the cursor with arg",
+                    ));
+                };
+                call.arg(argument);
+            }
+        }
+        Ok(call)
+    }
+
+    /// The error ends the leader work quietly, so an instance that kept its lease would lead without working.
+    fn rejected(&self) -> Error {
+        let token = self.leadership.token();
+        if self.leadership.is_valid() {
+            let cause = match &self.key {
+                Some(key) => format!("{key:?} has a higher token; does another group or shard use that key?"),
+                None => "the lease is not there; for data in another database, use Fence::by_key".to_owned(),
+            };
+            log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
+            self.leadership.step_down();
+        }
+        Error::not_leading(token)
+    }
+}
+
+/// Hands the script's replies to the pipeline, which alone knows which of them the user has asked to ignore.
+struct Replay(Vec<Value>);
+
+impl ConnectionLike for Replay {
+    fn req_packed_commands(&mut self, _: &[u8], _: usize, _: usize) -> RedisResult<Vec<Value>> {
+        Ok(std::mem::take(&mut self.0))
+    }
+
+    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
+        Ok(self.0.pop().unwrap_or(Value::Nil))
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+
+    fn check_connection(&mut self) -> bool {
+        true
+    }
+
+    fn is_open(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,26 @@
+-- Runs commands if a term is current, and returns their replies. Otherwise returns nil.
+-- KEYS: lease and term, or else the key with the highest token; then the keys of the commands.
+-- ARGV: 'lease' or 'key', token; then each command as its length and its words.
+
+local token = ARGV[2]
+if ARGV[1] == 'lease' then
+  local term = redis.call('HMGET', KEYS[2], 'token', 'holder')
+  local holder = redis.call('GET', KEYS[1])
+  -- Parking a lease changes the holder and keeps the token.
+  if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then return false end
+else
+  local highest = redis.call('GET', KEYS[1]) or '0'
+  if not highest:match('^%d+$') then
+    return redis.error_reply('ERR the fence key holds something other than a token; give the fence a key of its own')
+  end
+  if tonumber(highest) > tonumber(token) then return false end
+  if highest ~= token then redis.call('SET', KEYS[1], token) end
+end
+
+local replies, at = {}, 3
+while at <= #ARGV do
+  local last = at + ARGV[at]
+  replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, last))
+  at = last + 1
+end
+return replies
