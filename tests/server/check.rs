@@ -1,14 +1,17 @@
 //! What `RedisStore::check` and `taskrunner check` find on a server.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
 use taskrunner::election::{Finding, RedisStore, Strict};
+use taskrunner::runner::TaskRunner;
 
 use crate::logins::{rights, set_user};
 use crate::support::command_line::{fails, nowhere, taskrunner};
-use crate::support::electors::{CAP, MS, builder, key_of, leads, long_lease, term_of};
-use crate::support::{Replicas, Reply, Server, eventually, unique_group};
+use crate::support::electors::{CAP, MS, builder, follows, key_of, leads, long_lease, term_of};
+use crate::support::warnings::warnings;
+use crate::support::{Replicas, Reply, Server, eventually, in_own_process, unique_group};
 
 /// A server that keeps leases in a restart.
 const SAFE: [&str; 2] = ["--appendonly", "yes"];
@@ -39,7 +42,10 @@ fn a_safe_server_has_no_problem_and_neither_it_nor_the_election_notices_the_chec
     assert_eq!(server.command(&["DBSIZE"]), Reply::Int(0));
     let elector = long_lease(&server.url(), &group).start().expect("good options");
     let leadership = leads(&elector);
-    let term = || server.command(&["HGETALL", &format!("{{{}}}:term", elector.key())]);
+    let term = || {
+        let fields = server.command(&["HGETALL", &term_of(elector.key())]);
+        fields.list().chunks(2).map(|field| format!("{field:?}")).collect::<BTreeSet<_>>()
+    };
     let before = term();
     for _ in 0..100 {
         assert_eq!(problems(&server.url(), &group), [""; 0]);
@@ -182,4 +188,52 @@ fn the_command_fails_in_one_line_where_redis_does_not_answer() {
     server.thaw();
     server.command(&["REPLICAOF", "127.0.0.1", "1"]);
     assert!(ask(&server.url(), 1).contains("primary"));
+}
+
+#[test]
+fn a_sharded_server_that_does_not_say_so_is_found() {
+    // Without HELLO, a cluster node with all slots looks like a sharded proxy.
+    let server = Server::configured("cluster-enabled yes\nrename-command HELLO \"\"\n", &SAFE);
+    let slots: Vec<_> = (0..16384).map(|slot| slot.to_string()).collect();
+    let add: Vec<_> = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str)).collect();
+    assert_eq!(server.command(&add).text(), "OK");
+    eventually(CAP, || {
+        server.command(&["CLUSTER", "INFO"]).text().find("cluster_state:ok").ok_or("it is down")
+    });
+    one_problem(&server.url(), "proxy", &["sharding: ", "CROSSSLOT", "redis-cluster://"]);
+    assert_eq!(problems(&server.url().replace("redis:", "redis-cluster:"), "proxy"), [""; 0]);
+}
+
+#[test]
+fn a_process_warns_once_for_each_server_that_evicts() {
+    in_own_process(|| {
+        let logged = warnings();
+        let new_warnings = || std::mem::take(&mut *logged.lock().expect("no panic"));
+        let with = |limit, policy| Server::with(&["--maxmemory", limit, "--maxmemory-policy", policy]);
+        let elect = |url: &str| {
+            let leader = long_lease(url, "evict").start().expect("good options");
+            leads(&leader);
+            follows(&long_lease(url, "evict").start().expect("good options"));
+            new_warnings()
+        };
+        assert_eq!(elect(&with("0", "allkeys-lru").url()), [""; 0]);
+        assert_eq!(elect(&with("100mb", "noeviction").url()), [""; 0]);
+
+        let volatile = with("100mb", "volatile-lru");
+        set_user(&volatile, "svc", &rights());
+        assert_eq!(elect(&volatile.url().replace("//", "//svc:svc@")), [""; 0], "this user may not ask");
+        let found = elect(&volatile.url());
+        assert!(
+            matches!(&found[..], [it] if it.contains("volatile-lru") && it.contains("noeviction")),
+            "{found:?}"
+        );
+
+        let cache = with("100mb", "allkeys-lru");
+        let _runner = TaskRunner::builder(&cache.url(), "shop").start().expect("good options");
+        let found = eventually(CAP, || {
+            new_warnings().into_iter().find(|it| it.contains("allkeys-lru")).ok_or("none")
+        });
+        assert!(found.contains("delayed tasks"), "{found}");
+        assert_eq!(elect(&cache.url()), [""; 0]);
+    });
 }

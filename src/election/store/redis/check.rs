@@ -19,7 +19,7 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `rights`, `writes`, `lease`, `info`, `eviction`, `persistence` or `replicas`. Later versions may have others.
+    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence` or `replicas`. Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
@@ -115,6 +115,12 @@ impl RedisStore {
         } else if lacking.is_empty() {
             findings.push(Finding::good("rights", "this user has all that an election needs"));
         }
+        if !self.endpoint.is_cluster() && session.refuses_two_slots(&group, &deadline) {
+            let text =
+                "this server is sharded (CROSSSLOT): elections work, but most of the task queue does not";
+            let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
+            findings.push(Finding::problem("sharding", text, advice));
+        }
         // The last leader's settings, also if nobody leads now.
         let settings = session.call(&group, cmd("HMGET").arg(group.term()).arg("replicas"), &deadline);
         let replicas: Vec<Option<String>> =
@@ -131,6 +137,13 @@ impl RedisSession {
         let lease = group.lease();
         let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
         self.call(group, cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
+    }
+
+    /// Whether a script may not use keys of two slots, as behind a sharded proxy that calls itself standalone.
+    fn refuses_two_slots(&mut self, group: &Group, deadline: &Deadline) -> bool {
+        let keys = ["a", "b"].map(|tag| format!("{}:check:{{{tag}}}", group.lease()));
+        let reply = self.call(group, cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys), deadline);
+        reply.is_err_and(|error| error.to_string().contains("CROSSSLOT"))
     }
 
     /// Sends one command to the server that has the group.
