@@ -78,6 +78,19 @@ impl Measurements {
     }
 }
 
+/// Renders gauges (name, help, value) of a group.
+pub(crate) fn render_gauges<'a>(
+    group: &str,
+    gauges: impl Iterator<Item = (&'a str, &'a str, f64)>,
+) -> String {
+    let mut text = MetricsText { text: String::new(), group: escaped(group) };
+    for (name, help, value) in gauges {
+        text.family(name, "gauge", help);
+        text.sample(name, "", value);
+    }
+    text.text
+}
+
 /// Counts values by their size.
 #[derive(Clone, Debug)]
 struct Histogram<const N: usize> {

@@ -10,8 +10,10 @@ use super::error::{Error, ErrorKind, Operation};
 use super::key::{Group, InstanceId};
 use super::leadership::Leadership;
 use super::options::RenewErrorPolicy;
+use super::record::{RunLog, RunOutcome};
 use super::store::{Action, Answer, CallError, Deadline, ErrorClass, LeaseOperation, LeaseStore, Session};
 use crate::clock::Instant;
+use crate::log;
 
 /// How long one call to the store may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -29,6 +31,8 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// There are no fixed slots. A run is skipped if a successful one was requested less than half a period before it, or after
 /// it. So the instances may start up to half a period apart.
+///
+/// The run and its outcome appear in the group's [`history`](super::history).
 ///
 /// # Errors
 ///
@@ -58,6 +62,7 @@ pub fn once_per(
     if let Some(past) = run.past_run()? {
         return Ok(Some(past));
     }
+    let runs = RunLog::open(store, group)?;
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.clone(), group).renew_error(RenewErrorPolicy::Retry).start()?;
     let (mut work, mut result) = (Some(work), None);
@@ -65,7 +70,7 @@ pub fn once_per(
         if let Some(work) = work.take() {
             result = Some(match run.past_run() {
                 Ok(None) => {
-                    let done = work(&leadership);
+                    let done = run_recorded(&runs, &leadership, work);
                     // First, because work that loses its leadership returns an error of its own.
                     leadership
                         .check()
@@ -81,6 +86,26 @@ pub fn once_per(
         Ok(())
     });
     result.unwrap_or_else(|| Err(ended.err().unwrap_or_else(Error::stopped)))
+}
+
+/// Runs the work even if it cannot be recorded. Its error is not stored, because it may contain secrets.
+fn run_recorded(
+    runs: &RunLog,
+    leadership: &Leadership,
+    work: impl FnOnce(&Leadership) -> WorkResult,
+) -> WorkResult {
+    let run = runs.start(leadership, None);
+    leadership.check()?;
+    let result = work(leadership);
+    let outcome = match &result {
+        _ if !leadership.is_valid() => RunOutcome::Interrupted,
+        Ok(()) => RunOutcome::Succeeded,
+        Err(_) => RunOutcome::Failed,
+    };
+    if let Err(error) = run.and_then(|run| runs.finish(&run, outcome, "")) {
+        log::warn!("the history lacks the outcome of a run: {error}");
+    }
+    result
 }
 
 /// A request to do something once in a period. [`once_per`] does all of these steps.

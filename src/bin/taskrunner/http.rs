@@ -2,6 +2,8 @@
 //!
 //! One thread serves all clients and waits for none of them, so that slow ones hold up nobody.
 
+mod job_metrics;
+
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -9,8 +11,9 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use job_metrics::JobMetrics;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use taskrunner::election::{Elector, Role};
+use taskrunner::election::{Elector, Role, RunLog};
 
 use crate::lines::{JsonObject, one_line, unix_us};
 use crate::output::{CliError, io_error};
@@ -33,7 +36,16 @@ pub(crate) struct HttpServer {
 }
 
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.
-pub(crate) struct BoundAddress(TcpListener);
+pub(crate) struct BoundAddress {
+    listener: TcpListener,
+    runs: Option<RunLog>,
+}
+
+/// What the responses report on.
+struct Subject {
+    elector: Arc<Elector>,
+    job: JobMetrics,
+}
 
 impl BoundAddress {
     pub(crate) fn new(address: &str) -> Result<Self, CliError> {
@@ -43,17 +55,23 @@ impl BoundAddress {
             if address.ends_with(":0") {
                 log::warn!("--http: port 0 picks any free port; listening on {}", listener.local_addr()?);
             }
-            Ok(Self(listener))
+            Ok(Self { listener, runs: None })
         };
         bind().map_err(|error: io::Error| {
             CliError::Usage(format!("--http: cannot listen on {address:?}: {error}"))
         })
     }
 
+    /// Adds the job's last success and next due time to `/metrics`.
+    pub(crate) fn with_runs(self, runs: RunLog) -> Self {
+        Self { runs: Some(runs), ..self }
+    }
+
     pub(crate) fn serve(self, elector: Arc<Elector>) -> Result<HttpServer, CliError> {
         let start = || {
             let (stop, stopped) = UnixStream::pair()?;
-            let serve = move || serve(&self.0, &stopped, &elector);
+            let job = self.runs.map(JobMetrics::watch).transpose()?.unwrap_or_default();
+            let serve = move || serve(&self.listener, &stopped, &Subject { elector, job });
             let thread = thread::Builder::new().name("tr-http".to_owned()).spawn(serve)?;
             Ok(HttpServer { stop: Some(stop), thread: Some(thread) })
         };
@@ -69,7 +87,7 @@ impl Drop for HttpServer {
     }
 }
 
-fn serve(listener: &TcpListener, stop: &UnixStream, elector: &Elector) {
+fn serve(listener: &TcpListener, stop: &UnixStream, subject: &Subject) {
     // The oldest first.
     let mut clients: Vec<HttpClient> = Vec::new();
     loop {
@@ -86,7 +104,7 @@ fn serve(listener: &TcpListener, stop: &UnixStream, elector: &Elector) {
             return;
         }
         let mut is_ready = ready[2..].iter();
-        clients.retain_mut(|client| !is_ready.next().expect("one for each client") || client.go_on(elector));
+        clients.retain_mut(|client| !is_ready.next().expect("one for each client") || client.go_on(subject));
         // Those who are here already come first, so this takes only a limited number of new ones at a time.
         for _ in 0..MAX_CLIENTS {
             match listener.accept().and_then(|(stream, _)| HttpClient::new(stream)) {
@@ -123,14 +141,14 @@ impl HttpClient {
     }
 
     /// Does the next step. Returns whether there is another one.
-    fn go_on(&mut self, elector: &Elector) -> bool {
-        match self.step(elector) {
+    fn go_on(&mut self, subject: &Subject) -> bool {
+        match self.step(subject) {
             Ok(goes_on) => goes_on,
             Err(error) => matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
         }
     }
 
-    fn step(&mut self, elector: &Elector) -> io::Result<bool> {
+    fn step(&mut self, subject: &Subject) -> io::Result<bool> {
         let mut part = [0; 4096];
         match &mut self.answer {
             Some(answer) if !answer.is_empty() => {
@@ -146,9 +164,9 @@ impl HttpClient {
             None => {
                 let read = self.stream.read(&mut part)?;
                 self.request.extend_from_slice(&part[..read]);
-                self.answer = answer(&self.request, elector);
+                self.answer = answer(&self.request, subject);
                 // An answer about the leadership must not wait.
-                if self.answer.is_some() { self.step(elector) } else { Ok(read > 0) }
+                if self.answer.is_some() { self.step(subject) } else { Ok(read > 0) }
             }
         }
     }
@@ -167,7 +185,7 @@ impl Response {
 }
 
 /// The answer to a request, or `None` if the request is not complete yet.
-fn answer(request: &[u8], elector: &Elector) -> Option<Vec<u8>> {
+fn answer(request: &[u8], subject: &Subject) -> Option<Vec<u8>> {
     let mut headers = [httparse::EMPTY_HEADER; 100];
     let mut parsed = httparse::Request::new(&mut headers);
     let Response { status, content_type, body } = match parsed.parse(request) {
@@ -181,7 +199,7 @@ fn answer(request: &[u8], elector: &Elector) -> Option<Vec<u8>> {
         }
         Ok(httparse::Status::Complete(_)) => {
             let path = parsed.path.and_then(|path| path.split('?').next()).unwrap_or_default();
-            answer_path(path, elector)
+            answer_path(path, subject)
         }
     };
     let body = redact(body);
@@ -194,7 +212,7 @@ fn answer(request: &[u8], elector: &Elector) -> Option<Vec<u8>> {
     Some((head + body).into_bytes())
 }
 
-fn answer_path(path: &str, elector: &Elector) -> Response {
+fn answer_path(path: &str, Subject { elector, job }: &Subject) -> Response {
     match path {
         "/" => Response { status: "200 OK", content_type: "application/json", body: state(elector) + "\n" },
         // Compared with the clock now, not when the request came in.
@@ -208,7 +226,7 @@ fn answer_path(path: &str, elector: &Elector) -> Response {
         },
         "/metrics" => {
             let content_type = "text/plain; version=0.0.4";
-            Response { status: "200 OK", content_type, body: elector.metrics() }
+            Response { status: "200 OK", content_type, body: elector.metrics() + &job.text() }
         }
         _ => Response::text("404 Not Found", "there are /, /leader, /livez and /metrics"),
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
 use crate::election::kind::GroupKind;
+use crate::election::measurements::render_gauges;
 use crate::election::status::{Inspection, Leader};
 use crate::election::store::record::{KEPT, RawRecord, ring_field};
 use crate::election::store::strict::PARKED_PREFIX;
@@ -41,6 +42,21 @@ impl GroupStatus {
     #[must_use]
     pub fn has_succeeded_within(&self, max_age: Duration) -> bool {
         self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
+    }
+
+    /// The last success and the next due time, in the text format of Prometheus.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let success = (
+            "taskrunner_job_last_success_timestamp_seconds",
+            "When the last successful run on any instance ended, or 0.",
+            self.last_success.map_or(0.0, seconds),
+        );
+        let due = self.next_due.map(|due| {
+            ("taskrunner_job_next_due_timestamp_seconds", "When the next run is due.", seconds(due))
+        });
+        render_gauges(self.name.as_ref().unwrap_or(&self.lease.key), [success].into_iter().chain(due))
     }
 }
 
@@ -107,7 +123,8 @@ impl RawRecord {
     }
 
     pub(super) fn now(&self) -> SystemTime {
-        self.time.map_or_else(SystemTime::now, |time| UNIX_EPOCH + Duration::from_micros(time))
+        let local = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok();
+        UNIX_EPOCH + Duration::from_micros(self.time.or_else(local).unwrap_or(0))
     }
 
     /// The token of the term that holds the lease.

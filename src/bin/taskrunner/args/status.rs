@@ -1,6 +1,9 @@
-//! The options of `taskrunner status`.
+//! The options of `taskrunner status`, `history` and `groups`.
 
-use super::GroupOptions;
+use std::time::Duration;
+
+use super::values::duration;
+use super::{GroupOptions, RedisOptions};
 use crate::lines::Format;
 
 #[derive(clap::Args)]
@@ -12,6 +15,30 @@ pub(crate) struct StatusOptions {
     #[arg(long)]
     pub(crate) check: bool,
 
+    /// With --check: require a successful run within this time instead of a leader
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "check")]
+    pub(crate) max_age: Option<Duration>,
+
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct HistoryOptions {
+    #[command(flatten)]
+    pub(crate) target: GroupOptions,
+
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct GroupsOptions {
+    #[command(flatten)]
+    pub(crate) server: RedisOptions,
+
     /// Output format
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
     pub(crate) format: Format,
@@ -19,9 +46,10 @@ pub(crate) struct StatusOptions {
 
 pub(super) const NOTES: &str = "\
 The holder of the lease is the leader. A Go TaskRunner leader has no token.
+Times are in UTC, by the Redis server's clock.
 
 Exit status:
-  0  success, even if there is no leader
+  0  success, even if there is no leader or no such group
   1  Redis error or timeout (2 s), or the output could not be written
   2  invalid option or URL
-  3  there is no leader (with --check)";
+  3  --check failed: there is no leader, or no success within --max-age";

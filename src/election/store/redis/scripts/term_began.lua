@@ -6,7 +6,7 @@ local function record_term(token, since, id)
   redis.call('HSET', KEYS[2], 'name', name, 'kind', kind)
   if kind == 'shards' then return end
   local last = redis.call('HMGET', KEYS[2], 'terms', 'token', 'since', 'holder')
-  local count = tonumber(last[1]) or 0
+  local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
   local function append(...)
     count = count + 1
     redis.call('HSET', KEYS[2], 'terms', text(count), 'term:' .. count % 50, table.concat({...}, ' '))

@@ -1,0 +1,45 @@
+//! `taskrunner groups`: the groups on a server.
+
+use std::io::Write;
+
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, groups};
+
+use crate::args::GroupsOptions;
+use crate::lines::Format;
+use crate::output::{CliError, election_error, print, report};
+use crate::record::{instance_name, span, status_json, table, until_due};
+
+pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), CliError> {
+    let found = groups(&options.server.store()?).map_err(|error| election_error(&error))?;
+    if found.is_empty() {
+        report("there are no groups on this server");
+        return Ok(());
+    }
+    let lines = match options.format {
+        Format::Json => found.iter().map(status_json).collect(),
+        Format::Text => table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
+    };
+    lines.into_iter().try_for_each(|line| print(out, line))
+}
+
+fn row(status: &GroupStatus) -> [String; 5] {
+    let GroupStatus { lease, kind, now, .. } = status;
+    let last_run = match (&status.last_run, status.last_success) {
+        (Some(run), _) if run.outcome == RunOutcome::Running => {
+            Some(format!("running for {}", span(run.started_at, *now)))
+        }
+        (Some(run), _) => {
+            Some(format!("{} {} ago", run.outcome, span(run.ended_at.unwrap_or(run.started_at), *now)))
+        }
+        (None, Some(success)) => Some(format!("succeeded {} ago", span(success, *now))),
+        (None, None) => (*kind == Some(GroupKind::Job)).then(|| "never".to_owned()),
+    };
+    let cells = [
+        Some(status.name.as_ref().unwrap_or(&lease.key).clone()),
+        kind.map(|kind| kind.to_string()),
+        lease.leader.as_ref().map(|leader| instance_name(&leader.id).to_owned()),
+        last_run,
+        status.next_due.map(|due| until_due(due, *now)),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}

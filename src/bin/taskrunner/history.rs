@@ -1,0 +1,77 @@
+//! `taskrunner history`: a group's recent terms and runs.
+
+use std::cmp::Reverse;
+use std::io::Write;
+use std::time::SystemTime;
+
+use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
+
+use crate::args::HistoryOptions;
+use crate::lines::{Format, JsonObject, unix_us};
+use crate::output::{CliError, election_error, print, report};
+use crate::record::{NO_SUCH_GROUP, instance_name, outcome, run_json, span, table, timestamp};
+
+enum HistoryEntry {
+    Term(TermRecord),
+    Run(RunRecord),
+}
+
+pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), CliError> {
+    let found =
+        history(&options.target.store()?, &options.target.group).map_err(|error| election_error(&error))?;
+    let runs = found.runs.into_iter().map(HistoryEntry::Run);
+    let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();
+    if entries.is_empty() {
+        report(if found.status.exists { "this group has no recorded terms or runs" } else { NO_SUCH_GROUP });
+        return Ok(());
+    }
+    // Tokens grow even if the clock is set back. The sort is stable, so a term's runs stay above it.
+    entries.sort_by_key(|entry| Reverse(entry.token()));
+    let lines = match options.format {
+        Format::Json => entries.iter().map(HistoryEntry::json).collect(),
+        Format::Text => {
+            let rows = entries.iter().map(|entry| entry.row(found.status.now));
+            table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows)
+        }
+    };
+    lines.into_iter().try_for_each(|line| print(out, line))
+}
+
+impl HistoryEntry {
+    fn token(&self) -> u64 {
+        match self {
+            Self::Term(term) => term.token,
+            Self::Run(run) => run.token,
+        }
+    }
+
+    fn json(&self) -> String {
+        match self {
+            Self::Run(run) => run_json(run),
+            Self::Term(term) => JsonObject::new("type", "term")
+                .field("instance", term.instance.as_str())
+                .field("token", term.token)
+                .field("started_us", unix_us(term.started_at))
+                .field("ended_us", term.ended_at.map(unix_us))
+                .field("reason", term.end.map(TermEnd::as_str))
+                .end(),
+        }
+    }
+
+    fn row(&self, now: SystemTime) -> [String; 5] {
+        let (kind, instance, start, end, result) = match self {
+            Self::Term(term) => {
+                let end = if term.end.is_none() { Some(now) } else { term.ended_at };
+                let result = term.end.map_or_else(|| "leading".to_owned(), |end| end.to_string());
+                ("term", &term.instance, term.started_at, end, result)
+            }
+            Self::Run(run) => {
+                let end = if run.outcome == RunOutcome::Running { Some(now) } else { run.ended_at };
+                let due = run.due.map(|due| format!(", due {}", timestamp(due))).unwrap_or_default();
+                ("run", &run.instance, run.started_at, end, outcome(run) + &due)
+            }
+        };
+        let duration = end.map_or_else(|| "-".to_owned(), |end| span(start, end));
+        [timestamp(start), kind.to_owned(), instance_name(instance).to_owned(), duration, result]
+    }
+}

@@ -1,0 +1,93 @@
+//! Text and JSON that `status`, `history` and `groups` share.
+
+use std::time::{Duration, SystemTime};
+
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord};
+
+use crate::lines::{JsonObject, UtcTime, one_line, unix_us};
+
+pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
+
+pub(crate) fn status_json(status: &GroupStatus) -> String {
+    let leader = status.lease.leader.as_ref();
+    JsonObject::new("group", status.name.as_deref())
+        .field("key", status.lease.key.as_str())
+        .field("holder", leader.map(|leader| leader.id.as_str()))
+        .field("token", leader.and_then(|leader| leader.token))
+        .field("remaining_ms", status.lease.remaining.and_then(|it| u64::try_from(it.as_millis()).ok()))
+        .field("exists", status.exists)
+        .field("kind", status.kind.map(GroupKind::as_str))
+        .field("now_us", unix_us(status.now))
+        .field("since_us", status.leader_since.map(unix_us))
+        .json("last_run", status.last_run.as_ref().map(run_json).as_deref())
+        .field("last_success_us", status.last_success.map(unix_us))
+        .field("last_due_us", status.last_due.map(unix_us))
+        .field("next_due_us", status.next_due.map(unix_us))
+        .end()
+}
+
+pub(crate) fn run_json(run: &RunRecord) -> String {
+    JsonObject::new("type", "run")
+        .field("instance", run.instance.as_str())
+        .field("token", run.token)
+        .field("started_us", unix_us(run.started_at))
+        .field("ended_us", run.ended_at.map(unix_us))
+        .field("due_us", run.due.map(unix_us))
+        .field("outcome", run.outcome.as_str())
+        .field("detail", run.detail.as_str())
+        .end()
+}
+
+/// For example `failed (exit status 3)`.
+pub(crate) fn outcome(run: &RunRecord) -> String {
+    match (run.outcome, &*run.detail) {
+        (RunOutcome::Abandoned, "") => "abandoned (its term ended without a result)".to_owned(),
+        (outcome, "") => outcome.to_string(),
+        (outcome, detail) => format!("{outcome} ({detail})"),
+    }
+}
+
+/// The instance's name, or its id if it has none.
+pub(crate) fn instance_name(id: &str) -> &str {
+    id.rsplit_once('/').map_or(id, |(name, _)| name)
+}
+
+/// RFC 3339, in whole seconds.
+pub(crate) fn timestamp(time: SystemTime) -> String {
+    format!("{:.19}Z", UtcTime(unix_us(time)).to_string())
+}
+
+/// The time between two moments, in at most two units.
+pub(crate) fn span(from: SystemTime, to: SystemTime) -> String {
+    let span = to.duration_since(from).unwrap_or(Duration::ZERO);
+    match span.as_secs() {
+        0 => format!("{}ms", span.as_millis()),
+        seconds @ 1..60 => format!("{seconds}s"),
+        seconds @ 60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        seconds @ 3600..86400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
+        seconds => format!("{}d {}h", seconds / 86400, seconds / 3600 % 24),
+    }
+}
+
+pub(crate) fn until_due(due: SystemTime, now: SystemTime) -> String {
+    if due < now { format!("{} ago", span(due, now)) } else { format!("in {}", span(now, due)) }
+}
+
+/// Aligns rows under a header, and escapes control characters.
+pub(crate) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Vec<String> {
+    /// A longer cell shifts only its own row.
+    const WIDEST: usize = 60;
+    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter().map(|row| row[column].chars().count().min(WIDEST)).max().unwrap_or(0)
+    });
+    let line = |row: &[String; N]| {
+        let cells: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  ")).collect();
+        cells.trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
