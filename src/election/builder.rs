@@ -14,17 +14,16 @@ use super::driver::{
 use super::elector::{Elector, ElectorThreads};
 use super::error::Error;
 use super::event::Demotion;
-use super::key::{Group, InstanceId};
+use super::identity::Identity;
+use super::key::Group;
 use super::kind::GroupKind;
 use super::leadership::{Leadership, SharedState};
 use super::options::{Options, RenewErrorPolicy, Strict};
+use super::status::Leader;
 use super::store::LeaseStore;
-use super::store::strict::PARKED_PREFIX;
 
 /// The number of the only election that an elector's driver runs.
 const ELECTION: u64 = 0;
-/// The longest instance name, in bytes. Every answer about the leader contains it.
-const LONGEST_NAME: usize = 256;
 
 /// Configures an [`Elector`]; made by [`Elector::builder`].
 ///
@@ -34,7 +33,8 @@ pub struct Builder {
     store: Result<Box<dyn LeaseStore>, Error>,
     group: String,
     kind: GroupKind,
-    name: Option<String>,
+    identity: Identity,
+    is_candidate: bool,
     options: Options,
     callbacks: ElectionCallbacks,
     leader_work: Option<WorkFunction>,
@@ -43,7 +43,16 @@ pub struct Builder {
 impl Builder {
     pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
         let (options, callbacks) = (Options::default(), ElectionCallbacks::default());
-        Self { store, group, kind: GroupKind::Election, name: None, options, callbacks, leader_work: None }
+        Self {
+            store,
+            group,
+            kind: GroupKind::Election,
+            identity: Identity::default(),
+            is_candidate: true,
+            options,
+            callbacks,
+            leader_work: None,
+        }
     }
 
     /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
@@ -104,7 +113,25 @@ impl Builder {
     ///
     /// Defaults to no name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
+        self.identity.name = Some(name.into());
+        self
+    }
+
+    /// Text that others read in [`Leader::metadata`] while this instance leads, such as its address. At most 1,024
+    /// bytes. It is stored in Redis and appears in debug logs, so it must not contain secrets.
+    ///
+    /// Defaults to none.
+    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.identity.metadata = Some(metadata.into());
+        self
+    }
+
+    /// Whether this instance contends from the start. With `false`, it only follows the leader until
+    /// [`Elector::set_candidate`] is called.
+    ///
+    /// Defaults to `true`.
+    pub fn candidate(mut self, is_candidate: bool) -> Self {
+        self.is_candidate = is_candidate;
         self
     }
 
@@ -237,6 +264,17 @@ impl Builder {
         self
     }
 
+    /// Sets a callback that is called once for each term that this instance learns of, including its own and the one in
+    /// progress at the start. It runs on the same thread as [`on_promote`](Self::on_promote).
+    ///
+    /// A short term can go unnoticed. To learn when there is no leader, use [`Elector::events`] or [`Elector::status`].
+    ///
+    /// Defaults to no callback.
+    pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
+        self.callbacks.on_new_leader = Some(Box::new(callback));
+        self
+    }
+
     /// Sets a callback for errors; see [`on_promote`](Self::on_promote).
     ///
     /// Defaults to no callback.
@@ -255,14 +293,14 @@ impl Builder {
         self.leader_work.is_some()
     }
 
-    /// Checks the timing options and the instance's name as [`start`](Self::start) does, without contacting the store.
+    /// Checks the timing options, name and metadata as [`start`](Self::start) does, without contacting the store.
     ///
     /// # Errors
     ///
     /// [`Permanent`](super::ErrorKind::Permanent) if one is invalid.
     pub fn validate(&self) -> Result<(), Error> {
         self.options.check()?;
-        self.name.as_deref().map_or(Ok(()), check_name)
+        self.identity.check()
     }
 
     /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
@@ -276,10 +314,7 @@ impl Builder {
     pub fn start(self) -> Result<Elector, Error> {
         let timing = self.options.check()?;
         let group = Group::new(&self.group)?.with_kind(self.kind);
-        if let Some(name) = &self.name {
-            check_name(name)?;
-        }
-        let id = InstanceId::random(self.name.as_deref())?;
+        let id = self.identity.new_id()?;
         let owner = ElectorId::new();
         let driver = Driver::start(owner, self.store?)?;
         let lookups = driver.lookups().clone();
@@ -303,7 +338,7 @@ impl Builder {
             let commands = commands.clone();
             Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
         };
-        driver.add(Election::new(
+        let election = Election::new(
             ELECTION,
             group.clone(),
             id.clone(),
@@ -311,7 +346,8 @@ impl Builder {
             Arc::clone(&shared),
             senders,
             leader_work.clone(),
-        ))?;
+        );
+        driver.add(election.candidate(self.is_candidate))?;
         driver.close();
         let threads = ElectorThreads { driver: Some(driver), callbacks: callbacks_thread };
         Ok(Elector {
@@ -335,24 +371,8 @@ impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder")
             .field("group", &self.group)
-            .field("name", &self.name)
+            .field("name", &self.identity.name)
             .field("options", &self.options)
             .finish_non_exhaustive()
     }
-}
-
-fn check_name(name: &str) -> Result<(), Error> {
-    // The id is the name, a slash and a random part.
-    if format!("{name}/").starts_with(PARKED_PREFIX) {
-        return Err(Error::options(
-            "the instance's name must not be hold, or begin with hold/, which marks a parked lease",
-        ));
-    }
-    if name.is_empty() || name.len() > LONGEST_NAME || name.chars().any(char::is_control) {
-        return Err(Error::options(format!(
-            "the instance's name has {} bytes; it must have from 1 to {LONGEST_NAME}, and no control characters",
-            name.len(),
-        )));
-    }
-    Ok(())
 }

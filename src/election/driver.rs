@@ -17,7 +17,7 @@
 //! machine ends the term.
 //!
 //! A driver can run many elections over the same threads, so that one process can contend for many groups at the price of
-//! one. An [`Elector`](super::Elector) has a single election; the shards of a group, which come later, will be many.
+//! one. An [`Elector`](super::Elector) has a single election; [`Shards`](super::Shards) has one for each shard.
 
 mod callbacks;
 mod commands;
@@ -29,6 +29,7 @@ mod listener;
 #[cfg(test)]
 mod tests;
 mod thread;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-pub(crate) use callbacks::{ElectionCallbacks, PromotionSignal};
+pub(crate) use callbacks::{ElectionCallbacks, ON_ERROR, PromotionSignal};
 pub(crate) use commands::{Command, Commands, ElectionId, Subscriber};
 pub(crate) use election::Election;
 pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
@@ -45,11 +46,13 @@ pub use leader_work::WorkResult;
 pub(crate) use leader_work::{LeaderWork, WorkFunction};
 use thread::CountGuard;
 pub(crate) use thread::{ElectorId, Thread, ThreadRole};
+pub(crate) use warnings::Warnings;
 
 use super::error::Error;
+use super::key::Group;
 use super::machine::{Input, Moment};
 use super::status::Inspection;
-use super::store::{Answer, LeaseOperation, LeaseStore, ListenerEvent, Session};
+use super::store::{Action, Answer, LeaseOperation, LeaseStore, ListenerEvent, Session};
 use crate::clock::Instant;
 use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
 use election::StoreOrder;
@@ -58,6 +61,9 @@ use listener::ListenerThread;
 
 /// How many messages may wait for the driver. Senders wait if there are more.
 const INBOX: usize = 1024;
+
+/// The most operations in one pipeline. Each carries its script, so this bounds the memory of a request.
+const LARGEST_BATCH: usize = 512;
 
 /// How often to look whether a slow subscriber reads again: nothing else says so.
 const LAG_CHECK: Duration = Duration::from_millis(100);
@@ -68,6 +74,12 @@ pub(crate) enum Message {
     /// No further election will come: end with the last one.
     Close,
     Command(ElectionId, Command),
+    /// Stop all elections.
+    StopAll,
+    /// Answer, to show that all earlier messages have been handled.
+    Ping(Sender<()>),
+    /// Listen on this group's channel. Without the permission, try again after this time.
+    Watch(Group, Duration, Box<Watcher>),
     /// The results of the batch that this I/O thread executed.
     Answers {
         io: ElectionId,
@@ -77,6 +89,27 @@ pub(crate) enum Message {
     IoCrashed,
     /// What the listener received, or why release notifications are not received any more.
     Listener(Result<ListenerEvent, CallError>),
+}
+
+/// Called with `Ok` when a notification has arrived or may have been missed, and with `Err` when the subscription is
+/// refused. It runs on the driver's thread, so it must not wait.
+type Watcher = dyn Fn(Result<(), CallError>) + Send;
+
+/// Reaches a driver as a whole, from any thread.
+pub(crate) struct DriverHandle(Inbox<Message>);
+
+impl DriverHandle {
+    /// Whether the driver has handled all earlier messages within the limit.
+    pub(crate) fn ping(&self, limit: Duration) -> bool {
+        let (until, (done, answer)) = (Instant::now() + limit, bounded(1));
+        self.0.send_timeout(Message::Ping(done), limit).is_ok()
+            && answer.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok()
+    }
+
+    /// Stops all elections, unless the driver's inbox is full.
+    pub(crate) fn try_stop_all(&self) {
+        self.0.send_timeout(Message::StopAll, Duration::ZERO).ok();
+    }
 }
 
 pub(crate) struct NewElection {
@@ -137,10 +170,25 @@ impl Driver {
         })
     }
 
+    pub(crate) fn handle(&self) -> DriverHandle {
+        DriverHandle(self.inbox.clone())
+    }
+
+    /// Passes the notifications of `group` to `watcher`. The elections of this driver then get none.
+    pub(crate) fn watch(&self, group: Group, retry_after: Duration, watcher: Box<Watcher>) {
+        self.inbox.send(Message::Watch(group, retry_after, watcher)).ok();
+    }
+
+    /// Stops all elections, and lets the threads end with the last one.
+    pub(crate) fn stop_all(&self) {
+        self.inbox.send(Message::StopAll).ok();
+        self.close();
+    }
+
     /// Begins an election. Only the first one cannot fail, since its threads run already.
     pub(crate) fn add(&self, election: Election) -> Result<(), Error> {
         let number = election.number();
-        let io = match self.store.spreads_groups() && number != 0 {
+        let io = match self.store.spreads_groups() && number != 0 && !election.group().is_shard() {
             true => {
                 let session = self.store.open().map_err(Error::session)?;
                 Some(IoThread::start(self.elector, number, session, &self.inbox, &self.others)?)
@@ -252,6 +300,7 @@ struct Loop {
     ending: Vec<Thread>,
     listener: ListenerThread,
     is_listening: bool,
+    watcher: Option<Box<Watcher>>,
     elections: BTreeMap<ElectionId, Election>,
     /// When each election wants to be called, in the order of time.
     alarms: BTreeSet<(Instant, ElectionId)>,
@@ -270,6 +319,7 @@ impl Loop {
             ending: Vec::new(),
             listener,
             is_listening: false,
+            watcher: None,
             elections: BTreeMap::new(),
             alarms: BTreeSet::new(),
             lagging: BTreeSet::new(),
@@ -294,6 +344,7 @@ impl Loop {
         }
         // Nobody may wait to send something to this thread while it waits for them.
         drop(self.messages);
+        drop(self.waiting);
         // Without a sender of batches a thread ends. The deadline of its last batch is near.
         let threads: Vec<_> = self.io.into_values().map(|io| io.thread).chain(self.ending).collect();
         self.listener.end();
@@ -313,12 +364,21 @@ impl Loop {
             Message::Add(new) => {
                 let NewElection { election, io } = *new;
                 let number = election.number();
-                self.listener.add(election.group(), election.wait());
+                if self.watcher.is_none() {
+                    self.listener.add(election.group(), election.wait());
+                }
                 self.io.extend(io.map(|io| (number, io)));
                 self.elections.insert(number, election);
                 self.alarms.insert((Instant::now(), number));
             }
             Message::Close => self.is_closed = true,
+            Message::StopAll => self.call_all(&Input::Stop),
+            // The caller may have timed out.
+            Message::Ping(done) => _ = done.try_send(()),
+            Message::Watch(group, retry_after, watcher) => {
+                self.listener.add(&group, retry_after);
+                self.watcher = Some(watcher);
+            }
             Message::Command(number, Command::Look { done }) => {
                 // If it has stopped, dropping the sender says so.
                 if let Some(election) = self.elections.get(&number) {
@@ -349,8 +409,15 @@ impl Loop {
                 self.is_listening = true;
                 // The first time, too: a release may have come after the first attempt and before this.
                 self.call_all(&Input::NotificationsRestored);
+                if let Some(watcher) = &self.watcher {
+                    watcher(Ok(()));
+                }
             }
             Message::Listener(Ok(ListenerEvent::Released { lease, token })) => {
+                if let Some(watcher) = &self.watcher {
+                    watcher(Ok(()));
+                    return true;
+                }
                 let is_its = |(_, election): &(&ElectionId, &Election)| election.group().lease() == lease;
                 let numbers: Vec<_> =
                     self.elections.iter().filter(is_its).map(|(number, _)| *number).collect();
@@ -359,7 +426,10 @@ impl Loop {
             Message::Listener(Err(error)) => {
                 // A missing right stays missing until somebody learns of it. All else passes, or fails the operations, too.
                 if (error.class(), error.outcome()) == (ErrorClass::Permanent, Outcome::Refused) {
-                    self.elections.values_mut().for_each(|election| election.subscribe_failed(error.clone()));
+                    match &self.watcher {
+                        Some(watcher) => watcher(Err(error)),
+                        None => self.elections.values_mut().for_each(|it| it.subscribe_failed(error.clone())),
+                    }
                 }
                 if std::mem::take(&mut self.is_listening) {
                     self.call_all(&Input::NotificationsLost);
@@ -410,7 +480,9 @@ impl Loop {
             self.lagging.insert(number);
         }
         if election.has_stopped() {
-            self.listener.remove(election.group());
+            if self.watcher.is_none() {
+                self.listener.remove(election.group());
+            }
             self.elections.remove(&number);
             // The first one may serve elections that have none of their own.
             if number != 0
@@ -419,8 +491,6 @@ impl Loop {
                 self.ending.retain(|thread| !thread.has_ended());
                 self.ending.push(io.thread);
             }
-            // Nothing is sent in its name any more. Who asked something learns it from the drop.
-            self.waiting.retain(|operation| operation.election != number);
         } else {
             self.alarms.insert((election.wake_at(), number));
         }
@@ -459,12 +529,22 @@ impl Loop {
 
     /// Gives the I/O threads that are free what has been waiting for them.
     fn dispatch(&mut self) {
+        if self.io.values().all(|io| io.current.is_some()) {
+            return;
+        }
+        // Nothing is sent in the name of a stopped election. A waiting caller learns that from the drop.
+        self.waiting.retain(|operation| self.elections.contains_key(&operation.election));
+        if self.waiting.len() > LARGEST_BATCH {
+            // Taking over many shards must not cost this instance those that it holds.
+            self.waiting.sort_by_key(|it| !matches!(it.operation.action, Action::Renew { .. }));
+        }
         let now = Instant::now();
         let mut late = Vec::new();
         let mut batches: BTreeMap<ElectionId, Vec<QueuedOperation>> = BTreeMap::new();
         for operation in std::mem::take(&mut self.waiting) {
             let io = if self.io.contains_key(&operation.election) { operation.election } else { 0 };
-            if self.io[&io].current.is_some() {
+            let is_full = batches.get(&io).is_some_and(|batch| batch.len() == LARGEST_BATCH);
+            if is_full || self.io[&io].current.is_some() {
                 self.waiting.push(operation);
             } else if operation.until <= now {
                 late.push(operation);

@@ -23,11 +23,11 @@ use crate::clock::Instant;
 use crate::log;
 
 /// How much longer a call may take than the time limits that it adds up: a busy machine wakes threads late.
-const SLACK: Duration = Duration::from_millis(500);
+pub(super) const SLACK: Duration = Duration::from_millis(500);
 /// How long the elector's thread may take to answer that it goes on.
-const PING_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a thread that has nothing left to do may take to end.
-const THREAD_END_LIMIT: Duration = Duration::from_millis(100);
+pub(super) const THREAD_END_LIMIT: Duration = Duration::from_millis(100);
 
 /// One instance of a group. It tries to win the group's lease, and leads while it can prove that it holds the lease.
 ///
@@ -275,6 +275,25 @@ impl Elector {
     pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
         let (done, answer) = bounded(1);
         self.commands.send(Command::StepDown { pause, done });
+        self.wait_for_release(&answer)
+    }
+
+    /// Drains this instance, or makes it a candidate again.
+    ///
+    /// With `false`, it hands over as by [`step_down`](Self::step_down), blocking for as long, and does not contend until
+    /// this is called with `true`. Meanwhile it keeps track of the leader. With `true`, the call does not wait for the
+    /// store, and never takes the lease from a leader.
+    ///
+    /// # Errors
+    ///
+    /// As [`step_down`](Self::step_down). The instance is drained even if its lease could not be released.
+    pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        let (done, answer) = bounded(1);
+        self.commands.send(Command::SetCandidate { is_candidate, done: Some(done) });
+        self.wait_for_release(&answer)
+    }
+
+    fn wait_for_release(&self, answer: &Receiver<Result<(), Error>>) -> Result<(), Error> {
         if matches!(self.owner.role_of_caller(), Some(ThreadRole::Engine | ThreadRole::LeaderWork)) {
             return Ok(());
         }

@@ -71,6 +71,8 @@ pub enum Operation {
     Resign,
     /// Recording a run or a due time.
     Record,
+    /// Updating this instance's membership in a sharded group.
+    Register,
 }
 
 impl Operation {
@@ -86,6 +88,7 @@ impl Operation {
             Self::Look => "look",
             Self::Resign => "resign",
             Self::Record => "record",
+            Self::Register => "register",
         }
     }
 }
@@ -284,6 +287,7 @@ impl Error {
             Operation::Look => "look up the leader of",
             Operation::Resign => "ask the leader to step down in",
             Operation::Record => "record the run of",
+            Operation::Register => "update the membership of",
         };
         Self::new(error.class().into(), format!("could not {action} group {group:?}"))
             .with_operation(operation)

@@ -49,6 +49,28 @@ impl Group {
         &self.name
     }
 
+    /// One shard of this group. All shards are in the group's cluster slot, so their operations can share a pipeline.
+    pub(crate) fn shard(&self, shard: &str) -> Self {
+        let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
+        let (name, term) = (format!("{}/{shard}", self.name), format!("{lease}:term"));
+        Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Shards }
+    }
+
+    pub(crate) fn is_shard(&self) -> bool {
+        self.kind == GroupKind::Shards
+    }
+
+    /// The key of the record of the instances that share this group's shards.
+    pub(crate) fn membership(&self) -> String {
+        format!("{{{}}}:shards", self.lease)
+    }
+
+    /// A group without a lease, whose notification channel announces changes of the membership record. The hash tag
+    /// keeps a listener on the cluster node that has the shards.
+    pub(crate) fn membership_changes(&self) -> Self {
+        Self { lease: format!("taskrunner:leader:{}", self.membership()).into(), ..self.clone() }
+    }
+
     /// The key of the lease. Its value is the id of the instance that holds it.
     pub(crate) fn lease(&self) -> &str {
         &self.lease
@@ -60,17 +82,24 @@ impl Group {
     }
 }
 
-/// `taskrunner:leader:` and the name's SHA-1 in base32 (RFC 4648). 20 bytes need no padding.
 fn lease_key(group: &str) -> String {
-    let digest = Sha1::digest(group.as_bytes());
-    format!("taskrunner:leader:{}", base32::encode(Rfc4648 { padding: false }, &digest))
+    format!("taskrunner:leader:{}", digest(group))
+}
+
+/// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding.
+pub(crate) fn digest(text: &str) -> String {
+    base32::encode(Rfc4648 { padding: false }, &Sha1::digest(text.as_bytes()))
 }
 
 /// The id of one instance: 16 random bytes in base32, with the instance's name and a slash before them if it has a name.
 ///
 /// Every start of an elector draws a new id. So if a lease has this id, this very instance has won it.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct InstanceId(Arc<str>);
+#[derive(Clone, Default)]
+pub(crate) struct InstanceId {
+    id: Arc<str>,
+    /// What the instance publishes while it leads. It never changes, and comparisons ignore it.
+    metadata: Option<Arc<str>>,
+}
 
 impl InstanceId {
     /// Draws a new id.
@@ -80,32 +109,48 @@ impl InstanceId {
             .try_fill_bytes(&mut bytes)
             .map_err(|e| Error::system("could not draw an instance id from the system's random source", e))?;
         let id = base32::encode(Rfc4648 { padding: true }, &bytes);
-        Ok(Self(match name {
-            Some(name) => format!("{name}/{id}").into(),
-            None => id.into(),
-        }))
+        Ok(match name {
+            Some(name) => Self::from(&*format!("{name}/{id}")),
+            None => Self::from(&*id),
+        })
+    }
+
+    pub(crate) fn with_metadata(self, metadata: Option<&str>) -> Self {
+        Self { metadata: metadata.map(Arc::from), ..self }
+    }
+
+    pub(crate) fn metadata(&self) -> Option<&str> {
+        self.metadata.as_deref()
     }
 
     pub(crate) fn as_str(&self) -> &str {
-        &self.0
+        &self.id
     }
 }
 
+impl PartialEq for InstanceId {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Eq for InstanceId {}
+
 impl From<&str> for InstanceId {
     fn from(id: &str) -> Self {
-        Self(id.into())
+        Self { id: id.into(), metadata: None }
     }
 }
 
 impl fmt::Display for InstanceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.id)
     }
 }
 
 impl fmt::Debug for InstanceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
+        fmt::Debug::fmt(&self.id, f)
     }
 }
 

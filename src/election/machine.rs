@@ -78,6 +78,8 @@ pub(crate) enum Input {
     RenewedTooLate,
     /// The user gives up leadership and does not contend for `pause`.
     StepDown { pause: Duration },
+    /// Switches contention on or off. Switching it off ends the present term.
+    SetCandidate(bool),
     /// The user ends the election.
     Stop,
 }
@@ -128,6 +130,21 @@ pub(crate) struct UnreleasedLease {
     pub(crate) error: Option<CallError>,
 }
 
+/// What an instance is doing about a lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// It is not a candidate, and holds nothing.
+    #[default]
+    Idle,
+    Contending,
+    /// It leads, or its term has ended and the lease is not released yet.
+    Holding,
+    /// The lease is gone, but the leader work still runs.
+    Overrunning,
+    /// It may not contend for now, after an error or a step-down.
+    Paused,
+}
+
 /// One election of one instance.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -158,6 +175,11 @@ pub(crate) struct Machine {
     cooldown_until: Instant,
     /// This instance does not contend until then, whatever happens.
     pause_until: Instant,
+    is_candidate: bool,
+    /// Whether it keeps track of the leader while it may not contend.
+    tracks_leader: bool,
+    /// How many looks have found no lease since the leader last changed.
+    vacant_looks: u32,
     leader: Option<Leader>,
     /// Set by a stop: the election ends by then.
     stop_by: Option<Instant>,
@@ -255,10 +277,27 @@ impl Machine {
             restored_in_flight: false,
             cooldown_until: now.at,
             pause_until: now.at,
+            is_candidate: true,
+            tracks_leader: true,
+            vacant_looks: 0,
             leader: None,
             stop_by: None,
             timing,
         }
+    }
+
+    /// Sets whether a new election starts as a candidate.
+    pub(crate) fn start_as_candidate(&mut self, is_candidate: bool) {
+        self.is_candidate = is_candidate;
+    }
+
+    /// Makes a new election that of a shard, which sends nothing unless it is made a candidate.
+    ///
+    /// The instance may have had an earlier election for this shard, and the store refuses attempt numbers that do not
+    /// grow. So they start at the instance's uptime in microseconds.
+    pub(crate) fn start_as_shard(&mut self, uptime: Duration) {
+        (self.is_candidate, self.tracks_leader) = (false, false);
+        self.attempt = u64::try_from(uptime.as_micros()).unwrap_or(0);
     }
 
     /// Takes one input and appends the effects that follow from it.
@@ -284,6 +323,7 @@ impl Machine {
             Input::WorkReturned { token, has_failed } => self.work_returned(now, token, has_failed, out),
             Input::RenewedTooLate => self.end_term(now, Reason::Expired, out),
             Input::StepDown { pause } => self.step_down(now, pause, out),
+            Input::SetCandidate(is_candidate) => self.set_candidate(now, is_candidate, out),
             Input::Stop => self.stop(now, out),
         }
         self.advance(now, out);
@@ -317,6 +357,18 @@ impl Machine {
     pub(crate) fn holds_no_lease(&self) -> bool {
         let may_win = self.in_flight.as_ref().is_some_and(|request| request.action != Action::Look);
         matches!(self.phase, Phase::Following { .. } | Phase::Stopped) && !may_win
+    }
+
+    pub(crate) fn activity(&self, now: Instant) -> Activity {
+        match &self.phase {
+            Phase::Releasing(term) if !term.may_hold_lease => Activity::Overrunning,
+            Phase::Leading(_) | Phase::Releasing(_) => Activity::Holding,
+            Phase::Stopped => Activity::Idle,
+            Phase::Following { .. } if !self.holds_no_lease() => Activity::Contending,
+            Phase::Following { .. } if now < self.resumes_at() => Activity::Paused,
+            Phase::Following { .. } if self.is_candidate => Activity::Contending,
+            Phase::Following { .. } => Activity::Idle,
+        }
     }
 
     /// Whether a release notification with this token says nothing new: this instance sent it, or has led since.
@@ -372,6 +424,19 @@ impl Machine {
         self.end_term(now, Reason::SteppedDown, out);
         self.pause_until = self.pause_until.max(now.at + pause);
         self.shorten_request(now, out);
+    }
+
+    fn set_candidate(&mut self, now: Moment, is_candidate: bool, out: &mut Vec<Effect>) {
+        if mem::replace(&mut self.is_candidate, is_candidate) == is_candidate {
+            return;
+        }
+        if is_candidate {
+            self.ask_soon(now);
+            // The answer to a look in flight must not postpone the first attempt.
+            self.notified_in_flight = self.asks_as_follower();
+        } else {
+            self.step_down(now, Duration::ZERO, out);
+        }
     }
 
     fn stop(&mut self, now: Moment, out: &mut Vec<Effect>) {
@@ -432,13 +497,16 @@ impl Machine {
         self.release_possible_win(now);
         // A release that is finished can lead right to the next attempt, so it comes first.
         self.advance_release(now, out);
-        let contends_from = self.contends_from();
+        let (contends_from, resumes_at) = (self.contends_from(), self.resumes_at());
         match &mut self.phase {
             Phase::Following { next } if self.in_flight.is_none() && now.at >= *next => {
                 if now.at >= contends_from {
                     self.attempt += 1;
                     let action = Action::Acquire { attempt: self.attempt, floor: self.highest_token };
                     self.send(now, action, now.at + self.timing.call_limit, out);
+                } else if !self.tracks_leader {
+                    // The end of a pause changes the activity, so it needs a tick.
+                    *next = if now.at < resumes_at { resumes_at } else { Instant::NEVER };
                 } else if now.at + SHORT_PAUSE >= contends_from {
                     // The attempt will soon say who leads, so there is no need to look.
                     *next = contends_from;
@@ -458,7 +526,7 @@ impl Machine {
     /// An instance that is not going to contend releases what an unanswered acquire may have won.
     fn release_possible_win(&mut self, now: Moment) {
         let is_idle = matches!(self.phase, Phase::Following { .. }) && self.in_flight.is_none();
-        if is_idle && self.may_have_won && (self.stop_by.is_some() || now.at < self.pause_until) {
+        if is_idle && self.may_have_won && !self.wants_lease(now) {
             self.may_have_won = false;
             self.phase = Phase::Releasing(Releasing::new(UNKNOWN_TOKEN, now.at, now.at + self.timing.ttl));
         }
@@ -548,7 +616,15 @@ impl Machine {
         self.stop_by.map_or(until, |by| by.min(until))
     }
 
+    fn wants_lease(&self, now: Moment) -> bool {
+        self.is_candidate && self.stop_by.is_none() && now.at >= self.pause_until
+    }
+
     fn contends_from(&self) -> Instant {
+        if self.is_candidate { self.resumes_at() } else { Instant::NEVER }
+    }
+
+    fn resumes_at(&self) -> Instant {
         self.cooldown_until.max(self.pause_until)
     }
 
@@ -662,7 +738,7 @@ impl Machine {
             out.push(Effect::TokenFarAhead { token, by: ahead });
         }
         let deadline = self.deadline(sent_at);
-        if now.at >= deadline || now.at < self.pause_until || self.stop_by.is_some() {
+        if now.at >= deadline || !self.wants_lease(now) {
             // Won too late, or no longer wanted: the lease is released, and no listener hears of it.
             self.phase = Phase::Releasing(Releasing::new(token, now.at, sent_at + self.timing.ttl));
             return;
@@ -680,8 +756,7 @@ impl Machine {
             error: None,
         });
         out.push(Effect::Promoted { token, sent_at, deadline });
-        let id = self.id.as_str().to_owned();
-        self.set_leader(Some(Leader { id, token: Some(token) }), out);
+        self.set_leader(Some(Leader::new(&self.id, Some(token))), out);
     }
 
     fn look_answered(
@@ -697,6 +772,7 @@ impl Machine {
                 let next = match &answer {
                     _ if may_be_outdated => self.soon_after_release(now),
                     Answer::Held(holding) => self.expiry(now, sent_at, holding) + self.jitter(now),
+                    _ if !self.is_candidate => now.at + self.pause_while_vacant(),
                     _ => now.at + self.timing.wait,
                 };
                 self.failures = 0;
@@ -708,6 +784,13 @@ impl Machine {
                 out.push(failed(Operation::Look, error));
             }
         }
+    }
+
+    /// Nothing announces a win, and a successor usually wins within moments. So looks are frequent at first.
+    fn pause_while_vacant(&mut self) -> Duration {
+        let doubled = SHORT_PAUSE.saturating_mul(1 << self.vacant_looks.min(30));
+        self.vacant_looks = self.vacant_looks.saturating_add(1);
+        doubled.min(self.timing.wait).min(self.timing.renewal_interval())
     }
 
     fn back_off(&mut self, now: Moment, error: &CallError) {
@@ -851,9 +934,9 @@ impl Machine {
         if holding.is_parked() {
             return self.set_leader(None, out);
         }
-        let leader = Leader { id: holding.holder.as_str().to_owned(), token: holding.token };
+        let leader = holding.leader();
         let is_new = self.leader.as_ref() != Some(&leader);
-        if is_new && holding.token.is_some() && holding.strict != self.timing.strict {
+        if is_new && self.is_candidate && holding.token.is_some() && holding.strict != self.timing.strict {
             let (holder, strict) = (holding.holder, holding.strict);
             out.push(Effect::StrictMismatch { operation, holder, strict });
         }
@@ -867,9 +950,12 @@ impl Machine {
         // Another instance's lease ended, and no notification came: that instance crashed, or the connection is dead.
         // A Go instance has no token, and never sends a notification.
         let last = self.leader.as_ref().filter(|last| last.id != self.id.as_str());
-        if last.and_then(|last| last.token).is_some_and(|token| token != self.last_notified_token) {
+        let was_missed =
+            last.and_then(|last| last.token).is_some_and(|token| token != self.last_notified_token);
+        if was_missed && self.tracks_leader {
             out.push(Effect::Resubscribe);
         }
+        self.vacant_looks = 0;
         self.leader.clone_from(&leader);
         out.push(Effect::LeaderChanged(leader));
     }
@@ -963,6 +1049,18 @@ impl Machine {
     fn soon_after_release(&self, now: Moment) -> Instant {
         let pause = if now.at < self.contends_from() { SHORT_PAUSE } else { Duration::ZERO };
         now.at + pause + self.timing.jitter.mul_f64(now.dice * now.dice)
+    }
+}
+
+impl Leader {
+    fn new(id: &InstanceId, token: Option<u64>) -> Self {
+        Self { id: id.as_str().to_owned(), token, metadata: id.metadata().map(str::to_owned) }
+    }
+}
+
+impl HeldLease {
+    pub(crate) fn leader(&self) -> Leader {
+        Leader::new(&self.holder, self.token)
     }
 }
 

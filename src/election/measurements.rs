@@ -46,12 +46,32 @@ impl Measurements {
         self.lease_left.observe(left.as_secs_f64() / ttl.as_secs_f64());
     }
 
+    /// Adds the measurements of another election.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.transient_failures += other.transient_failures;
+        self.permanent_failures += other.permanent_failures;
+        self.round_trips.add(&other.round_trips);
+        self.lease_left.add(&other.lease_left);
+    }
+
     /// In the text format of Prometheus.
     pub(crate) fn render(&self, group: &str, status: &Status) -> String {
-        let mut text = MetricsText { text: String::new(), group: escaped(group) };
         // The name, the label and the values are those of client-go.
-        text.family("leader_election_master_status", "gauge", "Whether this instance leads: 1 or 0.");
-        text.sample("leader_election_master_status", "", u8::from(status.token.is_some()));
+        let leads = usize::from(status.token.is_some());
+        self.render_with(
+            group,
+            status,
+            &[("leader_election_master_status", "Whether this instance leads: 1 or 0.", leads)],
+        )
+    }
+
+    /// Renders these gauges (name, help, value), and then the metrics that electors and shards have in common.
+    pub(crate) fn render_with(&self, group: &str, status: &Status, gauges: &[(&str, &str, usize)]) -> String {
+        let mut text = MetricsText { text: String::new(), group: escaped(group) };
+        for (name, help, value) in gauges {
+            text.family(name, "gauge", help);
+            text.sample(name, "", value);
+        }
         text.family("leader_election_terms_total", "counter", "Terms in which this instance has led.");
         text.sample("leader_election_terms_total", "", status.counters.promotions);
         text.family("leader_election_renewals_total", "counter", "Successful renewals of the lease.");
@@ -104,6 +124,12 @@ struct Histogram<const N: usize> {
 impl<const N: usize> Histogram<N> {
     fn new(bounds: [f64; N]) -> Self {
         Self { bounds, counts: [0; N], count: 0, sum: 0.0 }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(count, other)| *count += other);
+        self.count += other.count;
+        self.sum += other.sum;
     }
 
     fn observe(&mut self, value: f64) {

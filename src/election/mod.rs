@@ -9,15 +9,18 @@ mod driver;
 mod elector;
 mod error;
 mod event;
+mod identity;
 mod key;
 mod kind;
 mod leadership;
 mod machine;
 mod measurements;
 pub(crate) mod names;
+mod observer;
 mod options;
 mod periodic;
 mod record;
+mod shards;
 mod status;
 mod store;
 mod term;
@@ -39,11 +42,13 @@ pub use event::{Demotion, Event, Reason};
 pub(crate) use key::{Group, InstanceId};
 pub use kind::GroupKind;
 pub use leadership::Leadership;
+pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
 pub use record::{
     GroupStatus, History, RunLog, RunOutcome, RunRecord, TermEnd, TermRecord, group_status, groups, history,
 };
+pub use shards::{ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, inspect_shards};
 pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign};
 #[cfg(feature = "tls")]
 pub use store::Tls;

@@ -87,6 +87,8 @@ pub struct Leader {
     pub id: String,
     /// The term's token. Instances of the Go version have no token.
     pub token: Option<u64>,
+    /// What the leader published with [`Builder::metadata`](super::Builder::metadata).
+    pub metadata: Option<String>,
 }
 
 impl Leader {
@@ -164,7 +166,7 @@ pub fn resign(store: &impl LeaseStore, group: &str) -> Result<Option<Leader>, Er
     let answer = session.execute_one(question, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
     match inspection(&group, Ok(answer))?.leader {
-        Some(Leader { id, token: None }) => {
+        Some(Leader { id, token: None, .. }) => {
             let message = format!(
                 "{id}, which leads group {:?}, is an instance of the Go version and cannot be asked to step down; \
                  stop it instead",
@@ -187,7 +189,7 @@ pub(crate) fn inspection(group: &Group, result: Result<Answer, CallError>) -> Re
     let key = group.lease().to_owned();
     match result {
         Ok(Answer::Held(holding)) => {
-            let leader = Leader { id: holding.holder.as_str().to_owned(), token: holding.token };
+            let leader = holding.leader();
             let leader = Some(leader).filter(|_| !holding.is_parked());
             Ok(Inspection { key, leader, remaining: holding.remaining })
         }

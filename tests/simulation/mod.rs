@@ -23,6 +23,7 @@ mod plan;
 mod random;
 mod replicas;
 mod server;
+mod shards;
 mod stories;
 mod switchover;
 mod world;

@@ -8,10 +8,11 @@ use super::{Command, Commands};
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event, Reason};
 use crate::election::leadership::Leadership;
+use crate::election::status::Leader;
 use crate::panics::caught;
 
 /// The error callback's name in errors.
-const ON_ERROR: &str = "on_error";
+pub(crate) const ON_ERROR: &str = "on_error";
 
 /// When to report that leader work waits for a callback.
 const LONG_CALLBACK: Duration = Duration::from_secs(5);
@@ -29,7 +30,7 @@ impl PromotionSignal {
         Self { sender, receiver }
     }
 
-    fn set(&self, token: u64) {
+    pub(crate) fn set(&self, token: u64) {
         self.receiver.try_recv().ok();
         self.sender.try_send(token).ok();
     }
@@ -60,11 +61,15 @@ pub(crate) struct ElectionCallbacks {
     pub(crate) on_promote: Option<Box<dyn FnMut(Leadership) + Send>>,
     pub(crate) on_demote: Option<Box<dyn FnMut(Demotion) + Send>>,
     pub(crate) on_error: Option<Box<dyn FnMut(Error) + Send>>,
+    pub(crate) on_new_leader: Option<Box<dyn FnMut(Leader) + Send>>,
 }
 
 impl ElectionCallbacks {
     pub(crate) fn is_empty(&self) -> bool {
-        self.on_promote.is_none() && self.on_demote.is_none() && self.on_error.is_none()
+        self.on_promote.is_none()
+            && self.on_demote.is_none()
+            && self.on_error.is_none()
+            && self.on_new_leader.is_none()
     }
 
     /// Calls the callbacks in the order of the events, until the elector has ended.
@@ -73,6 +78,7 @@ impl ElectionCallbacks {
     /// promotion that was reported is followed by a demotion.
     pub(crate) fn run(mut self, events: &Receiver<Event>, commands: &Commands, promotion: &PromotionSignal) {
         let mut promoted: Option<u64> = None;
+        let mut announced: Option<Leader> = None;
         for event in events {
             match event {
                 Event::Promoted(leadership) if promoted != Some(leadership.token()) => {
@@ -91,6 +97,10 @@ impl ElectionCallbacks {
                     if let Some(token) = promoted.take() {
                         call("on_demote", self.on_demote.as_mut(), Demotion { token, ..demotion }, commands);
                     }
+                }
+                Event::LeaderChanged(Some(leader)) if announced.as_ref() != Some(&leader) => {
+                    announced = Some(leader.clone());
+                    call("on_new_leader", self.on_new_leader.as_mut(), leader, commands);
                 }
                 // A panic of the error callback is not reported to itself, or that would never end.
                 Event::Error(error) if !error.is_panic_of(ON_ERROR) => {

@@ -22,6 +22,8 @@ pub(crate) enum Command {
     Subscribe(Subscriber),
     /// Give leadership up, and report when the lease is released.
     StepDown { pause: Duration, done: Sender<Result<(), Error>> },
+    /// Switch contention on or off, and report when that has taken effect.
+    SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
     /// Give this term up.
     EndTerm { token: u64 },
     /// Ask for permission to run leader work for this term on the caller's thread.

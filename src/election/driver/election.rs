@@ -8,20 +8,18 @@ use crossbeam_channel::Sender;
 use super::commands::{Command, ElectionId};
 use super::events::EventSenders;
 use super::leader_work::LeaderWork;
+use super::warnings::Warnings;
 use crate::clock::Instant;
 use crate::election::error::{Error, ErrorKind, Operation};
 use crate::election::event::{Demotion, Event, Reason};
 use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::{Leadership, SharedState};
-use crate::election::machine::{Effect, Input, Machine, Moment, UnreleasedLease};
+use crate::election::machine::{Activity, Effect, Input, Machine, Moment, UnreleasedLease};
 use crate::election::options::{RenewErrorPolicy, Timing};
 use crate::election::status::{Inspection, Role, inspection, look};
 use crate::election::store::strict::Strictness;
 use crate::election::store::{Action, Answer, CallError, LeaseOperation};
-use crate::log::{self, WarningLimit};
-
-/// Errors that come closer together belong to one outage of the store.
-const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
+use crate::log;
 
 /// One election of one instance.
 pub(crate) struct Election {
@@ -45,9 +43,13 @@ pub(crate) struct Election {
     work_runs: bool,
     /// How the last release ended.
     outcome: Result<(), Error>,
-    warnings: WarningLimit<(Option<Operation>, ErrorKind)>,
+    warnings: Warnings,
+    /// For a shard: its last activity, and the function that reports a new one.
+    activity: Option<(Activity, Box<ActivityReport>)>,
     has_stopped: bool,
 }
+
+type ActivityReport = dyn Fn(Activity) + Send;
 
 /// What an election asks of the threads that talk to the store.
 pub(super) enum StoreOrder {
@@ -92,10 +94,23 @@ impl Election {
             sent_at: now.at,
             work_runs: false,
             outcome: Ok(()),
-            // While the store cannot be reached, errors come at most one `wait` apart.
-            warnings: WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * timing.wait)),
+            warnings: Warnings::new(timing.wait),
+            activity: None,
             has_stopped: false,
         }
+    }
+
+    pub(crate) fn candidate(mut self, is_candidate: bool) -> Self {
+        self.machine.start_as_candidate(is_candidate);
+        self
+    }
+
+    /// Makes this the election of a shard. `report` is called on the driver's thread, so it must not wait.
+    pub(crate) fn shard(mut self, uptime: Duration, warnings: Warnings, report: Box<ActivityReport>) -> Self {
+        self.machine.start_as_shard(uptime);
+        self.warnings = warnings;
+        self.activity = Some((Activity::Idle, report));
+        self
     }
 
     pub(super) fn number(&self) -> ElectionId {
@@ -155,6 +170,14 @@ impl Election {
             Command::StepDown { pause, done } => {
                 self.waiting.push(done);
                 Some(Input::StepDown { pause })
+            }
+            Command::SetCandidate { is_candidate, done } => {
+                match done {
+                    // The caller may have timed out.
+                    Some(done) if is_candidate => _ = done.try_send(Ok(())),
+                    done => self.waiting.extend(done),
+                }
+                Some(Input::SetCandidate(is_candidate))
             }
             Command::EndTerm { token } => {
                 let is_present = self.term == Some(token);
@@ -229,6 +252,12 @@ impl Election {
         if self.machine.holds_no_lease() {
             self.answer_waiting(&Ok(()));
         }
+        if let Some((last, report)) = &mut self.activity {
+            let activity = self.machine.activity(now.at);
+            if std::mem::replace(last, activity) != activity {
+                report(activity);
+            }
+        }
         orders
     }
 
@@ -251,7 +280,7 @@ impl Election {
         let goes_on = self.term.is_some() && self.timing.renew_error == RenewErrorPolicy::Retry;
         let retried = goes_on.then(|| Error::store(Operation::Renew, self.group.name(), error.clone()));
         if let Some(error) = &retried {
-            self.log(error);
+            self.warnings.log(error);
         }
         self.shared.update_status(|status| {
             status.failing_since.get_or_insert(sent_at);
@@ -376,6 +405,11 @@ impl Election {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
                 log::info!("group {group:?}: demoted, token {token}: {reason}");
             }
+            // An outage demotes all shards at once.
+            _ if self.group.is_shard() => {
+                let message = format!("group {group:?}: demoted, token {token}: {reason}");
+                self.warnings.log_as((None, ErrorKind::NotLeading), &message);
+            }
             _ => {
                 log::warn!("group {group:?}: demoted, token {token}: {reason}");
                 // The error that caused it comes next.
@@ -409,13 +443,8 @@ impl Election {
         if self.machine.needs_intervention() && error.kind() == ErrorKind::Permanent {
             self.shared.set_obstacle(Some(error.clone()));
         }
-        self.log(&error);
+        self.warnings.log(&error);
         self.send_error(error);
-    }
-
-    /// Logs an error that repeats itself: at once, and then once a minute with the count.
-    fn log(&mut self, error: &Error) {
-        log::repeated(self.warnings.count((error.operation(), error.kind()), Instant::now()), error);
     }
 
     /// Logs an error that does not repeat itself.

@@ -36,9 +36,8 @@ pub(crate) struct EventSenders {
     subscriptions: Vec<EventQueue>,
     /// How many subscriptions cause the next removal of dropped ones.
     cleanup_at: usize,
-    promote: LatestEntries<Leadership>,
-    demote: LatestEntries<Demotion>,
-    error: LatestEntries<Error>,
+    /// Receives every event, and never waits.
+    forward: Box<dyn FnMut(&Event) + Send>,
     /// The last `Promoted` or `Demoted`.
     last_change: Option<Event>,
     leader: Option<Leader>,
@@ -53,10 +52,26 @@ impl EventSenders {
             demote: demote.receiver.clone(),
             error: error.receiver.clone(),
         };
-        let (subscriptions, cleanup_at) = (Vec::new(), FIRST_CLEANUP);
-        let senders =
-            Self { subscriptions, cleanup_at, promote, demote, error, last_change: None, leader: None };
+        let senders = Self::forwarding(move |event| match event {
+            // A promotion outdates an unread demotion, and vice versa.
+            Event::Promoted(leadership) => {
+                demote.clear();
+                promote.push(leadership.clone());
+            }
+            Event::Demoted(demotion) => {
+                promote.clear();
+                demote.push(demotion.clone());
+            }
+            Event::Error(reported) => error.push(reported.clone()),
+            _ => {}
+        });
         (senders, receivers)
+    }
+
+    /// Passes events to a function instead of an elector's three channels.
+    pub(crate) fn forwarding(forward: impl FnMut(&Event) + Send + 'static) -> Self {
+        let (subscriptions, cleanup_at) = (Vec::new(), FIRST_CLEANUP);
+        Self { subscriptions, cleanup_at, forward: Box::new(forward), last_change: None, leader: None }
     }
 
     /// Adds a subscription, which begins with the present state.
@@ -87,21 +102,11 @@ impl EventSenders {
     pub(crate) fn send(&mut self, event: &Event) {
         // Subscriptions that are behind get the state from before this event first.
         self.catch_up();
+        (self.forward)(event);
         match event {
-            // An unread demotion is outdated now, and the other way round.
-            Event::Promoted(leadership) => {
-                self.demote.clear();
-                self.promote.push(leadership.clone());
-                self.last_change = Some(event.clone());
-            }
-            Event::Demoted(demotion) => {
-                self.promote.clear();
-                self.demote.push(demotion.clone());
-                self.last_change = Some(event.clone());
-            }
+            Event::Promoted(_) | Event::Demoted(_) => self.last_change = Some(event.clone()),
             Event::LeaderChanged(leader) => self.leader.clone_from(leader),
-            Event::Error(error) => self.error.push(error.clone()),
-            Event::Missed { .. } | Event::Stopped => {}
+            Event::Error(_) | Event::Missed { .. } | Event::Stopped => {}
         }
         for subscription in &mut self.subscriptions {
             subscription.offer(event);
@@ -220,7 +225,7 @@ mod tests {
     }
 
     fn leader(token: u64) -> Event {
-        Event::LeaderChanged(Some(Leader { id: "other".into(), token: Some(token) }))
+        Event::LeaderChanged(Some(Leader { id: "other".into(), token: Some(token), metadata: None }))
     }
 
     /// What a subscription received, shown by its essence.

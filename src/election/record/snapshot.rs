@@ -88,7 +88,8 @@ impl RawRecord {
     pub(super) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
         let token = self.current_token();
         let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
-        let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token });
+        let metadata = None;
+        let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token, metadata });
         let is_job = ["runs", "next_due", "run"].iter().any(|name| self.field(name).is_some());
         let kind = match self.field("kind").and_then(GroupKind::parse) {
             Some(GroupKind::Election) | None if is_job => Some(GroupKind::Job),

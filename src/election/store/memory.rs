@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
+use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
 use super::record::RecordSession;
 use super::strict::{DataSetId, ScriptCall, ScriptReply, StrictState, after_follow_up};
 use super::{Answer, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed};
@@ -128,6 +129,10 @@ impl sealed::Open for MemoryStore {
     fn open_with_listener(&self) -> io::Result<(Box<dyn Session>, Box<dyn Listener>)> {
         Ok((self.open()?, Box::new(MemoryListener::new(self)?)))
     }
+
+    fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {
+        Ok(Box::new(MemoryMembership(self.clone())))
+    }
 }
 
 /// Cuts and restores the connection of a store that was made by [`MemoryStore::with_switch`].
@@ -192,6 +197,8 @@ struct MemoryState {
     /// By lease key.
     groups: HashMap<String, GroupKeys>,
     records: record::MemoryRecords,
+    /// By group name.
+    memberships: HashMap<String, MembershipRecord>,
     listeners: Vec<ReleaseQueue>,
     /// The time of a store with a manual clock.
     manual_clock: Option<Duration>,
@@ -261,6 +268,30 @@ impl Session for MemorySession {
     fn waker(&self) -> Waker {
         // This session never waits.
         Waker::default()
+    }
+}
+
+struct MemoryMembership(MemoryStore);
+
+impl MembershipSession for MemoryMembership {
+    fn exchange(
+        &mut self,
+        group: &Group,
+        request: &MembershipRequest,
+        _until: Instant,
+    ) -> Result<MembershipReply, CallError> {
+        let mut state = self.0.lock();
+        if self.0.connection.is_cut() {
+            return Err(MemoryConnection::error());
+        }
+        let now = state.now();
+        let (reply, has_changed) =
+            state.memberships.entry(group.name().to_owned()).or_default().exchange(request, now);
+        if has_changed {
+            let changes = group.membership_changes();
+            state.listeners.iter().for_each(|listener| listener.push(changes.lease(), 0));
+        }
+        Ok(reply)
     }
 }
 

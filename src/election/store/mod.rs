@@ -3,6 +3,7 @@
 //! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
 //! effect.
 
+pub(crate) mod membership;
 mod memory;
 pub(crate) mod record;
 mod redis;
@@ -45,6 +46,11 @@ pub(crate) mod sealed {
 
         /// A session for the records of terms and runs.
         fn open_records(&self) -> io::Result<Box<dyn super::record::RecordSession>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        /// A session for the membership records of sharded groups.
+        fn open_membership(&self) -> io::Result<Box<dyn super::membership::MembershipSession>> {
             Err(io::ErrorKind::Unsupported.into())
         }
 

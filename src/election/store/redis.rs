@@ -2,6 +2,7 @@
 
 mod check;
 mod eviction;
+mod membership;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ pub use check::Finding;
 use eviction::EvictionCheck;
 use redis::{Cmd, Value};
 
+use super::membership::MembershipSession;
 use super::record::{RecordSession, UNUSED};
 use super::strict::{
     DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
@@ -48,6 +50,9 @@ static USAGE: Usage = Usage {
         (" key", "the user needs the keys ~taskrunner:leader:* and ~{taskrunner:leader:*"),
     ],
 };
+
+/// A reply about the membership can list the names of all shards, once for each version in a deploy.
+static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 
 /// Leases in Redis (from 6.2) or Valkey: on one server, in a cluster, or on the primary that Sentinels name.
 ///
@@ -274,6 +279,10 @@ impl sealed::Open for RedisStore {
         record::open(&self.endpoint)
     }
 
+    fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {
+        Ok(Box::new(membership::RedisMembership(self.endpoint.connection(&MEMBERSHIP_USAGE)?)))
+    }
+
     fn spreads_groups(&self) -> bool {
         self.endpoint.is_cluster()
     }
@@ -429,7 +438,9 @@ macro_rules! script {
     };
 }
 
-const ACQUIRE: &str = script!("term_began.lua", "acquire.lua");
+const ACQUIRE: &str = concat!("local metadata\n", script!("term_began.lua", "acquire.lua"));
+const ACQUIRE_WITH_METADATA: &str =
+    concat!("local metadata = table.remove(ARGV, 1)\n", script!("term_began.lua", "acquire.lua"));
 const RENEW: &str = script!("renew.lua");
 const RELEASE: &str = script!("term_ended.lua", "release.lua");
 const LOOK: &str = script!("look.lua");
@@ -451,6 +462,7 @@ thread_local! {
 /// forgotten its scripts, and the user needs no right to load scripts.
 pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     let script = match call {
+        ScriptCall::Acquire { .. } if operation.id.metadata().is_some() => ACQUIRE_WITH_METADATA,
         ScriptCall::Acquire { .. } => ACQUIRE,
         ScriptCall::Renew { .. } => RENEW,
         ScriptCall::Release { .. } => RELEASE,
@@ -467,7 +479,8 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
     match call {
         ScriptCall::Acquire { attempt, floor, strict } => {
-            command.arg(id).arg(ttl).arg(floor).arg(attempt);
+            // `None` adds no argument.
+            command.arg(operation.id.metadata()).arg(id).arg(ttl).arg(floor).arg(attempt);
             if let Some(strict) = strict {
                 command.arg(millis(strict.longest)).arg(strict.replicas);
             }
@@ -571,8 +584,13 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
         (ScriptCall::RecordRun { .. }, "recorded", []) => Some(Answer::Recorded.into()),
         (ScriptCall::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
-        (_, "held", [holder, left, token, strict @ ..]) => {
-            let held = parse_lease(operation, holder, left)?;
+        (_, "held", [holder, left, token, rest @ ..]) => {
+            let (strict, metadata) = match rest {
+                [strict @ .., Value::Array(metadata)] => (strict, metadata.first().and_then(text)),
+                strict => (strict, None),
+            };
+            let mut held = parse_lease(operation, holder, left)?;
+            held.holder = held.holder.with_metadata(metadata);
             let strict = match strict {
                 [] => None,
                 [replicas, longest] => parse_strictness(replicas, longest),

@@ -194,7 +194,8 @@ impl StrictState {
                 });
                 ScriptCall::Renew { token, strict }
             }
-            Action::Release { token } => ScriptCall::Release { token, notify: true },
+            // The membership record announces released shards, many in one notification.
+            Action::Release { token } => ScriptCall::Release { token, notify: !operation.group.is_shard() },
             Action::Look => ScriptCall::Look,
             Action::Resign => ScriptCall::Resign,
             Action::LastRun => ScriptCall::LastRun,

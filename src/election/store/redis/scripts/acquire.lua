@@ -1,7 +1,7 @@
 -- Wins the lease if nobody holds it, or if it is an old lease of this instance. In strict mode it may park the lease
 -- instead.
 -- KEYS: lease, term. ARGV: id, ttl (ms), floor, attempt; in strict mode also the longest ttl (ms) and the number of
--- replicas.
+-- replicas. The caller declares the local `metadata`, which may be nil.
 
 -- Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked. By then its
 -- holder's own deadline has passed. More time is left only if the server's clock was set back or somebody removed the
@@ -92,5 +92,6 @@ elseif term[4] or term[5] or term[6] or term[7] then
   -- This instance is not strict, so the next one that is strict must park the lease first.
   redis.call('HDEL', KEYS[2], 'lineage', 'until', 'replicas', 'longest')
 end
+if metadata then redis.call('HSET', KEYS[2], 'metadata', metadata, 'metadata_by', id) end
 redis.call('SET', KEYS[1], id, 'PX', ttl)
 return {'won', text(token), text(now_us), data_set}

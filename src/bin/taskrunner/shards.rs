@@ -1,0 +1,91 @@
+//! `taskrunner shards`: who holds each shard of a group.
+
+use std::io::Write;
+
+use serde_json::{Value, json};
+use taskrunner::election::{ShardsInspection, inspect_shards};
+
+use crate::args::GroupOptions;
+use crate::lines::{Format, JsonObject, one_line};
+use crate::output::{CliError, election_error, print};
+use crate::status::whole_ms;
+
+/// The exit status of `--check`.
+const UNHELD: u8 = 3;
+
+#[derive(clap::Args)]
+pub(crate) struct ShardsOptions {
+    #[command(flatten)]
+    target: GroupOptions,
+
+    /// Exit with status 3 if a shard has no holder or no instance is running
+    #[arg(long)]
+    check: bool,
+
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    format: Format,
+}
+
+pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), CliError> {
+    let group = options.target.group.as_str();
+    let found = inspect_shards(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+    match options.format {
+        Format::Json => print(out, as_json(group, &found))?,
+        Format::Text => as_text(group, &found).into_iter().try_for_each(|line| print(out, line))?,
+    }
+    let is_covered = !found.members.is_empty() && found.shards.iter().all(|shard| shard.leader.is_some());
+    if options.check && !is_covered { Err(CliError::Status(UNHELD)) } else { Ok(()) }
+}
+
+fn as_json(group: &str, found: &ShardsInspection) -> String {
+    let members = found
+        .members
+        .iter()
+        .map(|it| json!({"id": it.id, "candidate": it.is_candidate, "known": it.known, "held": it.held}));
+    let shards = found.shards.iter().map(|shard| {
+        let leader = shard.leader.as_ref();
+        json!({
+            "name": shard.name,
+            "key": shard.key,
+            "holder": leader.map(|it| &it.id),
+            "token": leader.and_then(|it| it.token),
+            "metadata": leader.and_then(|it| it.metadata.as_ref()),
+            "remaining_ms": shard.remaining.map(whole_ms),
+        })
+    });
+    JsonObject::new("group", group)
+        .field("members", Value::from_iter(members))
+        .field("shards", Value::from_iter(shards))
+        .end()
+}
+
+fn as_text(group: &str, found: &ShardsInspection) -> Vec<String> {
+    if found.members.is_empty() {
+        return vec![format!("no instance is sharing shards in group {group:?}")];
+    }
+    let members = found.members.iter().map(|member| {
+        let state = if member.is_candidate { "candidate" } else { "drained" };
+        [member.id.clone(), state.to_owned(), member.held.to_string(), member.known.to_string()]
+    });
+    let shards = found.shards.iter().map(|shard| {
+        let nobody = if shard.remaining.is_some() { "parked" } else { "nobody" };
+        let leader = shard.leader.as_ref();
+        [
+            shard.name.clone(),
+            leader.map_or(nobody, |it| &it.id).to_owned(),
+            leader.and_then(|it| it.token).map_or_else(|| "-".to_owned(), |token| token.to_string()),
+            shard.remaining.map_or_else(|| "-".to_owned(), |left| format!("{} ms", whole_ms(left))),
+        ]
+    });
+    let members = table(["INSTANCE", "STATE", "HELD", "KNOWN"], members);
+    [members, table(["SHARD", "HOLDER", "TOKEN", "REMAINING"], shards)].join(&String::new())
+}
+
+fn table(header: [&str; 4], rows: impl Iterator<Item = [String; 4]>) -> Vec<String> {
+    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let [first, second, third] =
+        [0, 1, 2].map(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));
+    rows.iter().map(|[a, b, c, d]| format!("{a:first$}  {b:second$}  {c:third$}  {d}")).collect()
+}

@@ -1,0 +1,287 @@
+//! Decides which shards one instance contends for, without I/O, clock or thread.
+//!
+//! It works in rounds. [`Balancer::request`] publishes this instance's state, and [`Balancer::answered`] derives the
+//! assignment from everybody's. A round starts with each heartbeat, and soon after any change here or elsewhere.
+
+use std::collections::{BTreeMap, HashSet};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::assignment::assign;
+use super::member::{KnownShard, Member, UNLIMITED};
+use crate::clock::Instant;
+use crate::election::key::digest;
+use crate::election::machine::Activity;
+use crate::election::options::Timing;
+use crate::election::store::membership::{MemberEntry, MembershipReply, MembershipRequest, Texts};
+
+/// The shortest pause between rounds, so that a burst of changes causes only a few.
+const ROUND_PAUSE: Duration = Duration::from_millis(10);
+
+/// What to do with a shard's election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShardOrder {
+    Start,
+    SetCandidate(bool),
+    /// The shard was removed, and its lease and work are gone.
+    Stop,
+}
+
+#[derive(Debug, Default)]
+struct LocalShard {
+    activity: Activity,
+    is_candidate: bool,
+    is_removed: bool,
+    /// Since when no member has held it.
+    free_since: Option<Instant>,
+}
+
+impl LocalShard {
+    /// Whether it counts towards `max_per_instance`.
+    fn is_active(&self) -> bool {
+        self.is_candidate || !matches!(self.activity, Activity::Idle | Activity::Paused)
+    }
+
+    fn is_impaired(&self) -> bool {
+        matches!(self.activity, Activity::Paused | Activity::Overrunning)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Balancer {
+    timing: Timing,
+    max: u32,
+    is_candidate: bool,
+    shards: BTreeMap<Arc<str>, LocalShard>,
+    orders: Vec<(Arc<str>, ShardOrder)>,
+    /// This instance's entry and its texts, as of the last request.
+    entry: MemberEntry,
+    own_texts: Texts,
+    /// The record as of the last reply.
+    entries: Vec<MemberEntry>,
+    texts: Texts,
+    /// The first and the latest heartbeat of this instance's unbroken membership.
+    registered: Option<(Instant, Instant)>,
+    is_established: bool,
+    /// Whether something has changed here since the last request.
+    has_changed: bool,
+    /// Whether the record may have changed since the last request.
+    is_notified: bool,
+    /// When to compute the assignment even if the record is the same.
+    reassign_at: Instant,
+    sent_at: Instant,
+    next_round_from: Instant,
+    failures: u32,
+}
+
+impl Balancer {
+    pub(crate) fn new(id: &str, timing: Timing, max: Option<usize>, now: Instant) -> Self {
+        Self {
+            timing,
+            max: max.and_then(|max| max.try_into().ok()).unwrap_or(UNLIMITED),
+            is_candidate: true,
+            shards: BTreeMap::new(),
+            orders: Vec::new(),
+            entry: MemberEntry { id: id.to_owned(), digests: Default::default() },
+            own_texts: Texts::new(),
+            entries: Vec::new(),
+            texts: Texts::new(),
+            registered: None,
+            is_established: false,
+            has_changed: true,
+            is_notified: false,
+            reassign_at: now,
+            sent_at: now,
+            next_round_from: now,
+            failures: 0,
+        }
+    }
+
+    /// A removed shard whose work still runs keeps its election, so the work cannot start twice.
+    pub(crate) fn add(&mut self, name: &Arc<str>) {
+        if !self.shards.contains_key(name) {
+            self.orders.push((Arc::clone(name), ShardOrder::Start));
+        }
+        self.shards.entry(Arc::clone(name)).or_default().is_removed = false;
+        self.has_changed = true;
+    }
+
+    pub(crate) fn remove(&mut self, name: &Arc<str>) {
+        let Some(shard) = self.shards.get_mut(name) else { return };
+        (shard.is_removed, self.has_changed) = (true, true);
+        if mem::take(&mut shard.is_candidate) {
+            self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(false)));
+        }
+    }
+
+    pub(crate) fn set_candidate(&mut self, is_candidate: bool) {
+        (self.is_candidate, self.has_changed) = (is_candidate, true);
+        for (name, shard) in &mut self.shards {
+            if !is_candidate && mem::take(&mut shard.is_candidate) {
+                self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(false)));
+            }
+        }
+    }
+
+    pub(crate) fn observe(&mut self, name: &str, activity: Activity) {
+        if let Some(shard) = self.shards.get_mut(name) {
+            self.has_changed |= mem::replace(&mut shard.activity, activity) != activity;
+        }
+    }
+
+    pub(crate) fn notify(&mut self) {
+        self.is_notified = true;
+    }
+
+    /// The caller must carry these out, and [`observe`](Self::observe) their effects, before the next request.
+    pub(crate) fn take_orders(&mut self) -> Vec<(Arc<str>, ShardOrder)> {
+        mem::take(&mut self.orders)
+    }
+
+    /// Whether this instance has no lease, attempt or work left.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.shards.values().any(LocalShard::is_active)
+    }
+
+    pub(crate) fn members(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// How many of this instance's shards no member held in the last round.
+    pub(crate) fn unheld(&self) -> usize {
+        self.shards.values().filter(|shard| shard.free_since.is_some()).count()
+    }
+
+    pub(crate) fn next_round(&self) -> Instant {
+        if self.has_changed || self.is_notified || self.failures > 0 {
+            return self.next_round_from;
+        }
+        (self.sent_at + self.heartbeat_interval()).min(self.reassign_at).max(self.next_round_from)
+    }
+
+    /// Starts a round. Nothing else may change the balancer until [`answered`](Self::answered) is called.
+    pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
+        let lifetime = self.lifetime();
+        self.registered.take_if(|(_, latest)| now >= *latest + lifetime);
+        let is_established = self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
+        self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
+        if mem::take(&mut self.has_changed) {
+            self.forget_removed();
+            let texts = self.member().encode();
+            self.entry.digests = texts.each_ref().map(|text| digest(text));
+            self.own_texts = self.entry.digests.clone().into_iter().zip(texts.map(Arc::from)).collect();
+            self.reassign_at = now;
+        }
+        (self.sent_at, self.is_notified) = (now, false);
+        let mut texts = self.own_texts.clone();
+        texts.retain(|digest, _| !self.texts.contains_key(digest));
+        let known = self.texts.keys().chain(texts.keys()).cloned().collect();
+        MembershipRequest { entry: Some((self.entry.clone(), lifetime)), texts, known }
+    }
+
+    /// The request that removes this instance from the record.
+    pub(crate) fn leave(&self) -> MembershipRequest {
+        let known = self.texts.keys().cloned().collect();
+        MembershipRequest { entry: Some((self.entry.clone(), Duration::ZERO)), texts: Texts::new(), known }
+    }
+
+    /// Ends a round. Without a reply, the last assignment stays in force.
+    pub(crate) fn answered(&mut self, now: Instant, reply: Option<MembershipReply>) {
+        self.failures = if reply.is_some() { 0 } else { self.failures.saturating_add(1) };
+        let pause = ROUND_PAUSE.saturating_mul(1 << self.failures.min(30));
+        self.next_round_from = now + pause.min(self.heartbeat_interval()).min(self.timing.wait);
+        match reply {
+            None => {}
+            Some(MembershipReply::TextMissing) => {
+                self.texts.retain(|digest, _| !self.own_texts.contains_key(digest));
+                self.is_notified = true;
+            }
+            Some(MembershipReply::Members(entries, texts)) => {
+                self.registered =
+                    Some((self.registered.map_or(self.sent_at, |(first, _)| first), self.sent_at));
+                self.texts.extend(texts.into_iter().chain(self.own_texts.clone()));
+                let used: HashSet<_> = entries.iter().flat_map(|entry| &entry.digests).collect();
+                self.texts.retain(|digest, _| used.contains(digest));
+                if mem::replace(&mut self.entries, entries) != self.entries || now >= self.reassign_at {
+                    self.reassign(now);
+                }
+            }
+        }
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        self.timing.ttl / 4
+    }
+
+    /// The next heartbeat of another member notices an expiry, so a dead member is gone within one ttl.
+    fn lifetime(&self) -> Duration {
+        self.timing.ttl - self.heartbeat_interval()
+    }
+
+    fn capacity(&self) -> u32 {
+        if self.is_candidate { self.max } else { 0 }
+    }
+
+    fn forget_removed(&mut self) {
+        self.shards.retain(|name, shard| {
+            let is_gone = shard.is_removed && !shard.is_active();
+            if is_gone {
+                self.orders.push((Arc::clone(name), ShardOrder::Stop));
+            }
+            !is_gone
+        });
+    }
+
+    fn member(&self) -> Member<'_> {
+        let shards = self.shards.iter().map(|(name, shard)| KnownShard {
+            name,
+            is_held: shard.activity == Activity::Holding,
+            is_eligible: !shard.is_removed && !shard.is_impaired(),
+        });
+        let overrunning = self.shards.values().filter(|it| it.activity == Activity::Overrunning).count();
+        // Work that outlives its lease still counts towards the maximum.
+        let taken = u32::try_from(overrunning).unwrap_or(u32::MAX);
+        Member {
+            id: &self.entry.id,
+            capacity: self.capacity().saturating_sub(taken),
+            // An instance whose work fails must not be handed one healthy shard after another.
+            is_settled: self.is_established && !self.shards.values().any(LocalShard::is_impaired),
+            shards: shards.collect(),
+        }
+    }
+
+    fn reassign(&mut self, now: Instant) {
+        self.reassign_at = Instant::NEVER;
+        let members: Vec<_> = self.entries.iter().filter_map(|it| Member::decode(it, &self.texts)).collect();
+        let Some(me) = members.iter().position(|member| member.id == self.entry.id) else { return };
+        let placements = assign(&members, me);
+        let assigned = placements.values().filter(|it| it.assignee == Some(me)).count();
+        let mut spare = (members[me].capacity as usize).saturating_sub(assigned);
+        let active = self.shards.values().filter(|shard| shard.is_active()).count();
+        // Enforces the maximum whatever the assignment says, counting shards that are still being handed over.
+        let mut room = (self.capacity() as usize).saturating_sub(active);
+        // Strict mode may park a lease, which is no fault of the assignee.
+        let open_after = self.timing.ttl + self.timing.strict.map_or(Duration::ZERO, |strict| strict.longest);
+        for (name, shard) in &mut self.shards {
+            let Some(placement) = placements.get(&**name) else { continue };
+            shard.free_since = placement.holder.is_none().then(|| shard.free_since.unwrap_or(now));
+            let opens_at = shard.free_since.map_or(Instant::NEVER, |since| since + open_after);
+            if now < opens_at {
+                self.reassign_at = self.reassign_at.min(opens_at);
+            }
+            let is_wanted = match placement.assignee == Some(me) {
+                true => placement.holder.is_none_or(|holder| holder == me),
+                false => now >= opens_at && !shard.is_removed && !shard.is_impaired() && take_one(&mut spare),
+            };
+            if is_wanted != shard.is_candidate && (shard.is_active() || take_one(&mut room)) {
+                (shard.is_candidate, self.has_changed) = (is_wanted, true);
+                self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(is_wanted)));
+            }
+        }
+    }
+}
+
+fn take_one(count: &mut usize) -> bool {
+    mem::replace(count, count.saturating_sub(1)) > 0
+}

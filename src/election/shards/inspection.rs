@@ -1,0 +1,103 @@
+//! Reads who holds which shard, without joining the group.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::member::Member;
+use crate::clock::Instant;
+use crate::election::error::{Error, ErrorKind, Operation};
+use crate::election::key::Group;
+use crate::election::status::{INSPECT_LIMIT, Inspection, Leader, inspection, look};
+use crate::election::store::membership::{MembershipReply, MembershipRequest};
+use crate::election::store::{Deadline, LeaseStore};
+
+/// How many leases one pipeline reads.
+const BATCH: usize = 500;
+
+/// A sharded group, according to its store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardsInspection {
+    /// The live instances, sorted by id.
+    pub members: Vec<ShardMember>,
+    /// Every shard that one of them knows, sorted by name.
+    pub shards: Vec<ShardInspection>,
+}
+
+/// An instance of a sharded group, as of its last heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardMember {
+    /// The instance id.
+    pub id: String,
+    /// False while it is drained or stopping, or while overrunning work fills its `max_per_instance`.
+    pub is_candidate: bool,
+    /// How many shard names it knows.
+    pub known: usize,
+    /// How many shards it holds.
+    pub held: usize,
+}
+
+/// The lease of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardInspection {
+    /// The shard's name.
+    pub name: String,
+    /// The lease key.
+    pub key: String,
+    /// Who holds the lease.
+    pub leader: Option<Leader>,
+    /// As [`Inspection::remaining`].
+    pub remaining: Option<Duration>,
+}
+
+/// Asks a store who holds the shards of a group. Writes nothing, and blocks for at most 2 s plus 2 s per 500 shards.
+///
+/// The leases are read one after another, so the result is not an atomic snapshot. It is empty if no instance is running.
+///
+/// # Errors
+///
+/// Why the store did not answer, or [`Permanent`](ErrorKind::Permanent) for an empty group name.
+///
+/// # Examples
+///
+/// ```
+/// use taskrunner::election::{MemoryStore, inspect_shards};
+///
+/// for shard in inspect_shards(&MemoryStore::new(), "feeds")?.shards {
+///     println!("{}: {:?}", shard.name, shard.leader);
+/// }
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+pub fn inspect_shards(store: &impl LeaseStore, group: &str) -> Result<ShardsInspection, Error> {
+    let group = Group::new(group)?;
+    let mut membership = store.open_membership().map_err(Error::session)?;
+    let reply = membership.exchange(&group, &MembershipRequest::default(), Instant::now() + INSPECT_LIMIT);
+    let reply = reply.map_err(|error| Error::store(Operation::Look, group.name(), error))?;
+    drop(membership);
+    let MembershipReply::Members(entries, texts) = reply else {
+        return Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up"));
+    };
+    let members: Vec<_> = entries.iter().filter_map(|entry| Member::decode(entry, &texts)).collect();
+    let names: BTreeSet<_> =
+        members.iter().flat_map(|member| &member.shards).map(|shard| shard.name).collect();
+
+    let mut session = store.open().map_err(Error::session)?;
+    let mut shards = Vec::with_capacity(names.len());
+    for names in Vec::from_iter(names).chunks(BATCH) {
+        let looks: Vec<_> = names.iter().map(|name| look(&group.shard(name))).collect();
+        let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+        for ((name, look), result) in names.iter().zip(&looks).zip(session.execute(&looks, &deadline)) {
+            let Inspection { key, leader, remaining, .. } = inspection(&look.group, result)?;
+            shards.push(ShardInspection { name: (*name).to_owned(), key, leader, remaining });
+        }
+    }
+    let members = members.iter().map(|member| ShardMember {
+        id: member.id.to_owned(),
+        is_candidate: member.capacity > 0,
+        known: member.shards.len(),
+        held: member.shards.iter().filter(|shard| shard.is_held).count(),
+    });
+    Ok(ShardsInspection { members: members.collect(), shards })
+}

@@ -1,0 +1,56 @@
+//! What an instance publishes in the membership record, and its encoding.
+
+use crate::election::store::membership::{MemberEntry, Texts};
+
+/// The capacity of an instance without `max_per_instance`.
+pub(super) const UNLIMITED: u32 = u32::MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Member<'a> {
+    pub(super) id: &'a str,
+    /// How many shards it may hold. Zero while it is drained.
+    pub(super) capacity: u32,
+    /// Whether it has been healthy for long enough to take shards from others.
+    pub(super) is_settled: bool,
+    /// Sorted by name.
+    pub(super) shards: Vec<KnownShard<'a>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct KnownShard<'a> {
+    pub(super) name: &'a str,
+    pub(super) is_held: bool,
+    /// Whether the member may take or keep it.
+    pub(super) is_eligible: bool,
+}
+
+impl<'a> Member<'a> {
+    /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS`, with one flag per name.
+    pub(super) fn encode(&self) -> [String; 2] {
+        let names: Vec<_> = self.shards.iter().map(|shard| shard.name).collect();
+        let mut state = format!("{} {} ", self.capacity, u8::from(self.is_settled));
+        state.extend(self.shards.iter().map(|shard| match (shard.is_held, shard.is_eligible) {
+            (true, true) => 'h',
+            (true, false) => 'r',
+            (false, true) => '.',
+            (false, false) => 'x',
+        }));
+        // The store takes an empty text for an omitted one.
+        [names.join("\n") + "\n", state]
+    }
+
+    /// `None` if a text is missing or malformed. Further words in the state are ignored, so that it can be extended.
+    pub(super) fn decode(entry: &'a MemberEntry, texts: &'a Texts) -> Option<Self> {
+        let [names, state] = &entry.digests;
+        let mut words = texts.get(state)?.split(' ');
+        let (capacity, is_settled) = (words.next()?.parse().ok()?, words.next()? == "1");
+        let flags = words.next()?;
+        let shards = texts.get(names)?.lines().zip(flags.bytes()).map(|(name, flag)| KnownShard {
+            name,
+            is_held: matches!(flag, b'h' | b'r'),
+            is_eligible: matches!(flag, b'h' | b'.'),
+        });
+        let shards: Vec<_> = shards.collect();
+        (shards.len() == flags.len()).then_some(Self { id: &entry.id, capacity, is_settled, shards })
+    }
+}

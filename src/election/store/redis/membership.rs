@@ -1,0 +1,72 @@
+//! Membership records in Redis.
+
+use redis::Value;
+
+use crate::clock::Instant;
+use crate::election::key::Group;
+use crate::election::store::membership::{
+    MemberEntry, MembershipReply, MembershipRequest, MembershipSession,
+};
+use crate::redis::{CallError, Connection, Deadline, Lookups, Request};
+
+pub(super) struct RedisMembership(pub(super) Connection);
+
+impl MembershipSession for RedisMembership {
+    fn exchange(
+        &mut self,
+        group: &Group,
+        request: &MembershipRequest,
+        until: Instant,
+    ) -> Result<MembershipReply, CallError> {
+        let key = group.membership();
+        let mut command = redis::cmd("EVAL");
+        command.arg(include_str!("scripts/membership.lua")).arg(1).arg(&key).arg(request.known.join(" "));
+        if let Some((entry, lifetime)) = &request.entry {
+            command.arg(group.name()).arg(format!("{}:wake", group.membership_changes().lease()));
+            command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);
+            for digest in &entry.digests {
+                command.arg(request.texts.get(digest).map_or("", |text| &**text));
+            }
+        }
+        let mut call = Request::about(&key);
+        call.add(&command);
+        let (mut replies, _) = self.0.call_and_wait(&call, None, &Deadline::new(until, &self.0.waker()));
+        let reply = replies.pop().transpose().map_err(|error| explain_wrong_type(&key, error))?;
+        reply.as_ref().and_then(parse_reply).ok_or_else(|| {
+            self.0.disconnect();
+            self.0.unexpected_reply()
+        })
+    }
+
+    fn lookups(&self) -> Lookups {
+        self.0.lookups()
+    }
+}
+
+fn explain_wrong_type(key: &str, error: CallError) -> CallError {
+    if !error.to_string().contains("WRONGTYPE") {
+        return error;
+    }
+    CallError::new(error.outcome(), error.class(), format!("the key {key} must be a hash; delete it"))
+        .with_source(error)
+}
+
+fn parse_reply(reply: &Value) -> Option<MembershipReply> {
+    let (entries, texts) = match reply.as_sequence()? {
+        [] => return Some(MembershipReply::TextMissing),
+        [entries, texts] => (rows(entries)?, rows(texts)?),
+        _ => return None,
+    };
+    let entry = |[id, names, state]: [String; 3]| MemberEntry { id, digests: [names, state] };
+    let mut entries: Vec<_> = entries.into_iter().map(entry).collect();
+    entries.sort_by(|one, two| one.id.cmp(&two.id));
+    Some(MembershipReply::Members(
+        entries,
+        texts.into_iter().map(|[digest, text]| (digest, text.into())).collect(),
+    ))
+}
+
+fn rows<const N: usize>(value: &Value) -> Option<Vec<[String; N]>> {
+    let row = |row| redis::from_redis_value_ref::<Vec<String>>(row).ok()?.try_into().ok();
+    value.as_sequence()?.iter().map(row).collect()
+}

@@ -1,0 +1,61 @@
+-- Updates an instance's entry in a sharded group's membership record, and reads the live entries.
+-- KEYS: the record. ARGV: the digests that the caller knows, separated by spaces. To write, also the group's name, the
+-- channel, the id, the lifetime (ms; 0 to leave), two digests, and their two texts ('' if they should be stored already).
+
+local key = KEYS[1]
+local known, name, channel, id, lifetime = unpack(ARGV)
+-- A harmless write: a replica answers READONLY, and a full server lets the script finish.
+local refused = id and redis.pcall('HDEL', key, '')
+if type(refused) == 'table' then return refused end
+
+local function field(which) return redis.call('HMGET', key, which)[1] end
+local time = redis.call('TIME')
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
+
+local members, unused, own, changed = {}, {}, nil, false
+for expires, life, names, state, member in string.gmatch(field('members') or '', '(%d+) (%d+) (%w+) (%w+) ([^\n]+)') do
+  unused[names], unused[state] = true, true
+  if member == id then
+    own = names .. state
+  elseif tonumber(expires) > now then
+    -- A clock that was set back must not keep a dead member alive.
+    table.insert(members, {member, names, state, expires = math.min(expires, now + life), life = life})
+  else
+    changed = true
+  end
+end
+
+if id then
+  if lifetime == '0' then
+    changed = changed or own ~= nil
+  else
+    for at = 6, 7 do
+      if ARGV[at + 2] == '' and not unused[ARGV[at]] then return {} end
+    end
+    for at = 6, 7 do
+      if ARGV[at + 2] ~= '' then redis.call('HSET', key, ARGV[at], ARGV[at + 2]) end
+    end
+    table.insert(members, {id, ARGV[6], ARGV[7], expires = now + lifetime, life = lifetime})
+    changed = changed or own ~= ARGV[6] .. ARGV[7]
+  end
+  local lines, last = {}, now
+  for at, it in ipairs(members) do
+    lines[at] = string.format('%.0f %s %s %s ', it.expires, it.life, it[2], it[3]) .. it[1]
+    unused[it[2]], unused[it[3]], last = nil, nil, math.max(last, it.expires)
+  end
+  redis.call('HSET', key, 'name', name, 'members', table.concat(lines, '\n'))
+  for digest in pairs(unused) do redis.call('HDEL', key, digest) end
+  redis.call('PEXPIRE', key, last - now)
+  -- Without this permission, the others see the change with their next heartbeat.
+  if changed then redis.pcall('PUBLISH', channel, '0') end
+end
+
+local omitted, texts = {}, {}
+for digest in string.gmatch(known, '%w+') do omitted[digest] = true end
+for _, it in ipairs(members) do
+  for at = 2, 3 do
+    if not omitted[it[at]] then table.insert(texts, {it[at], field(it[at]) or ''}) end
+    omitted[it[at]] = true
+  end
+end
+return {members, texts}

@@ -1,0 +1,139 @@
+//! Sharded groups: the real balancers and machines in virtual time. Every step checks that no shard is held twice.
+
+mod fleet;
+
+use std::time::Duration;
+
+use super::chance::Seed;
+use super::{number, seed};
+use fleet::{Fleet, MS, TTL};
+
+fn balanced(seed: u64) -> Fleet {
+    let mut fleet = Fleet::new(seed);
+    (0..5).for_each(|_| _ = fleet.start(0..100, None));
+    fleet.run(2 * TTL);
+    assert_eq!(fleet.shares(), [20; 5]);
+    fleet
+}
+
+#[test]
+fn a_joiner_takes_only_the_surplus_and_a_killed_instance_is_replaced_within_the_ttl() {
+    for seed in 0..10 {
+        let mut fleet = balanced(seed);
+        let terms = fleet.terms;
+        fleet.start(0..100, None);
+        fleet.run(TTL);
+        assert_eq!(fleet.terms, terms, "it must be up for a ttl first");
+        fleet.run(TTL);
+        assert_eq!((fleet.shares(), fleet.terms - terms), (vec![16, 16, 17, 17, 17, 17], 16));
+
+        fleet.run(TTL / 20 * seed as u32);
+        let (terms, lost) = (fleet.terms, fleet.held(2));
+        fleet.kill(2);
+        fleet.run(TTL + 50 * MS);
+        assert_eq!((fleet.shares(), fleet.terms - terms), (vec![20; 5], lost));
+    }
+}
+
+#[test]
+fn a_crash_looping_instance_moves_no_shard() {
+    let mut fleet = balanced(1);
+    let terms = fleet.terms;
+    for tenths in 1..10 {
+        let looping = fleet.start(0..100, None);
+        fleet.run(TTL / 10 * tenths);
+        fleet.kill(looping);
+    }
+    fleet.run(2 * TTL);
+    assert_eq!((fleet.shares(), fleet.terms), (vec![20; 5], terms));
+}
+
+#[test]
+fn at_rest_only_holders_send_lease_commands_and_no_names_are_sent() {
+    let mut fleet = balanced(2);
+    (fleet.lease_commands, fleet.heartbeats, fleet.texts) = (0, 0, 0);
+    fleet.run(10 * TTL);
+    assert!((1900..=2000).contains(&fleet.lease_commands), "{}", fleet.lease_commands);
+    assert!((195..=205).contains(&fleet.heartbeats), "{}", fleet.heartbeats);
+    assert_eq!(fleet.texts, 0);
+}
+
+#[test]
+fn a_shard_that_its_assignee_cannot_acquire_opens_to_the_others_after_a_ttl() {
+    let mut fleet = Fleet::new(3);
+    let stuck = fleet.start(0..1, None);
+    fleet.instances[stuck].leases_cut_until = Duration::MAX;
+    let healthy = fleet.start(0..1, None);
+    fleet.run(TTL);
+    assert_eq!(fleet.held(healthy), 0);
+    fleet.run(50 * MS);
+    assert_eq!(fleet.held(healthy), 1);
+}
+
+#[test]
+fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others_moving() {
+    for seed in 0..5 {
+        let mut fleet = Fleet::new(seed);
+        fleet.failing = Some("7");
+        (0..3).for_each(|_| _ = fleet.start(0..22 + seed, None));
+        fleet.run(3 * TTL);
+        fleet.start(0..22 + seed, None);
+        fleet.run(5 * TTL);
+        assert!(fleet.shares()[0] >= 5, "{:?}", fleet.shares());
+        let terms = fleet.terms;
+        fleet.run(10 * TTL);
+        assert_eq!(fleet.terms, terms, "seed {seed}");
+    }
+}
+
+/// `SIMULATED_LEASES` scales the search.
+#[test]
+fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
+    let mut random = Seed::new(seed("shards"));
+    let (mut worlds, mut terms) = (0, 0);
+    while terms < number("SIMULATED_LEASES").map_or(3_000, |leases| leases / 20) {
+        let mut fleet = Fleet::new(random.next());
+        // In a mixed world, instances differ in their names and limits.
+        let is_mixed = worlds % 2 == 1;
+        let start = |fleet: &mut Fleet, random: &mut Seed| match is_mixed {
+            true => {
+                fleet.start(random.below(6)..6 + random.below(7), *random.pick(&[None, Some(1), Some(3)]))
+            }
+            false => fleet.start(0..12, None),
+        };
+        (0..3).for_each(|_| _ = start(&mut fleet, &mut random));
+        for _ in 0..30 {
+            let who = random.below(fleet.instances.len() as u64) as usize;
+            let until = fleet.now + TTL.mul_f64(2.0 * random.share());
+            let name = random.below(12).to_string().into();
+            match random.below(11) {
+                0 => fleet.kill(who),
+                1 => _ = start(&mut fleet, &mut random),
+                2 => fleet.instances[who].frozen_until = until,
+                3 => fleet.instances[who].leases_cut_until = until,
+                4 => fleet.instances[who].membership_cut_until = until,
+                5 => fleet.instances[who].slow_until = until,
+                6 => fleet.lose_membership(),
+                7 => fleet.command(who, |it| it.set_candidate(false)),
+                8 => fleet.command(who, |it| it.set_candidate(true)),
+                _ => {
+                    let again = std::sync::Arc::clone(&name);
+                    fleet.command(who, move |it| it.remove(&name));
+                    fleet.run(MS * random.below(200) as u32);
+                    fleet.command(who, move |it| it.add(&again));
+                }
+            }
+            fleet.run(TTL.mul_f64(random.share() * random.share()));
+        }
+        fleet.start(0..12, None);
+        (0..fleet.instances.len()).for_each(|who| fleet.command(who, |it| it.set_candidate(true)));
+        fleet.run(8 * TTL);
+        let (shares, at_rest) = (fleet.shares(), fleet.terms);
+        assert_eq!(shares.iter().sum::<usize>(), 12, "world {worlds}: {shares:?}");
+        assert!(is_mixed || shares[shares.len() - 1] - shares[0] <= 1, "world {worlds}: {shares:?}");
+        fleet.run(3 * TTL);
+        assert_eq!(fleet.terms, at_rest, "world {worlds}: shards keep moving");
+        (worlds, terms) = (worlds + 1, terms + at_rest as u64);
+    }
+    println!("shards: {worlds} worlds, {terms} terms");
+}

@@ -1,0 +1,365 @@
+//! The instances, network and server of a sharded group.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::chance::Seed;
+use crate::clock::Instant;
+use crate::election::key::InstanceId;
+use crate::election::machine::{Effect, Input, Machine, Moment};
+use crate::election::options::{Options, RenewErrorPolicy, Timing};
+use crate::election::shards::balancer::{Balancer, ShardOrder};
+use crate::election::store::membership::{MembershipRecord, MembershipReply};
+use crate::election::store::strict::{DataSetId, ScriptCall};
+use crate::election::store::{Action, CallError, ErrorClass, GroupKeys, Outcome, ServerState};
+
+pub(super) const MS: Duration = Duration::from_millis(1);
+pub(super) const TTL: Duration = Duration::from_secs(5);
+const START: Instant = Instant::from_millis(0);
+
+type Step = Box<dyn FnOnce(&mut Fleet)>;
+type Change = Box<dyn FnOnce(&mut Balancer)>;
+
+pub(super) struct Fleet {
+    pub(super) now: Duration,
+    pub(super) instances: Vec<ShardedInstance>,
+    /// The shard whose work always fails. Its terms are not counted.
+    pub(super) failing: Option<&'static str>,
+    pub(super) terms: usize,
+    pub(super) lease_commands: usize,
+    pub(super) heartbeats: usize,
+    /// How many names and states have crossed the network.
+    pub(super) texts: usize,
+    timing: Timing,
+    random: Seed,
+    /// By time and number: each step, and the instance that takes it unless it is the server's.
+    steps: BTreeMap<(Duration, u64), (Option<usize>, Step)>,
+    last_number: u64,
+    leases: BTreeMap<Arc<str>, GroupKeys>,
+    tokens: BTreeMap<Arc<str>, u64>,
+    record: MembershipRecord,
+}
+
+pub(super) struct ShardedInstance {
+    pub(super) frozen_until: Duration,
+    pub(super) slow_until: Duration,
+    pub(super) leases_cut_until: Duration,
+    pub(super) membership_cut_until: Duration,
+    is_dead: bool,
+    id: InstanceId,
+    max: Option<usize>,
+    balancer: Balancer,
+    elections: BTreeMap<Arc<str>, SimulatedElection>,
+    /// The number of the round in flight. Changes wait for its end, as on the coordinator's thread.
+    round: Option<u64>,
+    changes: Vec<Change>,
+    alarm: Instant,
+}
+
+struct SimulatedElection {
+    number: u64,
+    machine: Machine,
+    alarm: Instant,
+    /// The last term's deadline. Until then no other instance may start, unless the work has returned.
+    deadline: Instant,
+    leads: bool,
+    works: bool,
+}
+
+impl Fleet {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut random = Seed::new(seed);
+        let renew_error = *random.pick(&[RenewErrorPolicy::Demote, RenewErrorPolicy::Retry]);
+        Self {
+            now: Duration::ZERO,
+            instances: Vec::new(),
+            failing: None,
+            terms: 0,
+            lease_commands: 0,
+            heartbeats: 0,
+            texts: 0,
+            timing: Options { ttl: TTL, renew_error, ..Options::default() }.check().expect("valid options"),
+            random,
+            steps: BTreeMap::new(),
+            last_number: 0,
+            leases: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+            record: MembershipRecord::default(),
+        }
+    }
+
+    pub(super) fn start(&mut self, names: Range<u64>, max: Option<usize>) -> usize {
+        let who = self.instances.len();
+        // Ids do not sort by age.
+        let id = InstanceId::from(&*format!("{}-{who}", who * 3 % 7));
+        self.instances.push(ShardedInstance {
+            frozen_until: Duration::ZERO,
+            slow_until: Duration::ZERO,
+            leases_cut_until: Duration::ZERO,
+            membership_cut_until: Duration::ZERO,
+            is_dead: false,
+            balancer: Balancer::new(id.as_str(), self.timing, max, START + self.now),
+            id,
+            max,
+            elections: BTreeMap::new(),
+            round: None,
+            changes: Vec::new(),
+            alarm: Instant::NEVER,
+        });
+        self.command(who, |it| names.for_each(|name| it.add(&name.to_string().into())));
+        who
+    }
+
+    pub(super) fn kill(&mut self, who: usize) {
+        self.instances[who].is_dead = true;
+        self.instances[who].elections.clear();
+    }
+
+    pub(super) fn lose_membership(&mut self) {
+        self.record = MembershipRecord::default();
+    }
+
+    pub(super) fn command(&mut self, who: usize, change: impl FnOnce(&mut Balancer) + 'static) {
+        self.instances[who].changes.push(Box::new(change));
+        self.after(Duration::ZERO, Some(who), |_| {});
+    }
+
+    pub(super) fn held(&self, who: usize) -> usize {
+        self.instances[who].elections.values().filter(|it| it.leads && START + self.now < it.deadline).count()
+    }
+
+    /// Of the live instances, sorted.
+    pub(super) fn shares(&self) -> Vec<usize> {
+        let live = (0..self.instances.len()).filter(|who| !self.instances[*who].is_dead);
+        let mut shares: Vec<_> = live.map(|who| self.held(who)).collect();
+        shares.sort_unstable();
+        shares
+    }
+
+    pub(super) fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        while let Some(first) = self.steps.first_entry().filter(|first| first.key().0 <= end) {
+            let ((at, number), (who, step)) = first.remove_entry();
+            self.now = at;
+            match who.map(|who| (who, &self.instances[who])) {
+                None => step(self),
+                Some((_, instance)) if instance.is_dead => {}
+                Some((_, it)) if at < it.frozen_until => {
+                    _ = self.steps.insert((it.frozen_until, number), (who, step))
+                }
+                Some((who, _)) => {
+                    step(self);
+                    self.coordinate(who);
+                }
+            }
+        }
+        self.now = end;
+    }
+
+    fn number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn after(&mut self, delay: Duration, who: Option<usize>, step: impl FnOnce(&mut Self) + 'static) {
+        let key = (self.now.saturating_add(delay), self.number());
+        self.steps.insert(key, (who, Box::new(step)));
+    }
+
+    fn at(&mut self, at: Instant, who: usize, step: impl FnOnce(&mut Self) + 'static) {
+        self.after(at.saturating_duration_since(START + self.now), Some(who), step);
+    }
+
+    /// Crosses the network of instance `of`. A slow one reorders messages, and delivers some after their timeout.
+    fn transmit(&mut self, of: usize, to: Option<usize>, step: impl FnOnce(&mut Self) + 'static) {
+        let longest = if self.now < self.instances[of].slow_until { TTL } else { 2 * MS };
+        let delay = MS / 10 + longest.mul_f64(self.random.share().powi(3));
+        self.after(delay, to, step);
+    }
+
+    fn moment(&mut self) -> Moment {
+        Moment { at: START + self.now, dice: self.random.share() }
+    }
+
+    fn coordinate(&mut self, who: usize) {
+        if self.instances[who].round.is_some() {
+            return;
+        }
+        loop {
+            let instance = &mut self.instances[who];
+            instance.changes.drain(..).for_each(|change| change(&mut instance.balancer));
+            if !self.carry_out_orders(who) {
+                break;
+            }
+        }
+        let due = self.instances[who].balancer.next_round();
+        if due <= START + self.now {
+            self.start_round(who);
+        } else if std::mem::replace(&mut self.instances[who].alarm, due) != due {
+            self.at(due, who, |_| {});
+        }
+    }
+
+    fn carry_out_orders(&mut self, who: usize) -> bool {
+        let orders = self.instances[who].balancer.take_orders();
+        for (name, order) in &orders {
+            match order {
+                ShardOrder::Start => {
+                    let mut machine =
+                        Machine::new(self.instances[who].id.clone(), self.timing, self.moment());
+                    machine.start_as_shard(self.now);
+                    let (number, alarm) = (self.number(), Instant::NEVER);
+                    let election = SimulatedElection {
+                        number,
+                        machine,
+                        alarm,
+                        deadline: START,
+                        leads: false,
+                        works: false,
+                    };
+                    let earlier = self.instances[who].elections.insert(Arc::clone(name), election);
+                    assert!(earlier.is_none(), "two elections for shard {name}");
+                }
+                ShardOrder::SetCandidate(is_candidate) => {
+                    let number = self.instances[who].elections[name].number;
+                    self.handle(&(who, Arc::clone(name), number), Input::SetCandidate(*is_candidate));
+                }
+                ShardOrder::Stop => {
+                    let election = self.instances[who].elections.remove(name).expect("it was started");
+                    assert!(
+                        !election.works && election.machine.holds_no_lease(),
+                        "shard {name} is still in use"
+                    );
+                }
+            }
+        }
+        !orders.is_empty()
+    }
+
+    fn start_round(&mut self, who: usize) {
+        let round = Some(self.number());
+        self.instances[who].round = round;
+        let request = self.instances[who].balancer.request(START + self.now);
+        let answer = move |fleet: &mut Self, reply| {
+            let instance = &mut fleet.instances[who];
+            if instance.round == round {
+                instance.round = None;
+                instance.balancer.answered(START + fleet.now, reply);
+                fleet.carry_out_orders(who);
+            }
+        };
+        self.after(self.timing.call_limit, Some(who), move |fleet| answer(fleet, None));
+        if self.now < self.instances[who].membership_cut_until {
+            return;
+        }
+        self.transmit(who, None, move |fleet| {
+            let (reply, has_changed) = fleet.record.exchange(&request, fleet.now);
+            fleet.heartbeats += 1;
+            if let MembershipReply::Members(_, texts) = &reply {
+                fleet.texts += request.texts.len() + texts.len();
+            }
+            fleet.transmit(who, Some(who), move |fleet| answer(fleet, Some(reply)));
+            for other in (0..fleet.instances.len()).filter(|_| has_changed) {
+                fleet.transmit(other, Some(other), move |fleet| fleet.command(other, Balancer::notify));
+            }
+        });
+    }
+
+    fn election(&mut self, (who, name, number): &Address) -> Option<&mut SimulatedElection> {
+        self.instances[*who].elections.get_mut(name).filter(|it| it.number == *number)
+    }
+
+    fn input_at(&mut self, at: Instant, address: &Address, input: Input) {
+        let address = address.clone();
+        self.at(at, address.0, move |fleet| fleet.handle(&address, input));
+    }
+
+    fn handle(&mut self, address: &Address, input: Input) {
+        let (now, mut effects) = (self.moment(), Vec::new());
+        let Some(election) = self.election(address) else { return };
+        election.works &= !matches!(input, Input::WorkReturned { .. });
+        election.machine.handle(now, input, &mut effects);
+        let (alarm, activity) = (election.machine.wake_at(), election.machine.activity(now.at));
+        if std::mem::replace(&mut election.alarm, alarm) != alarm && alarm != Instant::NEVER {
+            self.input_at(alarm, address, Input::Tick);
+        }
+        let name = Arc::clone(&address.1);
+        self.instances[address.0].changes.push(Box::new(move |it| it.observe(&name, activity)));
+        for effect in effects {
+            let fails = self.failing == Some(&*address.1);
+            let election = self.election(address).expect("it has just run");
+            match effect {
+                Effect::Send { op, action, until } => self.send(address.clone(), op, action, until),
+                Effect::Promoted { token, deadline, .. } => {
+                    assert!(!election.works, "{address:?} runs its work twice");
+                    (election.deadline, election.leads, election.works) = (deadline, true, true);
+                    self.check_promotion(address, token);
+                    self.handle(address, Input::WorkStarted { token });
+                    match fails {
+                        true => self.input_at(
+                            now.at + MS,
+                            address,
+                            Input::WorkReturned { token, has_failed: true },
+                        ),
+                        false => self.terms += 1,
+                    }
+                }
+                Effect::Renewed { deadline, .. } => election.deadline = deadline,
+                Effect::Demoted { token, .. } => {
+                    election.leads = false;
+                    let is_slow = self.now < self.instances[address.0].slow_until;
+                    let ends_in = if is_slow { 2 * TTL } else { 100 * MS }.mul_f64(now.dice);
+                    if !fails {
+                        self.input_at(
+                            now.at + ends_in,
+                            address,
+                            Input::WorkReturned { token, has_failed: false },
+                        );
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn check_promotion(&mut self, (who, name, _): &Address, token: u64) {
+        let elections = self.instances.iter().filter_map(|instance| instance.elections.get(name));
+        let holders = elections.filter(|it| it.works && START + self.now < it.deadline).count();
+        assert_eq!(holders, 1, "at {:?}: the holders of shard {name}", self.now);
+        assert!(self.tokens.insert(Arc::clone(name), token) < Some(token), "shard {name} reuses a token");
+        let working = self.instances[*who].elections.values().filter(|it| it.works).count();
+        assert!(
+            self.instances[*who].max.is_none_or(|max| working <= max),
+            "instance {who} exceeds its maximum"
+        );
+    }
+
+    fn send(&mut self, address: Address, op: u64, action: Action, until: Instant) {
+        let timeout = CallError::new(Outcome::Unknown, ErrorClass::Transient, "timed out");
+        self.input_at(until, &address, Input::Answer { op, result: Err(timeout) });
+        let who = address.0;
+        let call = match action {
+            Action::Acquire { attempt, floor } => ScriptCall::Acquire { attempt, floor, strict: None },
+            Action::Renew { token } => ScriptCall::Renew { token, strict: None },
+            Action::Release { token } => ScriptCall::Release { token, notify: false },
+            other => panic!("a shard has sent {other:?}"),
+        };
+        if self.now < self.instances[who].leases_cut_until {
+            return;
+        }
+        self.transmit(who, None, move |fleet| {
+            fleet.lease_commands += 1;
+            let (now, keys) = (fleet.now, fleet.leases.entry(Arc::clone(&address.1)).or_default());
+            keys.expire(|end| end <= now);
+            let server =
+                ServerState { now, time_us: now.as_micros() as u64, data_set: &DataSetId::default() };
+            let result = keys.execute(&fleet.instances[who].id, TTL, &call, server).map(|reply| reply.answer);
+            fleet.transmit(who, Some(who), move |fleet| fleet.handle(&address, Input::Answer { op, result }));
+        });
+    }
+}
+
+/// An instance, a shard, and the number of its election.
+type Address = (usize, Arc<str>, u64);
