@@ -1,5 +1,8 @@
 //! The command line, as far as it needs no server.
 
+mod manual;
+mod run;
+
 use std::process::{Command, Output};
 
 use crate::support::Campaign;

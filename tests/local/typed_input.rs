@@ -120,6 +120,9 @@ fn every_duration_option_explains_an_invalid_value() {
         "--grace",
         "--try-for",
         "--once-per",
+        "--every",
+        "--timeout",
+        "--linger",
     ];
     for (typed, cause) in [
         ("5", "unit is missing"),

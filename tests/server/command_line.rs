@@ -42,11 +42,11 @@ fn status_says_who_holds_the_lease_and_for_how_long() {
     let server = Server::start();
     let key = "taskrunner:leader:YNEZYJZJOMFH7AD67ODHNKJNZNXYUP4P";
     let none = format!(
-        "{{\"group\":\"example\",\"key\":\"{key}\",\"holder\":null,\"token\":null,\"remaining_ms\":null}}\n"
+        "{{\"group\":\"example\",\"key\":\"{key}\",\"holder\":null,\"token\":null,\"remaining_ms\":null,"
     );
-    assert_eq!(status(&server, "example", "json"), none);
-    let none = format!("group      example\nkey        {key}\nholder     nobody\n");
-    assert_eq!(status(&server, "example", "text"), none);
+    assert!(status(&server, "example", "json").starts_with(&none));
+    let none = format!("group      example\nkey        {key}\nholder     nobody\nnote       no such group");
+    assert!(status(&server, "example", "text").starts_with(&none));
     let check =
         || taskrunner(&["status", "--check", "--group", "example", "--redis", &server.url()]).status();
     assert_eq!(check().expect("it can be run").code(), Some(3), "nobody leads");

@@ -44,3 +44,15 @@ fn a_go_instance_cannot_be_asked() {
     let message = fails(taskrunner(&["resign", "--group", &group, "--redis", &server.url()]), 1);
     assert!(message.contains("an-id-of-go") && message.contains("Go version"), "{message}");
 }
+
+#[test]
+fn the_wait_for_a_leader_with_a_long_lease_can_be_limited() {
+    let (server, group) = (Server::start(), unique_group("resign"));
+    let leader = Campaign::start(&group, &server.url(), &["--ttl", "1h"]);
+    leader.wait_event(0, "promoted", CAP);
+    let output =
+        taskrunner(&["resign", "--group", &group, "--redis", &server.url(), "--timeout", "100ms"]).output();
+    let output = output.expect("it can be started");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("within 100ms"), "{output:?}");
+}

@@ -1,5 +1,12 @@
 //! `taskrunner run`: what the command gets, how it ends, and what the program's exit status says.
 
+mod failures;
+mod leftovers;
+mod schedule;
+mod signals;
+mod terminal;
+mod waiting;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
@@ -8,16 +15,19 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use taskrunner::election::{RedisStore, resign};
-use tempfile::TempDir;
+use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, group_status, resign};
+use tempfile::{NamedTempFile, TempDir};
 
-use crate::support::command_line::fails;
+use crate::support::command_line::{Process, fails};
 use crate::support::http::get;
 use crate::support::server::{free_port, signal};
 use crate::support::{Server, eventually, unique_group};
 
 /// The limit for anything that must happen, long enough for the slowest machine.
 const CAP: Duration = Duration::from_secs(30);
+
+/// The end of a script that runs until it is stopped.
+const SERVE: &str = "echo leads >> $OUT; while :; do sleep 0.05; done";
 
 /// A group on a server, and a file for what the commands write.
 struct Scene {
@@ -26,8 +36,8 @@ struct Scene {
     dir: TempDir,
 }
 
-/// A `taskrunner run` that is killed if its test fails.
-struct Run(Child);
+/// A `taskrunner run` that is killed if its test fails, and its standard error.
+struct Run(Child, NamedTempFile);
 
 impl Scene {
     fn new() -> Self {
@@ -37,16 +47,40 @@ impl Scene {
 
     /// Runs a shell script, in which `$OUT` is the scene's file.
     fn start(&self, options: &[&str], script: &str) -> Run {
-        let mut command = self.command(options);
-        command.args(["--", "sh", "-c", script]).stdin(Stdio::null()).stderr(Stdio::piped());
-        Run(command.spawn().expect("the program can be started"))
+        Run::spawn(self.command(options).args(["--", "sh", "-c", script]))
     }
 
     fn command(&self, options: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+        // A shell that runs the tests in the background makes them ignore some signals.
+        let mut command = Command::new("env");
+        command.args(["--default-signal", env!("CARGO_BIN_EXE_taskrunner")]);
         command.args(["run", "--group", &self.group]).args(options);
         command.env("REDIS_URL", self.server.url()).env("OUT", self.out()).env_remove("RUST_LOG");
         command
+    }
+
+    fn store(&self) -> RedisStore {
+        RedisStore::open(&self.server.url()).expect("a good URL")
+    }
+
+    fn status(&self) -> GroupStatus {
+        group_status(&self.store(), &self.group).expect("the server answers")
+    }
+
+    fn last_outcome(&self) -> Option<RunOutcome> {
+        self.status().last_run.map(|run| run.outcome)
+    }
+
+    fn resign(&self) {
+        resign(&self.store(), &self.group).expect("the server answers").expect("somebody leads");
+    }
+
+    #[track_caller]
+    fn wait_for_lines(&self, count: usize) -> Vec<String> {
+        eventually(CAP, || {
+            let lines: Vec<_> = self.written().lines().take(count).map(str::to_owned).collect();
+            if lines.len() == count { Ok(lines) } else { Err(lines) }
+        })
     }
 
     fn out(&self) -> PathBuf {
@@ -64,6 +98,27 @@ impl Scene {
 }
 
 impl Run {
+    fn spawn(command: &mut Command) -> Self {
+        let said = NamedTempFile::new().expect("a temporary file can be made");
+        command.stdin(Stdio::null()).stderr(said.reopen().expect("it exists"));
+        Self(command.spawn().expect("the program can be started"), said)
+    }
+
+    fn said(&self) -> String {
+        fs::read_to_string(&self.1).expect("text")
+    }
+
+    #[track_caller]
+    fn says(&self, text: &str) {
+        eventually(CAP, || if self.said().contains(text) { Ok(()) } else { Err(self.said()) });
+    }
+
+    #[track_caller]
+    fn ends_with(self, status: i32, text: &str) {
+        let (found, said) = self.end();
+        assert!(found == status && said.contains(text), "{found}: {said}");
+    }
+
     #[track_caller]
     fn wait(&mut self) -> ExitStatus {
         eventually(CAP, || self.0.try_wait().expect("a child can be waited for").ok_or("it runs"))
@@ -73,8 +128,7 @@ impl Run {
     #[track_caller]
     fn end(mut self) -> (i32, String) {
         let status = self.wait();
-        let mut stderr = self.0.stderr.take().expect("a pipe");
-        let said = std::io::read_to_string(&mut stderr).expect("text");
+        let said = self.said();
         (status.code().or_else(|| status.signal().map(|signal| 128 + signal)).expect("it has ended"), said)
     }
 
@@ -105,6 +159,8 @@ fn the_command_gets_its_input_its_group_and_its_token_and_its_status_is_passed_o
     child.stdin.take().expect("a pipe").write_all(b"input\n").expect("the command reads");
     let output = child.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(7));
+    let recorded = scene.status().last_run.expect("a record");
+    assert_eq!((recorded.outcome, recorded.detail.as_str()), (RunOutcome::Failed, "exit status 7"));
     let printed = String::from_utf8(output.stdout).expect("text");
     let (group, rest) =
         printed.strip_prefix("input\n").and_then(|rest| rest.split_once(' ')).expect(&printed);
@@ -159,21 +215,6 @@ fn a_command_begins_when_the_one_before_and_all_that_it_started_have_ended() {
 }
 
 #[test]
-fn a_signal_ends_the_waiting_and_others_go_on_to_the_command() {
-    let scene = Scene::new();
-    let leader =
-        scene.start(&[], "trap 'echo got it >> $OUT' USR1; echo leads >> $OUT; while :; do sleep 0.01; done");
-    scene.wait_for("leads");
-    let waiting = scene.start(&[], "echo never >> $OUT");
-    leader.signal(Signal::USR1);
-    scene.wait_for("got it");
-    waiting.signal(Signal::TERM);
-    assert_eq!(waiting.end().0, 128 + 15);
-    drop(leader);
-    assert!(!scene.written().contains("never"));
-}
-
-#[test]
 fn with_restart_a_command_that_ends_is_run_again_until_a_signal_comes() {
     let scene = Scene::new();
     let run = scene.start(&["--restart"], "echo begins >> $OUT; test $(wc -l < $OUT) -lt 3 || exec sleep 60");
@@ -182,6 +223,8 @@ fn with_restart_a_command_that_ends_is_run_again_until_a_signal_comes() {
     let (status, said) = run.end();
     assert_eq!(status, 128 + 15);
     assert_eq!(said.matches("is run again").count(), 2, "{said}");
+    assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
+    assert!(scene.status().last_success.is_some());
 }
 
 #[test]
@@ -212,14 +255,15 @@ fn of_the_machines_that_ask_in_one_period_one_runs_the_command_and_the_others_sa
 fn a_machine_that_must_resign_lets_its_command_end_and_waits_again() {
     let scene = Scene::new();
     let port = free_port();
-    let options = ["--ttl", "4s", "--wait", "200ms", "--grace", "3s", "--http", &format!("127.0.0.1:{port}")];
-    // It takes longer than what was left of the lease before the renewal that brought the request.
+    let options =
+        ["--ttl", "2s", "--wait", "200ms", "--grace", "60s", "--http", &format!("127.0.0.1:{port}")];
+    // It takes longer than the ttl to stop.
     let script =
         "trap 'sleep 2.2; echo ended >> $OUT; exit 0' TERM; echo leads >> $OUT; while :; do sleep 0.01; done";
     let run = scene.start(&options, script);
     scene.wait_for("leads");
     assert_eq!(get(port, "/leader").expect("it answers").0, 200);
-    resign(&RedisStore::open(&scene.server.url()).expect("a good URL"), &scene.group).expect("it is asked");
+    scene.resign();
     scene.wait_for("leads\nended\nleads\n");
     run.signal(Signal::TERM);
     assert_eq!(run.end().0, 0);
@@ -246,8 +290,7 @@ fn what_the_command_starts_is_ended_whatever_its_name_and_what_was_there_before_
     let scene = Scene::new();
     // The kernel cuts this name in the middle of a character.
     let script = "cp $(command -v sleep) $DIR/наблюдатель; setsid $DIR/наблюдатель 60 & echo below $! >> $OUT; sleep 0.2";
-    let before =
-        "sleep 60 > /dev/null & echo before $! > $OUT; exec \"$0\" run --group \"$1\" -- sh -c \"$2\"";
+    let before = "sleep 60 > /dev/null & echo before $! > $OUT; exec \"$0\" run --group \"$1\" --linger 0 -- sh -c \"$2\"";
     let status = Command::new("sh")
         .args(["-c", before, env!("CARGO_BIN_EXE_taskrunner"), &scene.group, script])
         .env("REDIS_URL", scene.server.url())
@@ -272,16 +315,16 @@ fn nobody_has_to_read_standard_error() {
     // As much as a pipe holds.
     stderr.write_all(&[0; 1 << 16]).expect("there is room");
     let mut command = scene.command(&["--restart", "--", "sh", "-c", "echo runs >> $OUT"]);
-    let mut run = Run(command.stdin(Stdio::null()).stderr(stderr).spawn().expect("it can be started"));
+    let mut run = Process(command.stdin(Stdio::null()).stderr(stderr).spawn().expect("it can be started"));
     eventually(CAP, || if scene.written().lines().count() >= 3 { Ok(()) } else { Err(scene.written()) });
-    run.signal(Signal::TERM);
+    signal(run.0.id(), Signal::TERM);
     run.wait();
 }
 
 #[test]
 fn zero_and_huge_durations_still_run_the_command() {
     let scene = Scene::new();
-    for option in ["--grace", "--try-for"] {
+    for option in ["--grace", "--linger", "--try-for"] {
         for value in ["0", "1000y", "18446744073709551615s"] {
             assert_eq!(scene.start(&[option, value], "exit 7").end(), (7, String::new()), "{option} {value}");
         }

@@ -9,6 +9,8 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+mod schedule;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};

@@ -6,16 +6,19 @@ use clap::{Parser, Subcommand};
 
 pub(crate) use self::campaign::CampaignOptions;
 pub(crate) use self::check::CheckOptions;
+pub(crate) use self::completions::CompletionsOptions;
 pub(crate) use self::group::{GroupOptions, RedisOptions};
 pub(crate) use self::lease::LeaseOptions;
 use self::queue::QueueCommand;
+pub(crate) use self::resign::ResignOptions;
 pub(crate) use self::run::{ExecOptions, KeeperOptions, OnFailure, RunOptions};
-pub(crate) use self::status::StatusOptions;
+pub(crate) use self::status::{GroupsOptions, HistoryOptions, StatusOptions};
 use self::values::duration;
 use crate::output::CliError;
 
 mod campaign;
 mod check;
+mod completions;
 pub(crate) mod errors;
 mod group;
 mod lease;
@@ -24,6 +27,7 @@ mod properties;
 pub(crate) mod queue;
 mod resign;
 mod run;
+mod schedule;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -63,13 +67,21 @@ pub(crate) enum CliCommand {
     #[command(hide = true)]
     Exec(ExecOptions),
 
-    /// Show a group's current leader
+    /// Show a group's leader, last run and next due time
     #[command(after_long_help = status::NOTES)]
     Status(StatusOptions),
 
+    /// List a group's last 50 terms and runs, newest first
+    History(HistoryOptions),
+
+    /// List the groups on a server
+    ///
+    /// Scans the database. The Redis user needs +scan, and in a cluster +cluster|slots.
+    Groups(GroupsOptions),
+
     /// Ask a group's leader to step down
     #[command(after_long_help = resign::NOTES)]
-    Resign(GroupOptions),
+    Resign(ResignOptions),
 
     /// Check that a Redis server is safe for leader election
     #[command(after_long_help = check::NOTES)]
@@ -81,6 +93,10 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: QueueCommand,
     },
+
+    /// Print a shell completion script
+    #[command(after_long_help = completions::NOTES)]
+    Completions(CompletionsOptions),
 }
 
 fn usage(message: impl ToString) -> CliError {

@@ -252,6 +252,11 @@ impl fmt::Display for TimeOfDay {
     }
 }
 
+/// A UTC time such as `2027-03-28T01:00:00Z`, with milliseconds only if there are any.
+pub(crate) fn rfc3339(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string().replace(".000Z", "Z")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

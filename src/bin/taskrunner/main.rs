@@ -5,11 +5,15 @@
 mod args;
 mod campaign;
 mod check;
+mod completions;
 mod demo;
+mod groups;
+mod history;
 mod http;
 mod lines;
 mod output;
 mod queue;
+mod record;
 mod resign;
 mod run;
 mod sample;
@@ -45,8 +49,11 @@ fn main() -> ExitCode {
         CliCommand::Keeper(options) => return run::keep(options),
         CliCommand::Exec(options) => return run::exec(options),
         CliCommand::Status(options) => status::run(options, &mut out),
+        CliCommand::History(options) => history::run(options, &mut out),
+        CliCommand::Groups(options) => groups::run(options, &mut out),
         CliCommand::Resign(options) => resign::run(options, &mut out),
         CliCommand::Check(options) => check::run(options, &mut out),
+        CliCommand::Completions(options) => completions::run(options, &mut out),
         CliCommand::Queue { command } => queue::run(command, &mut out),
     };
     flush_messages();

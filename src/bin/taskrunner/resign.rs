@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use taskrunner::election::{Error, Inspection, inspect, resign};
 
-use crate::args::GroupOptions;
+use crate::args::ResignOptions;
 use crate::lines::one_line;
 use crate::output::{CliError, election_error, print};
 
-/// How long to wait until the leader has released the lease.
-const LIMIT: Duration = Duration::from_secs(30);
+/// How long the leader's work may take to stop, by default.
+const STOP_LIMIT: Duration = Duration::from_secs(90);
 /// How long the next leader may take once the lease is free.
 const TAKEOVER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) fn run(options: &GroupOptions, out: &mut impl Write) -> Result<(), CliError> {
-    let (group, store) = (options.group.as_str(), options.store()?);
+pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), CliError> {
+    let (group, store) = (options.target.group.as_str(), options.target.store()?);
     let mut say = |text: &str| print(out, one_line(text));
     let Some(asked) = resign(&store, group).map_err(|error| election_error(&error))? else {
         return say(&format!("nobody leads group {group:?}"));
@@ -25,10 +25,13 @@ pub(crate) fn run(options: &GroupOptions, out: &mut impl Write) -> Result<(), Cl
     say(&format!("asked {} to step down", asked.id))?;
     let has_left = |found: &Inspection| found.leader.as_ref() != Some(&asked);
     let look = || inspect(&store, group);
-    let mut found = wait_until(LIMIT, look, has_left)?;
+    // The leader sees the request only at its next renewal.
+    let lease = || look().ok().and_then(|found| found.remaining).unwrap_or_default();
+    let limit = options.timeout.unwrap_or_else(|| lease() + STOP_LIMIT);
+    let mut found = wait_until(limit, look, has_left)?;
     if !has_left(&found) {
         let message = format!(
-            "it has not stepped down within {LIMIT:?}; its leader work may take longer to end, or its version is too old to be asked"
+            "it has not stepped down within {limit:?}, but the request stands; it may need more time, or its version is too old to be asked"
         );
         return Err(CliError::Runtime(message));
     }
@@ -48,10 +51,10 @@ fn wait_until(
     look: impl Fn() -> Result<Inspection, Error>,
     is_done: impl Fn(&Inspection) -> bool,
 ) -> Result<Inspection, CliError> {
-    let end = Instant::now() + limit;
+    let start = Instant::now();
     loop {
         let found = look();
-        if found.as_ref().is_ok_and(&is_done) || Instant::now() >= end {
+        if found.as_ref().is_ok_and(&is_done) || start.elapsed() >= limit {
             return found.map_err(|error| election_error(&error));
         }
         thread::sleep(POLL_INTERVAL);

@@ -1,4 +1,19 @@
-//! The help of `taskrunner resign`, which has no options of its own.
+//! The options of `taskrunner resign`.
+
+use std::time::Duration;
+
+use super::GroupOptions;
+use super::values::timeout;
+
+#[derive(clap::Args)]
+pub(crate) struct ResignOptions {
+    #[command(flatten)]
+    pub(crate) target: GroupOptions,
+
+    /// How long to wait for the leader to step down [default: the rest of its lease plus 90s]
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    pub(crate) timeout: Option<Duration>,
+}
 
 pub(super) const NOTES: &str = "\
 The leader sees the request at its next renewal, within about half its ttl. It
@@ -7,5 +22,5 @@ interval. A Go TaskRunner leader cannot be asked to resign.
 
 Exit status:
   0  the leader stepped down, or there was no leader
-  1  the leader cannot be asked or did not step down within 30 s; Redis error
+  1  the leader cannot be asked or did not step down in time; Redis error
   2  invalid option or URL";

@@ -4,8 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use taskrunner::election::{Builder, RedisStore};
 
-use super::values::{duration, grace_period};
+use super::schedule::ScheduleOptions;
+use super::values::{duration, grace_period, timeout};
 use super::{GroupOptions, LeaseOptions};
 
 /// A service's lease lasts longer than that of a program with callbacks: a short outage must not restart the service.
@@ -27,6 +29,14 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = grace_period)]
     pub(crate) grace: Duration,
 
+    /// Stop the command after this long; the exit status is then 124
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    pub(crate) timeout: Option<Duration>,
+
+    /// Time for processes that the command leaves behind to finish before they are stopped
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = grace_period)]
+    pub(crate) linger: Duration,
+
     /// Exit with status 75 instead of waiting if another instance leads
     #[arg(long = "try", conflicts_with = "try_for")]
     try_once: bool,
@@ -36,6 +46,8 @@ pub(crate) struct RunOptions {
     pub(crate) try_for: Option<Duration>,
 
     /// Restart the command when it exits, and whenever this instance regains leadership
+    ///
+    /// After three failures in a row, each within 10 s of the start, this instance lets another machine try.
     #[arg(long)]
     pub(crate) restart: bool,
 
@@ -46,9 +58,12 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "restart")]
     pub(crate) once_per: Option<Duration>,
 
-    /// With --once-per, what to do when the command exits with a nonzero status
+    /// With --once-per, what to do when the command fails, crashes or times out
     #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnFailure::Retry, requires = "once_per")]
     pub(crate) on_failure: OnFailure,
+
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleOptions,
 
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -56,10 +71,25 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
+    /// An elector's builder with the defaults of `run`.
+    pub(crate) fn builder(&self, store: RedisStore) -> Builder {
+        let builder = self.lease.builder(store, &self.target.group).safety_margin(self.safety_margin());
+        if self.lease.name.is_some() { builder } else { builder.name(host_name()) }
+    }
+
+    pub(crate) fn safety_margin(&self) -> Duration {
+        self.lease.safety_margin.unwrap_or(self.lease.ttl / 10)
+    }
+
     /// Whether to give up after the first attempt. A time limit of zero still allows that one.
     pub(crate) fn tries_once(&self) -> bool {
         self.try_once || self.try_for == Some(Duration::ZERO)
     }
+}
+
+fn host_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().replace(char::is_control, "");
+    if name.is_empty() { "unnamed".to_owned() } else { name }
 }
 
 /// For the second process of `run`, which is the parent of the command.
@@ -67,6 +97,9 @@ impl RunOptions {
 pub(crate) struct KeeperOptions {
     #[arg(long, value_parser = duration)]
     pub(crate) grace: Duration,
+
+    #[arg(long, value_parser = duration)]
+    pub(crate) linger: Duration,
 
     #[arg(long, value_parser = duration)]
     pub(crate) warning: Duration,
@@ -102,30 +135,37 @@ Run a command on exactly one machine
 For a service, start the same line on every machine:
   taskrunner run --group worker -- ./worker
 
-For a job that runs every 15 minutes, use this in every machine's crontab:
+For a nightly job, keep this running on every machine:
+  taskrunner run --group backup --cron '0 3 * * *' -- ./backup.sh
+
+To leave the timing to cron, use this in every machine's crontab:
   taskrunner run --group backup --once-per 15m -- ./backup.sh
 
 The group's leader runs the command while the other machines wait. When the
-command exits, taskrunner releases the lease and exits with the same status.
-A leader that cannot renew its lease stops the command before the lease expires.";
+command exits, taskrunner releases the lease and exits with the same status,
+unless it has --restart or a schedule. A leader that cannot renew its lease
+stops the command before the lease expires.";
 
 pub(super) const NOTES: &str = "\
 Durations need a unit: 250ms, 5s, 15m, 1.5h, 7d.
 
 To stop the command, taskrunner sends SIGTERM, then SIGKILL after the grace
 period or at the lease's deadline, whichever comes first. SIGTERM, SIGINT and
-SIGQUIT are forwarded and start the grace period; SIGHUP, SIGUSR1 and SIGUSR2
-are only forwarded. Processes that the command leaves behind are terminated, so
-it must stay in the foreground.
+SIGQUIT are forwarded and start the grace period. SIGHUP, SIGUSR1, SIGWINCH and
+most others are only forwarded, and ignored while no command is running. The
+command must not daemonize or prompt on the terminal.
 
-The command gets its group in TASKRUNNER_GROUP and its fencing token in
-TASKRUNNER_TOKEN. Set RUST_LOG=info to log when this machine becomes the leader.
+The command gets its group in TASKRUNNER_GROUP, its fencing token in
+TASKRUNNER_TOKEN and, with a schedule, the due time in TASKRUNNER_DUE.
+Set RUST_LOG=info to log when this machine becomes the leader.
 
 Exit status: the command's own, or
   0         this period's run is already done (with --once-per)
   64        invalid option or URL
   69        Redis error, or a process could not be started
+  74        the command tried to use the terminal, and was stopped
   75        did not become the leader (with --try or --try-for)
   76        leadership was lost, and the command was stopped
+  124       the command exceeded --timeout, and was stopped
   126, 127  the command is not executable, or was not found
   128 + N   the command was terminated by signal N";

@@ -36,6 +36,10 @@ pub(super) fn grace_period(text: &str) -> Result<Duration, String> {
     Ok(duration(text)?.min(LONGEST_GRACE))
 }
 
+pub(super) fn timeout(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|it| !it.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
+}
+
 pub(super) fn sample_period(text: &str) -> Result<Duration, String> {
     let period = duration(text)?;
     if period < SHORTEST_SAMPLE || period > LONGEST_SAMPLE {

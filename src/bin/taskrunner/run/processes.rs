@@ -9,6 +9,13 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process
 /// How long to wait between two attempts to kill what is left.
 pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// How many processes a message names.
+const MAX_NAMED: usize = 5;
+// Indexes into the result of `stat`: the field numbers of proc_pid_stat(5), minus 3.
+const STATE: usize = 0;
+const PARENT: usize = 1;
+const EXIT_CODE: usize = 49;
+
 /// Makes this process the parent of every process below it that loses its own, so that none of them gets away. Only Linux
 /// can do that.
 pub(super) fn adopt_orphans() -> io::Result<()> {
@@ -49,14 +56,53 @@ fn parents() -> Vec<(Pid, Pid)> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // A process that has ended has no file any more.
-        let Ok(stat) = fs::read(entry.path().join("stat")) else { continue };
-        // "PID (NAME) STATE PARENT ...", where the name can contain any bytes.
-        let stat = String::from_utf8_lossy(&stat);
-        let parent = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1)?.parse().ok());
+        let parent = stat(pid).get(PARENT).and_then(|parent| parent.parse().ok());
         parents.extend(Pid::from_raw(pid).zip(parent.and_then(Pid::from_raw)));
     }
     parents
+}
+
+/// A file in `/proc/PID`. Empty if the process has ended.
+fn read(pid: i32, file: &str) -> String {
+    // The name of a process can contain any bytes.
+    String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default()).into_owned()
+}
+
+/// The fields that follow the name in "PID (NAME) STATE PARENT ...".
+fn stat(pid: i32) -> Vec<String> {
+    let stat = read(pid, "stat");
+    stat.rsplit(") ").next().unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+}
+
+/// The signal that has suspended a process. Older kernels give 0.
+pub(super) fn suspended_by(pid: Pid) -> Option<i32> {
+    let stat = stat(pid.as_raw_nonzero().get());
+    stat.get(EXIT_CODE).filter(|_| stat[STATE] == "T")?.parse().ok()
+}
+
+/// Returns a test for whether a process ignores a signal.
+pub(super) fn ignored_signals(pid: Pid) -> impl Fn(i32) -> bool {
+    let status = read(pid.as_raw_nonzero().get(), "status");
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    move |signal| mask >> (signal - 1) & 1 == 1
+}
+
+/// Names a process for a message. Its arguments may hold secrets, so they are left out.
+pub(super) fn describe(pid: Pid) -> String {
+    let pid = pid.as_raw_nonzero().get();
+    format!("{:?} (pid {pid})", read(pid, "comm").trim_end())
+}
+
+/// Names the processes below this one.
+pub(super) fn describe_all() -> String {
+    let pids = below_this_one(&[]);
+    let named = pids.iter().copied().take(MAX_NAMED).map(describe).collect::<Vec<_>>().join(", ");
+    match pids.len() {
+        0 => "the remaining processes".to_owned(),
+        1..=MAX_NAMED => named,
+        count => format!("{named} and {} more", count - MAX_NAMED),
+    }
 }
 
 /// Sends a signal to these processes.
@@ -71,6 +117,8 @@ pub(super) fn signal_all(pids: &[Pid], signal: Signal) {
 pub(super) enum Children {
     /// This one has ended.
     Ended(Pid, WaitStatus),
+    /// This one was suspended by this signal.
+    Suspended(Pid, i32),
     /// None has ended since the last call.
     Alive,
     /// There are none.
@@ -78,8 +126,11 @@ pub(super) enum Children {
 }
 
 pub(super) fn reap() -> io::Result<Children> {
-    match wait(WaitOptions::NOHANG) {
-        Ok(Some((pid, status))) => Ok(Children::Ended(pid, status)),
+    match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+        Ok(Some((pid, status))) => Ok(match status.stopping_signal() {
+            Some(signal) => Children::Suspended(pid, signal),
+            None => Children::Ended(pid, status),
+        }),
         Ok(None) => Ok(Children::Alive),
         Err(Errno::CHILD) => Ok(Children::None),
         Err(error) => Err(error.into()),

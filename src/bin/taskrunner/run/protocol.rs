@@ -14,28 +14,32 @@ pub(super) enum Order {
     /// The command may run until then, by [`now`].
     Until(Duration),
     /// Pass this signal on.
-    Signal(i32),
+    Forward(i32),
     /// Pass this signal on, and kill the command if it has not ended after the grace period.
-    End(i32),
+    StopWith(i32),
+    /// The same with SIGTERM, unless the grace period has begun already.
+    Stop,
 }
 
 impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Until(deadline) => write!(f, "until {}", deadline.as_nanos()),
-            Self::Signal(signal) => write!(f, "signal {signal}"),
-            Self::End(signal) => write!(f, "end {signal}"),
+            Self::Forward(signal) => write!(f, "forward {signal}"),
+            Self::StopWith(signal) => write!(f, "stop-with {signal}"),
+            Self::Stop => f.write_str("stop"),
         }
     }
 }
 
 impl Order {
     pub(super) fn parse(line: &str) -> Option<Self> {
-        let (name, number) = line.trim_end().split_once(' ')?;
+        let (name, number) = line.split_once(' ').unwrap_or((line, ""));
         match name {
             "until" => Some(Self::Until(Duration::from_nanos(number.parse().ok()?))),
-            "signal" => Some(Self::Signal(number.parse().ok()?)),
-            "end" => Some(Self::End(number.parse().ok()?)),
+            "forward" => Some(Self::Forward(number.parse().ok()?)),
+            "stop" => Some(Self::Stop),
+            "stop-with" => Some(Self::StopWith(number.parse().ok()?)),
             _ => None,
         }
     }
@@ -45,22 +49,33 @@ impl Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Report {
     /// The command has ended.
-    Ended {
-        status: ExitStatus,
-        /// Whether the keeper has ended it because the leadership ran out.
-        ran_out: bool,
-    },
+    Ended { status: ExitStatus, cause: Cause },
     /// The command was not started, because too little of the leadership was left.
     TooLate,
     /// The system did not start the command. The keeper has said why.
     Failed,
 }
 
+/// What ended a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The command exited without being asked to.
+    Exit,
+    Order,
+    /// The lease was about to run out.
+    Deadline,
+    /// A process was waiting for the terminal.
+    Terminal,
+}
+
+impl Cause {
+    const ALL: [Self; 4] = [Self::Exit, Self::Order, Self::Deadline, Self::Terminal];
+}
+
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ended { status, ran_out: false } => write!(f, "ended {}", status.into_raw()),
-            Self::Ended { status, ran_out: true } => write!(f, "ran-out {}", status.into_raw()),
+            Self::Ended { status, cause } => write!(f, "{cause:?} {}", status.into_raw()),
             Self::TooLate => f.write_str("too-late"),
             Self::Failed => f.write_str("failed"),
         }
@@ -72,11 +87,12 @@ impl Report {
         let (name, status) = line.split_once(' ').unwrap_or((line, "0"));
         let status = ExitStatus::from_raw(status.parse().ok()?);
         match name {
-            "ended" => Some(Self::Ended { status, ran_out: false }),
-            "ran-out" => Some(Self::Ended { status, ran_out: true }),
             "too-late" => Some(Self::TooLate),
             "failed" => Some(Self::Failed),
-            _ => None,
+            _ => {
+                let cause = Cause::ALL.into_iter().find(|cause| format!("{cause:?}") == name)?;
+                Some(Self::Ended { status, cause })
+            }
         }
     }
 }
@@ -102,11 +118,13 @@ mod tests {
 
     #[test]
     fn each_message_is_read_as_it_was_written() {
-        for order in [Order::Until(Duration::from_nanos(7)), Order::Signal(10), Order::End(15)] {
-            assert_eq!(Order::parse(&format!("{order}\n")), Some(order));
+        for order in
+            [Order::Until(Duration::from_nanos(7)), Order::Forward(10), Order::StopWith(15), Order::Stop]
+        {
+            assert_eq!(Order::parse(&order.to_string()), Some(order));
         }
-        let ended = |raw, ran_out| Report::Ended { status: ExitStatus::from_raw(raw), ran_out };
-        for report in [ended(3 << 8, false), ended(9, true), Report::TooLate, Report::Failed] {
+        let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
+        for report in ended.into_iter().chain([Report::TooLate, Report::Failed]) {
             assert_eq!(Report::parse(&report.to_string()), Some(report));
         }
         assert_eq!((Order::parse("until soon"), Report::parse("")), (None, None));

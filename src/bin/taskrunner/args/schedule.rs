@@ -1,0 +1,66 @@
+//! The options that give `taskrunner run` a schedule.
+
+use std::time::{Duration, SystemTime};
+
+use clap::{ArgGroup, ValueEnum};
+use taskrunner::runner::{Missed, Schedule};
+
+use super::usage;
+use super::values::{duration, shell_mistake, with_hint};
+use crate::output::CliError;
+use crate::secrets::is_secret;
+
+#[derive(clap::Args)]
+#[group(conflicts_with_all = ["restart", "once_per", "on_failure", "try_once", "try_for"])]
+#[command(group(ArgGroup::new("timing").args(["cron", "every"])))]
+pub(crate) struct ScheduleOptions {
+    /// Stay up, and run the command on one machine at the times of a cron expression, such as '0 3 * * *'
+    #[arg(long, value_name = "EXPRESSION")]
+    cron: Option<String>,
+
+    /// Time zone for --cron, such as Europe/Berlin
+    #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "cron", conflicts_with = "every")]
+    zone: String,
+
+    /// Stay up, and run the command on one machine at every multiple of this interval
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    every: Option<Duration>,
+
+    /// What to do about due times that pass without a leader, or during a run
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnMissed::Once, requires = "timing")]
+    missed: OnMissed,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum OnMissed {
+    /// Run once for all of them
+    Once,
+    /// Wait for the next due time
+    Skip,
+    /// Run each of them, oldest first
+    All,
+}
+
+impl ScheduleOptions {
+    pub(crate) fn parse(&self) -> Result<Option<Schedule>, CliError> {
+        let (option, schedule) = match (&self.cron, self.every) {
+            // The parser's message may quote a part of the value, which masking would miss.
+            (Some(cron), _) if is_secret(cron) => return Err(usage("--cron: not a cron expression")),
+            (Some(cron), _) => ("--cron", Schedule::cron(cron, self.zone.trim())),
+            (None, Some(interval)) => ("--every", Schedule::every(interval)),
+            (None, None) => return Ok(None),
+        };
+        let warning = schedule.validate(SystemTime::now()).map_err(|error| {
+            let hint = self.cron.iter().chain([&self.zone]).find_map(|value| shell_mistake(value.trim()));
+            usage(with_hint(format!("{option}: {error}"), hint))
+        })?;
+        if let Some(warning) = warning {
+            log::warn!("{option}: {warning}");
+        }
+        Ok(Some(schedule.missed(match self.missed {
+            OnMissed::Once => Missed::Once,
+            OnMissed::Skip => Missed::Skip,
+            OnMissed::All => Missed::All,
+        })))
+    }
+}

@@ -1,0 +1,62 @@
+//! The default mode and `--once-per`: run the command to its end, then exit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use taskrunner::election::{PeriodicRun, Reason, RedisStore, RunOutcome};
+
+use super::candidate::Candidate;
+use super::exit::{EarlyExit, Ending};
+use super::job::Job;
+use super::signals::Signals;
+use crate::args::OnFailure;
+use crate::output::report;
+
+pub(super) fn run(
+    candidate: &Candidate<'_>,
+    job: &mut Job<'_>,
+    period: Option<&Period>,
+) -> Result<Ending, EarlyExit> {
+    let options = job.options;
+    loop {
+        let term = candidate.next_term()?;
+        if let Some(period) = period {
+            period.skip_if_done(job.signals)?;
+        }
+        let ending = job.run(&term)?;
+        let is_done = ending.outcome() == RunOutcome::Succeeded
+            || ending.is_failure() && options.on_failure == OnFailure::Skip;
+        if let Some(period) = period.filter(|_| is_done)
+            && let Err(error) = period.0.record(&term.leadership)
+        {
+            report(&format!("the run is done, but another machine may do it again: {error}"));
+        }
+        if ending != Ending::Demoted(Reason::Resigned) || options.tries_once() || options.try_for.is_some() {
+            return Ok(ending);
+        }
+        report(&format!("the command was stopped: {ending}; waiting to lead again"));
+    }
+}
+
+/// This instance's request for the run of one period.
+pub(super) struct Period(Arc<PeriodicRun>);
+
+impl Period {
+    pub(super) fn request(
+        store: &RedisStore,
+        group: &str,
+        length: Duration,
+        signals: &Signals,
+    ) -> Result<Self, EarlyExit> {
+        let (store, group) = (store.clone(), group.to_owned());
+        let period =
+            Self(Arc::new(signals.interruptible(move || PeriodicRun::request(&store, &group, length))??));
+        period.skip_if_done(signals)?;
+        Ok(period)
+    }
+
+    fn skip_if_done(&self, signals: &Signals) -> Result<(), EarlyExit> {
+        let run = Arc::clone(&self.0);
+        signals.interruptible(move || run.past_run())??.map_or(Ok(()), |past| Err(EarlyExit::Skipped(past)))
+    }
+}

@@ -1,0 +1,46 @@
+//! A term of this instance, for as long as its lease protects the command.
+
+use std::time::Duration;
+
+use crossbeam_channel::Sender;
+use taskrunner::election::{Elector, Leadership, Reason};
+
+use crate::output::report;
+
+/// A demotion is published right after the term ends, but a busy machine may run other threads in between.
+const DEMOTION_LIMIT: Duration = Duration::from_secs(1);
+
+/// Counts as running leader work: the lease is not released until this is dropped.
+pub(super) struct Term<'a> {
+    pub(super) leadership: Leadership,
+    pub(super) elector: &'a Elector,
+    /// The time from a renewal to its deadline.
+    pub(super) lease_length: Duration,
+    /// Dropping this lets the leader work return.
+    pub(super) work: Sender<()>,
+}
+
+impl Term<'_> {
+    /// How long no other instance can lead. This outlasts a demotion, since renewals go on during the grace period.
+    pub(super) fn lease_remaining(&self) -> Duration {
+        let status = self.elector.status();
+        let is_held = status.leader.is_some_and(|leader| leader.token == Some(self.leadership.token()));
+        match status.renewed_at {
+            Some(renewed_at) if is_held => self.lease_length.saturating_sub(renewed_at.elapsed()),
+            _ => self.leadership.remaining(),
+        }
+    }
+
+    /// Why the term has ended. Call it once.
+    pub(super) fn demotion_reason(&self) -> Reason {
+        self.elector.on_demote().recv_timeout(DEMOTION_LIMIT).map_or(Reason::Lost, |demotion| demotion.reason)
+    }
+
+    /// Releases the lease, and stays out of the election for `pause`.
+    pub(super) fn hand_over(self, pause: Duration) {
+        drop(self.work);
+        if let Err(error) = self.elector.step_down(pause) {
+            report(&error.to_string());
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Commands that fail, crash or hang.
+
+use super::*;
+
+#[test]
+fn with_restart_a_broken_machine_hands_over_to_a_healthy_one() {
+    let scene = Scene::new();
+    let broken =
+        Run::spawn(&mut scene.command(&["--restart", "--ttl", "1h", "--wait", "1m", "--", "./missing"]));
+    broken.says("cannot run");
+    let _healthy = scene.start(&["--restart"], SERVE);
+    scene.wait_for("leads");
+    broken.says("failed 3 times in a row (exit status 127)");
+    broken.says("waiting for");
+    assert_eq!(broken.said().matches("cannot run").count(), 3);
+}
+
+#[test]
+fn with_restart_the_command_runs_again_after_an_outage() {
+    let mut scene = Scene::new();
+    let run = scene.start(&["--restart", "--ttl", "1s", "--wait", "100ms"], SERVE);
+    scene.wait_for("leads");
+    scene.server.kill();
+    run.says("no longer leads");
+    scene.server.restart();
+    scene.wait_for_lines(2);
+}
+
+#[test]
+fn a_timeout_has_its_own_status_whatever_the_command_does() {
+    let scene = Scene::new();
+    for script in ["sleep 60", "trap 'exit 0' TERM; sleep 60", "trap '' TERM; sleep 60", "sleep 60 &"] {
+        let options = ["--timeout", "200ms", "--grace", "100ms", "--ttl", "1d", "--linger", "1h"];
+        scene.start(&options, script).ends_with(124, "exceeded --timeout 200ms");
+        assert_eq!(scene.last_outcome(), Some(RunOutcome::TimedOut));
+    }
+    assert_eq!(scene.start(&["--timeout", "18446744073709551615s"], "exit 7").end(), (7, String::new()));
+}
+
+#[test]
+fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
+    let supervisor = "$(cut -d ' ' -f 4 /proc/$PPID/stat)";
+    for (script, timeout, outcome) in [
+        ("ulimit -c 0; kill -ABRT $$", "1h", RunOutcome::Failed),
+        ("kill -KILL $$", "1h", RunOutcome::Failed),
+        ("sleep 60", "50ms", RunOutcome::TimedOut),
+        ("kill -KILL $PPID; sleep 60", "1h", RunOutcome::Interrupted),
+        (&format!("kill {supervisor}; sleep 60"), "1h", RunOutcome::Interrupted),
+    ] {
+        let scene = Scene::new();
+        scene.start(&["--once-per", "1h", "--on-failure", "skip", "--timeout", timeout], script).end();
+        assert_eq!(scene.last_outcome(), Some(outcome), "{script}");
+        let runs_again = scene.start(&["--once-per", "1h"], "exit 7").end().0 == 7;
+        assert_eq!(runs_again, outcome == RunOutcome::Interrupted, "{script}");
+    }
+}

@@ -1,0 +1,24 @@
+//! Processes that outlive the command.
+
+use super::*;
+
+#[test]
+fn a_leftover_process_finishes_under_the_lease() {
+    let scene = Scene::new();
+    let script = "seq 20000 | tee >(cat > $OUT.copy; sleep 0.3; wc -l < $OUT.copy >> $OUT) > /dev/null; echo exits >&2";
+    let first = Run::spawn(&mut scene.command(&["--", "bash", "-c", script]));
+    first.says("exits");
+    let second = scene.start(&[], "echo second >> $OUT");
+    assert_eq!(first.end(), (0, "exits\n".to_owned()));
+    assert_eq!((second.end().0, scene.written().as_str()), (0, "20000\nsecond\n"));
+}
+
+#[test]
+fn terminating_or_killing_a_leftover_process_is_reported() {
+    let scene = Scene::new();
+    let script = "trap '' TERM; sleep 60 & echo $! > $OUT; exit 4";
+    let (status, said) = scene.start(&["--linger", "100ms", "--grace", "100ms"], script).end();
+    let pid = format!("(pid {})", scene.written().trim());
+    assert_eq!((status, said.matches(&pid).count()), (4, 2), "{said}");
+    assert!(said.contains("raise --linger") && said.contains("after the grace period"), "{said}");
+}

@@ -1,0 +1,116 @@
+//! `--cron` and `--every`.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use taskrunner::election::{Elector, RunLog};
+
+use super::*;
+
+const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
+/// So long that no due time arrives during a test.
+const YEARLY: [&str; 2] = ["--every", "365d"];
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+fn time(line: &str) -> SystemTime {
+    humantime::parse_rfc3339(line).expect(line)
+}
+
+/// Leaves the group as if its last leader had stopped some due times of [`YEARLY`] ago. Returns those times.
+fn miss(scene: &Scene, count: u32) -> Vec<SystemTime> {
+    let years = UNIX_EPOCH.elapsed().expect("after 1970").div_duration_f64(YEAR) as u32;
+    let done = UNIX_EPOCH + YEAR * (years - count);
+    let elector = Elector::builder(scene.store(), &scene.group).start().expect("good options");
+    let leadership = elector.wait_for_leadership(Some(CAP)).expect("it is alone");
+    let log = RunLog::open(&scene.store(), &scene.group).expect("a good name");
+    log.set_due(&leadership, Some(done), Some(done + YEAR)).expect("it leads");
+    (1..=count).map(|index| done + YEAR * index).collect()
+}
+
+#[test]
+fn each_due_time_runs_once_in_order_even_if_runs_outlast_the_interval() {
+    let scene = Scene::new();
+    let script = format!("{LOG_DUE}; sleep 0.15; {LOG_DUE}");
+    let _machines =
+        [(); 3].map(|()| scene.start(&["--every", "100ms", "--missed", "all", "--ttl", "1h"], &script));
+    let times: Vec<_> = scene.wait_for_lines(8).iter().map(|line| time(line)).collect();
+    assert_eq!(times, [0, 0, 100, 100, 200, 200, 300, 300].map(|ms| times[0] + Duration::from_millis(ms)));
+}
+
+#[test]
+fn a_cron_schedule_waits_for_its_time_in_its_zone() {
+    let scene = Scene::new();
+    for (zone, due) in [(&["--zone", "Europe/Berlin"][..], "-02-29T02:00:00Z"), (&[], "-02-29T03:00:00Z")] {
+        let run = scene.start(&[&["--cron", "0 3 29 2 *"], zone].concat(), LOG_DUE);
+        run.says(due);
+        let next = humantime::format_rfc3339(scene.status().next_due.expect("it is recorded")).to_string();
+        assert!(next.ends_with(due), "{next}");
+        run.signal(Signal::HUP);
+        run.signal(Signal::TERM);
+        assert_eq!((run.end().0, scene.written().as_str()), (128 + 15, ""));
+    }
+    let _run = scene.start(&["--cron", "* * * * * *"], LOG_DUE);
+    assert!(time(&scene.wait_for_lines(1)[0]) <= scene.status().now, "no run is early");
+}
+
+#[test]
+fn times_missed_without_a_leader_follow_the_policy() {
+    for (policy, count) in [(&[][..], 1), (&["--missed", "skip"], 0), (&["--missed", "all"], 3)] {
+        let scene = Scene::new();
+        let missed = miss(&scene, 3);
+        let run = scene.start(&[&YEARLY, policy].concat(), LOG_DUE);
+        run.says("the next run is due");
+        assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), missed[..count], "{policy:?}");
+        assert_eq!(run.said().contains("skipping"), count == 0);
+        assert_eq!(scene.status().last_success.is_some(), count > 0);
+    }
+}
+
+#[test]
+fn times_that_pass_during_a_run_count_as_missed() {
+    let scene = Scene::new();
+    let _run = scene.start(&["--every", "100ms", "--missed", "skip"], &format!("{LOG_DUE}; sleep 0.3"));
+    let lines = scene.wait_for_lines(2);
+    assert!(time(&lines[1]) > time(&lines[0]) + Duration::from_millis(300), "{lines:?}");
+}
+
+#[test]
+fn an_interrupted_run_is_repeated_elsewhere_even_if_missed_times_are_skipped() {
+    for signal in [Signal::KILL, Signal::TERM] {
+        let scene = Scene::new();
+        let options = ["--every", "100ms", "--missed", "skip", "--ttl", "1s"];
+        let first = scene.start(&options, &format!("trap 'exit 0' TERM; {LOG_DUE}; sleep 60"));
+        scene.wait_for_lines(1);
+        let _second = scene.start(&options, LOG_DUE);
+        first.signal(signal);
+        let lines = scene.wait_for_lines(2);
+        assert_eq!(lines[0], lines[1]);
+    }
+}
+
+#[test]
+fn a_failed_run_is_not_repeated_and_another_machine_takes_over() {
+    for (script, timeout, outcome) in
+        [("exit 3", "1h", RunOutcome::Failed), ("sleep 60", "50ms", RunOutcome::TimedOut)]
+    {
+        let scene = Scene::new();
+        miss(&scene, 1);
+        let mut broken =
+            scene.start(&[&YEARLY[..], &["--timeout", timeout, "--wait", "1m"]].concat(), script);
+        broken.says("failed: ");
+        scene.start(&YEARLY, LOG_DUE).says("this instance leads");
+        assert_eq!((scene.last_outcome(), scene.written().as_str()), (Some(outcome), ""));
+        assert!(matches!(broken.0.try_wait(), Ok(None)), "it stays up");
+    }
+}
+
+#[test]
+fn a_schedule_survives_an_outage_and_the_loss_of_its_record() {
+    let mut scene = Scene::new();
+    let run = scene.start(&["--every", "100ms", "--ttl", "1s", "--wait", "100ms"], LOG_DUE);
+    scene.wait_for_lines(1);
+    scene.server.kill();
+    run.says("demoted");
+    let before = scene.written().lines().count();
+    scene.server.restart();
+    scene.wait_for_lines(before + 2);
+}

@@ -1,0 +1,119 @@
+//! Which signals reach the command, and how often.
+
+use rustix_libc_wrappers::process::SignalExt;
+
+use super::*;
+use crate::support::electors::key_of;
+
+/// Logs each SIGTERM as it arrives, and exits a moment after the first.
+const COUNTER: &str = "trap 'echo term >> $OUT; left=${left:-10}' TERM; echo leads >> $OUT; \
+    while [ \"$left\" != 0 ]; do sleep 0.03 & wait $!; left=${left:+$((left - 1))}; done; echo ended >> $OUT";
+
+#[test]
+fn other_signals_go_to_the_command_and_leave_a_standby_waiting() {
+    let signals = [
+        Signal::HUP,
+        Signal::USR1,
+        Signal::USR2,
+        Signal::WINCH,
+        Signal::ALARM,
+        Signal::TTIN,
+        Signal::TTOU,
+        Signal::CONT,
+        Signal::URG,
+        Signal::IO,
+        Signal::PROF,
+        Signal::VTALARM,
+        Signal::POWER,
+        Signal::rt_min(),
+        Signal::rt_max(),
+    ];
+    let scene = Scene::new();
+    let traps = signals.map(|signal| format!("trap 'echo got {0}. >> $OUT' {0}; ", signal.as_raw())).concat();
+    let leader = scene.start(&["--ttl", "1h"], &(traps + SERVE));
+    scene.wait_for("leads");
+    let standby = scene.start(&[], "exit 7");
+    standby.says("waiting for");
+    for signal in signals {
+        standby.signal(signal);
+        leader.signal(signal);
+        scene.wait_for(&format!("got {}.", signal.as_raw()));
+    }
+    leader.signal(Signal::TERM);
+    assert_eq!((leader.end().0, standby.end().0), (128 + 15, 7));
+}
+
+#[test]
+fn a_signal_that_is_ignored_from_the_start_stays_ignored() {
+    let scene = Scene::new();
+    let mut command = Command::new("nohup");
+    command.args([
+        env!("CARGO_BIN_EXE_taskrunner"),
+        "run",
+        "--group",
+        &scene.group,
+        "--redis",
+        &scene.server.url(),
+    ]);
+    command.args(["--", "sh", "-c", "kill -HUP $$; exit 7"]).stdout(Stdio::null());
+    assert_eq!(Run::spawn(&mut command).end().0, 7);
+}
+
+#[test]
+fn one_stop_signal_arrives_once_however_the_command_is_wrapped() {
+    for (wrapper, signal) in [
+        ("sh -c \"$0\"; true", Signal::TERM),
+        ("trap 'sleep 0.1; exit' TERM; sh -c \"$0\" & wait", Signal::TERM),
+        ("exec setsid sh -c \"$0\"", Signal::TERM),
+        ("setsid sh -c \"$0\"; true", Signal::TERM),
+        // A background job ignores SIGINT, so it needs SIGTERM.
+        ("sh -c \"$0\" & wait", Signal::INT),
+    ] {
+        let scene = Scene::new();
+        let run = Run::spawn(&mut scene.command(&["--grace", "1h", "--", "sh", "-c", wrapper, COUNTER]));
+        scene.wait_for("leads");
+        run.signal(signal);
+        run.end();
+        assert_eq!(scene.written(), "leads\nterm\nended\n", "{wrapper}");
+    }
+}
+
+#[test]
+fn a_stop_signal_reaches_a_job_under_timeout() {
+    let scene = Scene::new();
+    let run = Run::spawn(&mut scene.command(&["--grace", "1h", "--", "timeout", "1h", "sh", "-c", COUNTER]));
+    scene.wait_for("leads");
+    run.signal(Signal::TERM);
+    scene.wait_for("term\nended\n");
+}
+
+#[test]
+fn a_suspended_command_is_reported_and_can_still_stop_cleanly() {
+    let scene = Scene::new();
+    let run = scene.start(&["--grace", "1h"], "trap 'exit 7' QUIT; kill -STOP $$");
+    run.says("suspended by SIGSTOP");
+    run.signal(Signal::QUIT);
+    assert_eq!(run.end().0, 7);
+}
+
+#[test]
+fn a_suspended_keeper_does_not_hold_the_lease_forever() {
+    assert_eq!(Scene::new().start(&["--ttl", "2s"], "kill -STOP $PPID; exit 7").end().0, 7);
+}
+
+#[test]
+fn the_end_of_the_lease_cuts_the_grace_period_short_without_a_second_sigterm() {
+    let steal =
+        |scene: &Scene| _ = scene.server.command(&["SET", &key_of(&scene.group), "other", "EX", "600"]);
+    for fault in [steal as fn(&Scene), |scene| scene.server.freeze()] {
+        let scene = Scene::new();
+        let run = scene
+            .start(&["--ttl", "2s", "--grace", "1h"], &format!("trap 'echo term >> $OUT' TERM; {SERVE}"));
+        scene.wait_for("leads");
+        scene.resign();
+        scene.wait_for("term");
+        fault(&scene);
+        run.says("the command was stopped");
+        assert_eq!(scene.written(), "leads\nterm\n");
+    }
+}
