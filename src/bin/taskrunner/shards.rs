@@ -5,27 +5,13 @@ use std::io::Write;
 use serde_json::{Value, json};
 use taskrunner::election::{ShardsInspection, inspect_shards};
 
-use crate::args::GroupOptions;
+use crate::args::ShardsOptions;
 use crate::lines::{Format, JsonObject, one_line};
 use crate::output::{CliError, election_error, print};
 use crate::status::whole_ms;
 
 /// The exit status of `--check`.
 const UNHELD: u8 = 3;
-
-#[derive(clap::Args)]
-pub(crate) struct ShardsOptions {
-    #[command(flatten)]
-    target: GroupOptions,
-
-    /// Exit with status 3 if a shard has no holder or no instance is running
-    #[arg(long)]
-    check: bool,
-
-    /// Output format
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
-    format: Format,
-}
 
 pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();

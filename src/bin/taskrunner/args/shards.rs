@@ -1,0 +1,18 @@
+//! The options of `shards`.
+
+use super::GroupOptions;
+use crate::lines::Format;
+
+#[derive(clap::Args)]
+pub(crate) struct ShardsOptions {
+    #[command(flatten)]
+    pub(crate) target: GroupOptions,
+
+    /// Exit with status 3 if a shard has no holder or no instance is running
+    #[arg(long)]
+    pub(crate) check: bool,
+
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}
