@@ -150,6 +150,7 @@ impl Connector {
             // A password that reaches the servers over TLS must not reach a Sentinel in plaintext.
             servers_login: servers.credentials.as_ref().filter(|_| server.tls || !servers.tls),
             is_cluster: self.endpoint.is_cluster(),
+            may_be_proxy: matches!(&self.endpoint.topology, Topology::Cluster(map) if map.nodes().len() == 1),
             rights: self.usage.rights,
             has_warned_of_role: &self.endpoint.has_warned_of_role,
         }

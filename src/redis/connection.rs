@@ -166,6 +166,21 @@ impl Connection {
         self.connector.shared.lookups.clone()
     }
 
+    /// Connects now instead of at the first call. On a cluster this does nothing, since the node depends on the call.
+    #[cfg(feature = "runner")]
+    pub(crate) fn open(&mut self, deadline: &Deadline) -> Result<(), CallError> {
+        if !self.connector.endpoint.is_cluster() {
+            self.connected.insert(None, self.connector.connect(None, deadline)?);
+        }
+        Ok(())
+    }
+
+    /// Whether it has kept a socket from an earlier call.
+    #[cfg(feature = "runner")]
+    pub(crate) fn is_open(&self) -> bool {
+        !self.connected.is_empty()
+    }
+
     /// Lets the next call connect again.
     pub(crate) fn disconnect(&mut self) {
         self.connected.clear();

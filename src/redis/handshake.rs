@@ -24,6 +24,9 @@ pub(super) struct Handshake<'a> {
     pub(super) servers_login: Option<&'a Credentials>,
     /// Whether the server has to be a node of a cluster.
     pub(super) is_cluster: bool,
+    /// Whether it is a cluster's only seed, and so may be a sharded proxy that calls itself standalone. Among several
+    /// nodes, a standalone server would have a lease of its own.
+    pub(super) may_be_proxy: bool,
     pub(super) rights: &'static Rights,
     /// Whether it was logged that a server does not say if it is a primary.
     pub(super) has_warned_of_role: &'a AtomicBool,
@@ -142,7 +145,7 @@ impl Handshake<'_> {
             (Some("cluster"), false) => {
                 "is a Redis Cluster node; use RedisStore::cluster or a redis-cluster:// URL"
             }
-            (Some("standalone"), true) => {
+            (Some("standalone"), true) if !self.may_be_proxy => {
                 "is not a Redis Cluster node; use RedisStore::open and a redis:// URL"
             }
             _ => return Ok(()),

@@ -161,7 +161,7 @@ impl Builder {
     /// How many tasks one fetch asks for at most.
     ///
     /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms at
-    /// their present speed. If long tasks follow many short ones, fetched tasks can still wait behind them.
+    /// their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
     /// Defaults to 100.
     pub fn batch(mut self, batch: u32) -> Self {
@@ -203,8 +203,28 @@ impl Builder {
         self
     }
 
+    /// How many connections the calls of this runner's [client](TaskRunner::client) use at once, like
+    /// [`ClientBuilder::max_connections`](super::ClientBuilder::max_connections). The runner's own are not counted.
+    ///
+    /// Defaults to 8.
+    pub fn max_client_connections(mut self, connections: u32) -> Self {
+        self.settings.max_connections = connections;
+        self
+    }
+
+    /// How long running tasks may go on undisturbed during a [stop](TaskRunner::stop), before they are
+    /// [asked to end](Context::is_cancelled). They are asked at the latest a second before the grace period ends, or
+    /// halfway through one of less than two seconds. So `Duration::MAX` gives them nearly all of it.
+    ///
+    /// Defaults to zero: they are asked at once.
+    pub fn interrupt_after(mut self, time: Duration) -> Self {
+        self.settings.interrupt_after = time;
+        self
+    }
+
     /// Calls this for a task that is not tried again: its retries are used up, its error [says so](super::Retry::never),
-    /// its message cannot be read, or no instance that knows it has taken it for an hour. If the callback returns `Ok`, the task has ended.
+    /// its message cannot be read, or no instance has known it and read its payload for an hour.
+    /// If the callback returns `Ok`, the task has ended.
     ///
     /// After an error or a panic it is called again after the reclaim delay, up to
     /// [`failed_task_tries`](Self::failed_task_tries) times. Then the task becomes a dead letter, in the stream
@@ -360,7 +380,7 @@ impl Builder {
         };
         let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&ending));
 
-        let elector = Elector::builder(redis, self.group);
+        let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
         let elector = match self.election {
             Some(options) => options(elector),
             None => elector,
@@ -396,6 +416,7 @@ impl Builder {
                 timing_reporter: SharedReporter::new(&id),
                 id,
                 stopping,
+                interrupting: Arc::default(),
                 ending,
                 pool: Pool::default(),
                 wakeups,
@@ -474,7 +495,7 @@ fn declare(
 /// The number of the consumer that reclaims. Those that fetch are numbered from 1.
 const RECLAIMING_CONSUMER: usize = 0;
 
-/// Spawns a thread that has its own connection.
+/// Spawns a thread that calls the server.
 fn spawn_connected(
     instance: &Arc<Instance>,
     threads: &Threads,
@@ -483,7 +504,7 @@ fn spawn_connected(
     body: impl FnOnce(&Arc<Instance>, &mut BoundedConnection) + Send + 'static,
 ) -> Result<(), Error> {
     let call_limit = instance.settings.call_limit;
-    let mut connection = instance.queue.store.connection(&instance.ending, call_limit)?;
+    let mut connection = instance.queue.store.connection(&instance.ending, call_limit);
     spawn(instance, threads, name, is_vital, move |instance| body(instance, &mut connection))
 }
 

@@ -89,6 +89,11 @@ impl Queue {
         Ok(())
     }
 
+    /// Whether the stream was chosen with [`Queue::new`].
+    pub(crate) fn is_named(&self) -> bool {
+        self.stream.is_some()
+    }
+
     /// Whether this is the group's own queue, by default or by its name.
     pub(crate) fn is_own(&self, group: &str) -> bool {
         self.stream.as_ref().is_none_or(|(prefix, name)| prefix == group && name == OWN_QUEUE)
@@ -107,6 +112,8 @@ pub(crate) struct Settings {
     pub(crate) block: Duration,
     pub(crate) call_limit: Duration,
     pub(crate) wait_for_replicas: u32,
+    pub(crate) max_connections: u32,
+    pub(crate) interrupt_after: Duration,
     pub(crate) failed_task_tries: u32,
     pub(crate) retention: Retention,
     pub(crate) long_queue: Option<Duration>,
@@ -126,6 +133,8 @@ impl Default for Settings {
             block: Duration::from_secs(5),
             call_limit: Duration::from_secs(2),
             wait_for_replicas: 0,
+            max_connections: 8,
+            interrupt_after: Duration::ZERO,
             failed_task_tries: 5,
             retention: Retention::DEFAULT,
             long_queue: None,
@@ -148,6 +157,7 @@ impl Settings {
             ("workers", self.workers, MAX_THREADS),
             ("max_workers", max_workers, MAX_THREADS),
             ("fetchers", self.fetchers, MAX_THREADS),
+            ("max_connections", self.max_connections, MAX_THREADS),
             ("batch", self.batch, MAX_BATCH),
             ("failed_task_tries", self.failed_task_tries, u32::MAX),
         ];

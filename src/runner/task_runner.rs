@@ -13,7 +13,6 @@ use super::builder::Builder;
 use super::client::{Client, DelayedTask};
 use super::error::{Error, ErrorKind, counted};
 use super::model::{Cancellation, Stats};
-use super::shared::held::ReturnedEntries;
 use super::store::BoundedConnection;
 use super::threads::{GracePeriod, Threads, run_in_parallel};
 use super::worker::instance::Instance;
@@ -24,6 +23,8 @@ use crate::log;
 
 /// How long a thread with nothing left to do takes to end, on a busy machine.
 const THREAD_END: Duration = Duration::from_millis(500);
+/// How much of the grace period is left, at least, when tasks are asked to end.
+const TIME_TO_RETURN: Duration = Duration::from_secs(1);
 
 /// One instance of a group. It runs the tasks of the group's queue, and while it leads, it also does the group's
 /// chores.
@@ -58,10 +59,17 @@ pub struct TaskRunner {
 /// The first call of `stop`, for which later ones wait.
 struct StopState {
     /// How long the call waits for tasks, once it has begun.
-    grace: Option<Arc<GracePeriod>>,
+    periods: Option<Arc<StopPeriods>>,
     /// The call takes it when it begins, and drops it at its end.
     is_running: Option<Sender<()>>,
     result: Option<Result<(), Error>>,
+}
+
+/// The two waits of a stop, which both begin with it.
+struct StopPeriods {
+    /// Until the running tasks are asked to end.
+    undisturbed: GracePeriod,
+    grace: GracePeriod,
 }
 
 /// The threads, in the order in which they end. The pool has those of the workers.
@@ -106,7 +114,7 @@ impl TaskRunner {
 
     pub(super) fn new(instance: Instance, client: Client) -> Self {
         let (is_running, stopped) = bounded(0);
-        let stop = StopState { grace: None, is_running: Some(is_running), result: None };
+        let stop = StopState { periods: None, is_running: Some(is_running), result: None };
         Self {
             instance: Arc::new(instance),
             client,
@@ -225,9 +233,10 @@ impl TaskRunner {
     /// Stops the task runner: it fetches no more tasks, gives up leadership, returns fetched tasks that have not begun
     /// for other instances to run at once, waits up to `grace` for running tasks, and acknowledges them.
     ///
-    /// Tasks notice the stop by [`Context::is_cancelled`](super::Context::is_cancelled). A task that outlives the grace
-    /// goes on on its thread, but another instance takes it over and runs it again. After the return, nothing is sent
-    /// for this instance.
+    /// Tasks notice the stop by [`Context::is_cancelled`](super::Context::is_cancelled), at once or
+    /// [after a while](Builder::interrupt_after). If one then returns an error, another instance runs it at once. One
+    /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
+    /// attempt. After the return, nothing is sent for this instance.
     ///
     /// It blocks for the grace, if tasks run that long, or for the elector's [stop](Elector::stop), whichever is
     /// longer; and then for at most five [call limits](Builder::call_limit) and two seconds. If the server cannot be
@@ -244,23 +253,28 @@ impl TaskRunner {
     /// server, or in the release of the lease: then other instances take over later, and nothing is lost.
     pub fn stop(&self, grace: Duration) -> Result<(), Error> {
         let end = Instant::now() + grace;
+        let undisturbed = self.instance.settings.interrupt_after.min(grace - TIME_TO_RETURN.min(grace / 2));
         let begun = {
             let mut stop = self.stop_state();
-            match (&stop.result, &stop.grace) {
+            match (&stop.result, &stop.periods) {
                 (Some(result), _) => return result.clone(),
-                (None, Some(grace)) => {
-                    grace.shorten(end);
+                (None, Some(periods)) => {
+                    periods.undisturbed.shorten(Instant::now() + undisturbed);
+                    periods.grace.shorten(end);
                     None
                 }
                 (None, None) => {
-                    let grace = Arc::new(GracePeriod::until(end));
-                    stop.grace = Some(Arc::clone(&grace));
-                    Some((grace, stop.is_running.take()))
+                    let periods = Arc::new(StopPeriods {
+                        undisturbed: GracePeriod::of(undisturbed),
+                        grace: GracePeriod::until(end),
+                    });
+                    stop.periods = Some(Arc::clone(&periods));
+                    Some((periods, stop.is_running.take()))
                 }
             }
         };
-        let Some((grace, _is_running)) = begun else { return self.wait_for_stop() };
-        let result = self.stop_once(&grace);
+        let Some((periods, _is_running)) = begun else { return self.wait_for_stop() };
+        let result = self.stop_once(&periods);
         self.stop_state().result = Some(result.clone());
         result
     }
@@ -288,24 +302,24 @@ impl TaskRunner {
         })
     }
 
-    fn stop_once(&self, grace: &GracePeriod) -> Result<(), Error> {
+    fn stop_once(&self, periods: &StopPeriods) -> Result<(), Error> {
         let Instance { stopping, ending, pool, settings, elector, .. } = &*self.instance;
         let from = Instant::now();
         stopping.set();
-        self.instance.queue.held.end_waits();
-        let mut returned = self.instance.queue.held.withdraw_all();
+        self.instance.queue.held.withdraw_all();
         self.instance.close_pool();
+        if settings.interrupt_after.is_zero() {
+            self.instance.interrupt_tasks();
+        }
         let mut errors = Vec::new();
         let mut connection = self.instance.queue.store.connection(ending, settings.call_limit);
         let mut stop_tasks = || {
             let fetching = self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
-            // Entries that arrived at the moment of the stop.
-            returned.extend(self.instance.queue.held.withdraw_all());
             // Before the wait for running tasks, so that other instances can begin these.
-            let returned = std::mem::take(&mut returned);
-            let returned =
-                connection.as_mut().map_or(Ok(()), |connection| self.return_entries(connection, returned));
-            let mut running = pool.join(grace);
+            let returned = self.return_entries(&mut connection);
+            pool.join(&periods.undisturbed);
+            self.instance.interrupt_tasks();
+            let mut running = pool.join(&periods.grace);
             let waited = Instant::now().saturating_duration_since(from);
             let is_worker = pool.has_current();
             if pool.busy() <= u32::from(is_worker) {
@@ -333,9 +347,9 @@ impl TaskRunner {
             Ok(stopped) => errors.extend(stopped.err().map(Error::from)),
             Err(_) => errors.push(Error::new(ErrorKind::System, "stopping the elector panicked")),
         }
-        errors.extend(connection.and_then(|mut connection| self.leave(&mut connection)).err());
+        errors.extend(self.leave(&mut connection).err());
         ending.set();
-        self.client.close_idle_connections();
+        self.instance.queue.store.close_connections();
         self.instance.callbacks.close();
         let left = self.threads.keepers.join(&GracePeriod::of(THREAD_END))
             + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
@@ -358,13 +372,9 @@ impl TaskRunner {
         Error::new(ErrorKind::Transient, what)
     }
 
-    fn return_entries(
-        &self,
-        connection: &mut BoundedConnection,
-        returned: ReturnedEntries,
-    ) -> Result<(), Error> {
+    fn return_entries(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
-        returns::return_all(&self.instance, connection, &self.consumers(), returned)
+        returns::return_all(&self.instance, connection, &self.consumers())
     }
 
     /// Returns entries that came late, deletes the consumers, and reports for the last time.
@@ -373,12 +383,29 @@ impl TaskRunner {
         let (instance, consumers) = (&self.instance, self.consumers());
         // All of them are tried, even if the first one fails.
         let results = [
-            returns::return_all(instance, connection, &consumers, instance.queue.held.withdraw_all()),
+            returns::return_all(instance, connection, &consumers),
+            returns::return_running(instance, connection),
             returns::delete_consumers(instance, connection, &consumers),
             keeper::report_timings(instance, connection),
-            keeper::record_instance(instance, connection, false),
+            instance.queue.store.record_instance(connection, &instance.id, &instance.host, 0, false),
         ];
-        results.into_iter().collect()
+        results.into_iter().collect::<Result<(), _>>().inspect(|()| self.warn_of_stranded_retries(connection))
+    }
+
+    /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
+    fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
+        let store = &self.instance.queue.store;
+        // The stop has succeeded even if these calls fail.
+        if store.options.is_named()
+            && store.has_retries(connection).unwrap_or(false)
+            && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
+        {
+            log::warn!(
+                "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \
+                 starts again, because Go instances cannot see them; to go back to Go, follow \"Going back to Go\" in the guide",
+                store.keys.group,
+            );
+        }
     }
 
     /// The consumers of this instance. The first one reclaims, the others fetch.

@@ -1,7 +1,7 @@
 //! The client and its builder. The other files add its operations.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::test_queue::TestQueue;
@@ -12,13 +12,10 @@ use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::{BoundedConnection, QueueStore};
 use crate::runner::threads::StopSignal;
 
-/// How many idle connections are kept.
-const MAX_IDLE_CONNECTIONS: usize = 8;
-
 /// Dispatches tasks to a group's queue, and reads the queue's state. It runs no tasks.
 ///
-/// Clones share their connections: one for each call that is in progress, opened when it is needed. No call takes
-/// longer than the [call limit](ClientBuilder::call_limit).
+/// Clones share their connections: one for each call in progress, up to [a limit](ClientBuilder::max_connections).
+/// No call takes longer than the [call limit](ClientBuilder::call_limit).
 ///
 /// # Examples
 ///
@@ -46,7 +43,7 @@ struct ClientState {
     replicas: u32,
     /// Ends all calls when the client's task runner stops.
     stop: Arc<StopSignal>,
-    idle_connections: Mutex<Vec<BoundedConnection>>,
+    max_connections: u32,
 }
 
 /// Where the tasks go.
@@ -101,6 +98,15 @@ impl ClientBuilder {
         self
     }
 
+    /// How many connections the client and its clones open at most; on a cluster, to each node. Further calls wait
+    /// their turn, within their [call limit](Self::call_limit). From 1 to 10,000.
+    ///
+    /// Defaults to 8.
+    pub fn max_connections(mut self, connections: u32) -> Self {
+        self.settings.max_connections = connections;
+        self
+    }
+
     /// Checks the options. It does no network I/O: if the server cannot be reached, the first call fails.
     ///
     /// # Errors
@@ -151,7 +157,6 @@ impl Client {
     ) -> Self {
         let (queue, call_limit, replicas) =
             (settings.queue.clone(), settings.call_limit, settings.wait_for_replicas);
-        let idle_connections = Mutex::default();
         Self(Arc::new(ClientState {
             backend,
             group,
@@ -160,7 +165,7 @@ impl Client {
             call_limit,
             replicas,
             stop,
-            idle_connections,
+            max_connections: settings.max_connections,
         }))
     }
 
@@ -212,24 +217,12 @@ impl Client {
         }
     }
 
-    /// Uses an idle connection, or a new one.
     pub(super) fn with_store<T>(
         &self,
         body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (store, ClientState { stop, call_limit, idle_connections, .. }) = (self.store()?, &*self.0);
-        let idle = idle_connections.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let mut connection = idle.map_or_else(|| store.connection(stop, *call_limit), Ok)?;
-        let done = body(store, &mut connection);
-        let mut idle_connections = idle_connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle_connections.len() < MAX_IDLE_CONNECTIONS && !stop.is_set() {
-            idle_connections.push(connection);
-        }
-        done
-    }
-
-    pub(crate) fn close_idle_connections(&self) {
-        self.0.idle_connections.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        let (store, ClientState { stop, call_limit, max_connections, .. }) = (self.store()?, &*self.0);
+        body(store, &mut store.client_connection(stop, *call_limit, *max_connections))
     }
 }
 

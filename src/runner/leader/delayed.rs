@@ -142,10 +142,11 @@ impl DelayedScheduler {
         }
         let has_more = due.next == Some(Duration::ZERO);
         self.end(left, !has_more);
+        let longest = term.chores.store.unless_polled(LONGEST_PAUSE);
         let pause = match due.next {
             _ if has_more => Duration::ZERO,
-            Some(next) => next.saturating_add(MARGIN).min(LONGEST_PAUSE),
-            None => LONGEST_PAUSE,
+            Some(next) => next.saturating_add(MARGIN).min(longest),
+            None => longest,
         };
         // Counted from before the read, so that no task is late for the time that this took.
         Ok((began + pause).min(self.retry_at()))

@@ -18,15 +18,13 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::RecvTimeoutError;
-
 use self::capacity::{CollectedTimings, PublishedCapacity};
 use self::delayed::DelayedScheduler;
 use self::migrator::Migrator;
 use self::periodic::PeriodicScheduler;
 use self::pruner::Pruner;
 use self::term::{Chores, LeaderTerm};
-use super::backoff::{Backoff, LOOK_FOR_RETRIES_EVERY};
+use super::backoff::LOOK_FOR_RETRIES_EVERY;
 use super::error::{Error, ErrorKind};
 use super::settings::Settings;
 use super::shared::chores::{Chore, ChoreLoop, WakeReason};
@@ -48,32 +46,12 @@ impl Chores {
     /// Does the chores until the term ends. If the system refuses a connection, this instance steps down: another one may get
     /// one.
     pub(crate) fn run(&self, leadership: &Leadership) {
-        let Some(mut connection) = self.connect(leadership) else { return };
+        let mut connection = self.store.connection(&self.ending, self.settings.call_limit);
         self.run_term(leadership, &mut connection);
         if leadership.is_valid() && connection.is_refused_for(CONNECT_LIMIT) {
             return self.give_up(leadership);
         }
         leadership.lost().recv().ok();
-    }
-
-    /// Prepares a connection. `None` if the system refuses it for too long, or the term ends.
-    fn connect(&self, leadership: &Leadership) -> Option<BoundedConnection> {
-        let (end, mut backoff) = (Instant::now() + CONNECT_LIMIT, Backoff::default());
-        loop {
-            let error = match self.store.connection(&self.ending, self.settings.call_limit) {
-                Ok(connection) => return Some(connection),
-                Err(error) => error,
-            };
-            self.callbacks.report(error);
-            if Instant::now() >= end {
-                self.give_up(leadership);
-                return None;
-            }
-            // The channel disconnects when the term ends.
-            if leadership.lost().recv_timeout(backoff.next()) != Err(RecvTimeoutError::Timeout) {
-                return None;
-            }
-        }
     }
 
     fn give_up(&self, leadership: &Leadership) {
@@ -171,5 +149,5 @@ fn move_retries(term: &LeaderTerm<'_>, connection: &mut BoundedConnection) -> Re
     let began = Instant::now();
     let next = term.fenced.move_retries(connection, LOOK_FOR_RETRIES_EVERY)?;
     // Counted from before the call, so that no task is late for the time that it took.
-    Ok(began + next.map_or(LOOK_FOR_RETRIES_EVERY, |next| next.min(LOOK_FOR_RETRIES_EVERY)))
+    Ok(began + next.unwrap_or(term.chores.store.unless_polled(LOOK_FOR_RETRIES_EVERY)))
 }

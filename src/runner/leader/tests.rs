@@ -73,7 +73,7 @@ impl Leader {
         let leadership = elector.wait_for_leadership(CAP).expect("it leads");
         let store = open(&server.url());
         let ending = Arc::<StopSignal>::default();
-        let connection = store.connection(&ending, CAP).expect("a descriptor");
+        let connection = store.connection(&ending, CAP);
         let queue = Queue::new("tests", "queue");
         let key = |key: &String| match key.as_str() {
             "panic" => panic!("no key"),
@@ -133,7 +133,7 @@ impl Leader {
         server.command(&[&["ACL", "SETUSER", "few", "reset", "on", ">few"], rights].concat());
         let url = server.url().replace("redis://", "redis://few:few@");
         self.chores.store = open(&url);
-        self.connection = self.chores.store.connection(&self.chores.ending, CAP).expect("a descriptor");
+        self.connection = self.chores.store.connection(&self.chores.ending, CAP);
     }
 
     /// Moves what is due.
@@ -1098,8 +1098,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
     thread::scope(|scope| {
         let report = |runner: &TaskRunner| {
             let instance = &runner.instance;
-            let mut connection =
-                instance.queue.store.connection(&instance.ending, CAP).expect("a descriptor");
+            let mut connection = instance.queue.store.connection(&instance.ending, CAP);
             let mut unanswered = 0;
             for _ in 0..ROUNDS {
                 (0..AT_ONCE).for_each(|_| instance.handlers["a"].times.add(Duration::from_millis(3)));
@@ -1121,8 +1120,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
                 // What was not answered is reported still.
                 for runner in &instances {
                     let instance = &runner.instance;
-                    let mut connection =
-                        instance.queue.store.connection(&instance.ending, CAP).expect("a descriptor");
+                    let mut connection = instance.queue.store.connection(&instance.ending, CAP);
                     let until = Instant::now() + CAP;
                     while let Err(error) = keeper::report_timings(instance, &mut connection) {
                         assert!(Instant::now() < until, "{}", error.to_string());
@@ -1156,8 +1154,7 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
         assert!(Instant::now() < until);
     }
     let looks = admin.calls("hgetall");
-    let mut connection =
-        runner.instance.queue.store.connection(&runner.instance.ending, CAP).expect("a descriptor");
+    let mut connection = runner.instance.queue.store.connection(&runner.instance.ending, CAP);
     for _ in 0..10 {
         keeper::record_instance(&runner.instance, &mut connection, true).expect("an answer");
     }

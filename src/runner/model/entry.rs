@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::counts::{COUNTS_FIELD, Counts};
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
 
 /// An entry of the stream, as it was delivered.
@@ -47,7 +48,26 @@ impl Entry {
 
     /// The number of this attempt, from 1.
     pub(crate) fn attempt(&self) -> u32 {
-        self.earlier_attempts().saturating_add(self.deliveries)
+        self.counts().attempts
+    }
+
+    /// What has happened to the task, including this delivery.
+    pub(crate) fn counts(&self) -> Counts {
+        let stored =
+            self.fields.get(self.task_fields().len()).filter(|(field, _)| field == COUNTS_FIELD.as_bytes());
+        Counts::parse(stored.map(|(_, value)| &**value), self.earlier_attempts()).delivered(self.deliveries)
+    }
+
+    /// The fields that the task keeps for life: all except `counts` and `retry` at the end.
+    pub(crate) fn task_fields(&self) -> &[(Vec<u8>, Vec<u8>)] {
+        let last = self.fields.iter().skip(1).rev().zip([RETRY_FIELD, COUNTS_FIELD]);
+        &self.fields
+            [..self.fields.len() - last.take_while(|((field, _), name)| field == name.as_bytes()).count()]
+    }
+
+    /// The entry as it is handed back unused: this delivery does not count.
+    pub(crate) fn returned(&self) -> ReturnedEntry {
+        (Arc::clone(&self.id), self.deliveries.saturating_sub(1))
     }
 
     /// Roughly how many bytes it has.

@@ -12,8 +12,8 @@
 //! | dead | in the stream of dead letters |
 //! | ended | acknowledged or removed |
 //!
-//! When a held task fails, [`next_step`] and [`NextStep::transition`] choose its [`Transition`]. The other transitions
-//! follow directly from their event.
+//! When a held task fails, [`RetryLimits::transition`] chooses its [`Transition`] from its [`Counts`]. The other
+//! transitions follow directly from their event.
 //!
 //! | from | event | to |
 //! |---|---|---|
@@ -28,10 +28,11 @@
 //! | held | [`Transition::Acknowledge`] | ended |
 //! | held | [`Transition::Retry`] | failing |
 //! | held | [`Transition::DeadLetter`] | dead |
-//! | held | [`Transition::Reassign`] or [`Transition::Abandon`] | idle |
+//! | held | [`Transition::HandBack`], or it has waited too long for a worker | idle |
+//! | held | [`Transition::Abandon`], or the server cannot store its retry or dead letter | idle |
 //! | held | its instance stops, dies, is cut off or loses the reply to the fetch | idle |
 //! | idle | reclaimed; the previous holder ignores a later failure | held |
-//! | idle | still too large to read at its [`last_delivery`] | dead |
+//! | idle | still too large to read at its [last delivery](RetryLimits::last_delivery) | dead |
 //! | failing | due | waiting |
 //! | dead | requeued | waiting, or delayed if it died there |
 //! | dead | deleted, or past the retention limits | ended |
@@ -39,9 +40,12 @@
 
 use std::time::Duration;
 
+use super::counts::{Counts, GivenUp};
 use super::entry::Entry;
 use super::message::Retried;
 use super::task::NextAttempt;
+use super::time::millis;
+use crate::runner::error::Error;
 
 /// What [`Client::cancel`](crate::runner::Client::cancel) has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,150 +60,121 @@ pub enum Cancellation {
 
 /// Why a task did not succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FailureKind {
+pub(crate) enum FailureKind<'a> {
     /// The run failed. The next one may succeed, unless the error says otherwise.
     Failed(NextAttempt),
-    /// It was not run again, after too many deliveries without a result.
-    Exhausted,
+    /// The run failed after a stop had asked it to end.
+    Interrupted(NextAttempt),
     /// This instance does not know the task. `has_waited` is whether the entry has waited long enough for one that does.
-    UnknownTask { has_waited: bool },
-    /// Its message or payload cannot be read, which no other run changes.
-    Unreadable,
+    UnknownTask { name: &'a str, has_waited: bool },
+    /// This instance cannot read the payload. A newer or older one may.
+    UnreadablePayload,
+    /// No instance will run it: its message is invalid, it has crashed too often, or it was given up before.
+    Permanent,
 }
 
-/// What happens to an entry whose task did not succeed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NextStep {
-    /// The callback for failed tasks took care of it.
-    Acknowledge,
-    /// There is no callback, or its tries are used up.
-    DeadLetter,
-    /// The task is run again, after the time that the error asks for or, without one, by the task's backoff.
-    Retry(Option<Duration>),
-    /// The task cannot be read, and the next delivery calls the callback again.
-    UnreadableAgain,
-    /// The next delivery only calls the callback again. The task then counts as tried this often, so that the next attempt
-    /// comes after the [last one that runs the task](last_attempt_that_runs).
-    CallbackAgain { attempts: u32 },
-    /// An instance that knows the task can take the entry over at once, and any other one later.
-    WaitForInstance,
-}
-
-/// How a held task that has failed leaves this instance.
+/// How a held task that did not succeed leaves this instance.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Transition {
-    /// The task has ended.
+    /// The callback for failed tasks has taken care of it.
     Acknowledge,
-    /// The task waits for this delay, or else for its backoff.
-    Retry(Option<Duration>),
+    /// The task waits with these counts: for this delay, or else for its backoff.
+    Retry(Option<Duration>, Counts),
     DeadLetter,
-    /// The entry stays pending, with this delivery count, for another instance.
-    Reassign {
-        deliveries: u32,
-        to: NextInstance,
-    },
+    /// The entry stays pending for another instance, and this delivery does not count.
+    HandBack(NextInstance),
     /// The entry stays pending as it is, and is reclaimed after the reclaim delay.
     Abandon,
 }
 
 /// Which instance takes an entry over, and when.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum NextInstance {
     /// Any instance, after the reclaim delay.
     AnyAfterDelay,
     /// Any instance, at once.
     AnyAtOnce,
-    /// An instance that knows the task, at once, and any other one after the entry has waited for that.
-    KnowsTask { task: String, has_waited: bool },
+    /// An instance that knows this task, at once, and any other one after the entry has waited for that.
+    KnowsTask(String),
 }
 
-/// How many deliveries without a result are allowed beyond a task's tries, at least. A process may have died, or a
-/// reply may have been lost; but the task may also be what its processes die of.
-const LOST_DELIVERIES: u32 = 3;
-/// How long an entry waits for an instance that knows its task before it is given up.
+/// How often a task, and then the callback for failed tasks, is tried.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RetryLimits {
+    pub(crate) retries: u32,
+    pub(crate) callback_tries: u32,
+    pub(crate) callback_pause: Duration,
+}
+
+/// How many crashes a task survives at least. There is a limit because the task may be what kills its processes.
+const MIN_CRASHES: u32 = 3;
+/// How long a task waits for an instance that knows it and can read its payload, before it is given up.
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
+/// The range of the pauses before an unreadable payload is offered again. They grow slowly, since it is chance which
+/// instance fetches it.
+const SHORTEST_OFFER_MS: u64 = 100;
+const LONGEST_OFFER_MS: u64 = 60_000;
 
-/// The last attempt at which a task with this many retries is run. Beyond its tries there are as many deliveries as the
-/// callback for failed tasks has retries, and at least [`LOST_DELIVERIES`].
-///
-/// An example: a task with 3 retries has 4 tries, and the callback has 5.
-///
-/// | attempt | what happens |
-/// |---|---|
-/// | 1 to 4 | The task is run. If the fourth run fails, the callback is tried for the first time. |
-/// | 5 to 8 | The task is run if the results of earlier deliveries were lost. |
-/// | 9 to 12 | The callback is tried again. |
-pub(crate) fn last_attempt_that_runs(retries: u32, callback_tries: u32) -> u32 {
-    retries.saturating_add(1).saturating_add(LOST_DELIVERIES.max(callback_tries.saturating_sub(1)))
-}
-
-/// Decides what happens to an entry whose task did not succeed at this attempt. If the task is given up, this calls the
-/// callback for failed tasks, which returns whether it succeeded, or `None` without a callback.
-pub(crate) fn next_step(
-    failure: FailureKind,
-    attempt: u32,
-    retries: u32,
-    callback_tries: u32,
-    call_callback: impl FnOnce() -> Option<bool>,
-) -> NextStep {
-    let (callback_try, if_callback_fails) = match failure {
-        FailureKind::Failed(NextAttempt::ByBackoff) if attempt <= retries => return NextStep::Retry(None),
-        FailureKind::Failed(NextAttempt::After(delay)) if attempt <= retries => {
-            return NextStep::Retry(Some(delay));
-        }
-        FailureKind::UnknownTask { has_waited: false } => return NextStep::WaitForInstance,
-        // The callback's first try belongs to a delivery that may run the task, each further one to a later delivery.
-        FailureKind::Failed(_) | FailureKind::Exhausted => {
-            let last_run = last_attempt_that_runs(retries, callback_tries);
-            let attempts = attempt.max(last_run);
-            (attempts - last_run + 1, NextStep::CallbackAgain { attempts })
-        }
-        // No delivery runs the task, so each one is a try of the callback.
-        FailureKind::UnknownTask { has_waited: true } => (attempt, NextStep::WaitForInstance),
-        FailureKind::Unreadable => (attempt, NextStep::UnreadableAgain),
-    };
-    match call_callback() {
-        Some(true) => NextStep::Acknowledge,
-        Some(false) if callback_try < callback_tries => if_callback_fails,
-        Some(false) | None => NextStep::DeadLetter,
+impl RetryLimits {
+    /// The last attempt that runs the task: its tries, and some more for crashes. Older releases count the callback's
+    /// tries as later attempts, so the formula is part of the stored format.
+    pub(crate) fn last_attempt(self) -> u32 {
+        self.retries.saturating_add(1).saturating_add(MIN_CRASHES.max(self.callback_tries.saturating_sub(1)))
     }
-}
 
-impl NextStep {
-    /// The transition that carries out this step. `can_schedule` tells whether a stored retry would be moved back to
-    /// the stream when it is due.
+    /// The delivery at which an entry that never arrives is given up.
+    pub(crate) fn last_delivery(self) -> u32 {
+        self.last_attempt().saturating_add(self.callback_tries.saturating_sub(1))
+    }
+
+    /// Decides what happens to a task that did not succeed. If it is given up, this calls the callback for failed tasks,
+    /// which returns whether it succeeded, or `None` if there is none.
+    ///
+    /// Without `stores_retry` a failed task stays pending, and so its failures cannot be told from crashes.
     pub(crate) fn transition(
         self,
-        entry: &Entry,
-        task: &str,
-        is_stopping: bool,
-        can_schedule: impl FnOnce() -> bool,
+        failure: FailureKind<'_>,
+        error: &Error,
+        counts: Counts,
+        stores_retry: bool,
+        call_callback: impl FnOnce() -> Option<bool>,
     ) -> Transition {
-        match self {
-            Self::Acknowledge => Transition::Acknowledge,
-            Self::DeadLetter => Transition::DeadLetter,
-            // Other instances need not wait for a backoff or the reclaim delay.
-            Self::Retry(None) | Self::UnreadableAgain if is_stopping => {
-                Transition::Reassign { deliveries: entry.deliveries, to: NextInstance::AnyAtOnce }
+        use FailureKind::{Failed, Interrupted, UnknownTask, UnreadablePayload};
+        use NextAttempt::{After, ByBackoff};
+        let failures = counts.attempts.saturating_sub(if stores_retry { counts.crashes } else { 0 });
+        let has_retry = failures <= self.retries && counts.attempts < self.last_attempt();
+        match failure {
+            Failed(ByBackoff | After(_)) if has_retry && !stores_retry => Transition::Abandon,
+            Failed(ByBackoff) if has_retry => Transition::Retry(None, Counts { unreadable_ms: 0, ..counts }),
+            Failed(After(delay)) if has_retry => {
+                Transition::Retry(Some(delay), Counts { unreadable_ms: 0, ..counts })
             }
-            Self::Retry(delay) if can_schedule() => Transition::Retry(delay),
-            Self::Retry(_) | Self::UnreadableAgain => Transition::Abandon,
-            Self::CallbackAgain { attempts } => Transition::Reassign {
-                deliveries: attempts.saturating_sub(entry.earlier_attempts()),
-                to: NextInstance::AnyAfterDelay,
-            },
-            Self::WaitForInstance => Transition::Reassign {
-                // This delivery counts as an attempt only if the callback was called.
-                deliveries: entry.deliveries.saturating_sub(u32::from(!entry.has_waited)),
-                to: NextInstance::KnowsTask { task: task.to_owned(), has_waited: entry.has_waited },
-            },
+            Interrupted(ByBackoff) => Transition::HandBack(NextInstance::AnyAtOnce),
+            Interrupted(After(delay)) => Transition::Retry(Some(delay), counts.without_attempt()),
+            UnknownTask { name, has_waited: false } => {
+                Transition::HandBack(NextInstance::KnowsTask(name.to_owned()))
+            }
+            UnreadablePayload if counts.unreadable_ms < millis(UNKNOWN_TASK_WAIT) => {
+                let pause = (counts.unreadable_ms / 4).clamp(SHORTEST_OFFER_MS, LONGEST_OFFER_MS);
+                let counts =
+                    Counts { unreadable_ms: counts.unreadable_ms + pause, ..counts.without_attempt() };
+                Transition::Retry(Some(Duration::from_millis(pause)), counts)
+            }
+            _ => self.give_up(error, counts, call_callback()),
         }
     }
-}
 
-/// The delivery by which a task has used up its runs, and the callback for failed tasks its tries.
-pub(crate) fn last_delivery(last_run: u32, callback_tries: u32) -> u32 {
-    last_run.saturating_add(callback_tries.saturating_sub(1))
+    fn give_up(self, error: &Error, counts: Counts, callback_succeeded: Option<bool>) -> Transition {
+        let tries = counts.given_up.as_ref().map_or(1, |given_up| given_up.callback_tries.saturating_add(1));
+        match callback_succeeded {
+            Some(true) => Transition::Acknowledge,
+            Some(false) if tries < self.callback_tries => {
+                let given_up = Some(GivenUp::new(tries, error));
+                Transition::Retry(Some(self.callback_pause), Counts { given_up, ..counts })
+            }
+            Some(false) | None => Transition::DeadLetter,
+        }
+    }
 }
 
 /// Whether an entry is the retry of a task that has failed in another group. In a queue that keeps its entries for other
@@ -211,79 +186,90 @@ pub(crate) fn is_retry_of_other_group(entry: &Entry, group: &str, delete_on_ack:
 
 #[cfg(test)]
 mod tests {
+    use super::FailureKind::{Failed, Interrupted, Permanent, UnknownTask, UnreadablePayload};
+    use super::NextAttempt::{After, ByBackoff, Never};
     use super::*;
+    use crate::runner::error::ErrorKind;
+
+    const LATER: Duration = Duration::from_secs(7);
+    const LIMITS: RetryLimits = RetryLimits { retries: 2, callback_tries: 5, callback_pause: LATER };
+
+    fn counts(attempts: u32, crashes: u32) -> Counts {
+        Counts { attempts, crashes, ..Counts::default() }
+    }
+
+    fn next(failure: FailureKind<'_>, counts: Counts, callback: Option<bool>) -> Transition {
+        LIMITS
+            .transition(failure, &Error::new(ErrorKind::Panicked, "its own error"), counts, true, || callback)
+    }
+
+    /// The counts at the next delivery, after they were stored.
+    fn redelivered(counts: &Counts) -> Counts {
+        Counts::parse(counts.to_field().as_ref().map(String::as_bytes), counts.attempts).delivered(1)
+    }
 
     #[test]
-    fn a_task_is_run_at_its_tries_and_at_some_more_deliveries_if_results_were_lost() {
+    fn a_task_gets_some_attempts_beyond_its_tries_for_crashes() {
         for (retries, callback_tries, last) in
             [(0, 1, 4), (2, 4, 6), (0, 5, 5), (3, 5, 8), (u32::MAX, 1, u32::MAX), (0, u32::MAX, u32::MAX)]
         {
-            assert_eq!(last_attempt_that_runs(retries, callback_tries), last, "{retries}, {callback_tries}");
+            assert_eq!(RetryLimits { retries, callback_tries, ..LIMITS }.last_attempt(), last);
         }
     }
 
     #[test]
-    fn a_task_that_can_still_succeed_is_not_given_up() {
-        use NextAttempt::{After, ByBackoff};
-        const LATER: Duration = Duration::from_secs(7);
-        let unknown = FailureKind::UnknownTask { has_waited: false };
-        for (failure, attempt, retries, expected) in [
-            (FailureKind::Failed(ByBackoff), 1, 2, NextStep::Retry(None)),
-            (FailureKind::Failed(ByBackoff), 2, 2, NextStep::Retry(None)),
-            (FailureKind::Failed(After(LATER)), 2, 2, NextStep::Retry(Some(LATER))),
-            (unknown, 1, 0, NextStep::WaitForInstance),
-            (unknown, 99, 0, NextStep::WaitForInstance),
+    fn only_a_tasks_own_failures_use_its_retries() {
+        let unknown = |has_waited| UnknownTask { name: "mail", has_waited };
+        for (failure, before, expected) in [
+            (Failed(ByBackoff), counts(2, 0), Transition::Retry(None, counts(2, 0))),
+            (Failed(After(LATER)), counts(2, 0), Transition::Retry(Some(LATER), counts(2, 0))),
+            (Failed(ByBackoff), counts(3, 0), Transition::DeadLetter),
+            (Failed(After(LATER)), counts(3, 0), Transition::DeadLetter),
+            (Failed(Never), counts(1, 0), Transition::DeadLetter),
+            (Failed(ByBackoff), counts(6, 4), Transition::Retry(None, counts(6, 4))),
+            (Failed(ByBackoff), counts(7, 6), Transition::DeadLetter),
+            (Interrupted(ByBackoff), counts(3, 0), Transition::HandBack(NextInstance::AnyAtOnce)),
+            (Interrupted(After(LATER)), counts(3, 0), Transition::Retry(Some(LATER), counts(2, 0))),
+            (Interrupted(Never), counts(1, 0), Transition::DeadLetter),
+            (unknown(false), counts(99, 0), Transition::HandBack(NextInstance::KnowsTask("mail".to_owned()))),
+            (unknown(true), counts(1, 0), Transition::DeadLetter),
         ] {
-            let next = next_step(failure, attempt, retries, 5, || panic!("{failure:?} at {attempt}"));
-            assert_eq!(next, expected, "{failure:?} at {attempt}");
+            assert_eq!(next(failure, before.clone(), None), expected, "{failure:?} after {before:?}");
         }
     }
 
     #[test]
-    fn a_callback_that_fails_is_tried_again_and_then_the_entry_becomes_a_dead_letter() {
-        use FailureKind::{Exhausted, Unreadable};
-        use NextStep::{Acknowledge, CallbackAgain, DeadLetter, UnreadableAgain, WaitForInstance};
-        let (failed, never) =
-            (FailureKind::Failed(NextAttempt::ByBackoff), FailureKind::Failed(NextAttempt::Never));
-        let unknown = FailureKind::UnknownTask { has_waited: true };
-        // For a task with 2 retries and a callback with 5 tries. So attempt 7 is the last one that runs the task.
-        for (failure, attempt, if_callback_fails) in [
-            (never, 1, CallbackAgain { attempts: 7 }),
-            (failed, 3, CallbackAgain { attempts: 7 }),
-            // Results of earlier deliveries were lost.
-            (failed, 7, CallbackAgain { attempts: 7 }),
-            (Exhausted, 8, CallbackAgain { attempts: 8 }),
-            (Exhausted, 10, CallbackAgain { attempts: 10 }),
-            (Exhausted, 11, DeadLetter),
-            (Exhausted, 99, DeadLetter),
-            (Unreadable, 1, UnreadableAgain),
-            (Unreadable, 4, UnreadableAgain),
-            (Unreadable, 5, DeadLetter),
-            (unknown, 1, WaitForInstance),
-            (unknown, 4, WaitForInstance),
-            (unknown, 5, DeadLetter),
-        ] {
-            let next = |callback_tries, result| next_step(failure, attempt, 2, callback_tries, || result);
-            assert_eq!(next(5, Some(false)), if_callback_fails, "{failure:?} at {attempt}");
-            assert_eq!(next(1, Some(false)), DeadLetter, "{failure:?} at {attempt}, with one try");
-            assert_eq!(next(5, Some(true)), Acknowledge, "{failure:?} at {attempt}");
-            assert_eq!(next(5, None), DeadLetter, "{failure:?} at {attempt}, without a callback");
+    fn an_unreadable_payload_is_offered_for_an_hour_without_using_an_attempt() {
+        let (mut counts, mut waited) = (counts(1, 0), Duration::ZERO);
+        while let Transition::Retry(Some(pause), stored) = next(UnreadablePayload, counts, None) {
+            (counts, waited) = (redelivered(&stored), waited + pause);
+            assert!(counts.attempts == 1 && waited.as_secs() <= 61 * 60, "{counts:?}");
         }
+        assert!(waited >= UNKNOWN_TASK_WAIT);
     }
 
     #[test]
-    fn a_retry_is_stored_unless_the_instance_is_stopping_or_nobody_would_move_it_back() {
-        let entry = Entry { id: "1-0".into(), fields: Vec::new(), deliveries: 2, has_waited: false };
-        let retry = |delay, is_stopping, can_schedule| {
-            NextStep::Retry(delay).transition(&entry, "mail", is_stopping, || can_schedule)
-        };
-        assert_eq!(retry(None, false, true), Transition::Retry(None));
-        assert_eq!(retry(None, false, false), Transition::Abandon);
+    fn a_callback_that_fails_has_its_own_tries_and_the_task_keeps_its_error() {
+        let mut counts = counts(3, 0);
+        for _ in 1..5 {
+            let Transition::Retry(Some(LATER), stored) = next(Permanent, counts, Some(false)) else {
+                panic!("no retry")
+            };
+            counts = redelivered(&stored);
+        }
+        let error = counts.given_up.as_ref().expect("it was given up").error();
         assert_eq!(
-            retry(None, true, true),
-            Transition::Reassign { deliveries: 2, to: NextInstance::AnyAtOnce }
+            (counts.attempts, error.kind(), &*error.to_string()),
+            (3, ErrorKind::Panicked, "its own error")
         );
-        let requested = Some(Duration::from_secs(60));
-        assert_eq!(retry(requested, true, true), Transition::Retry(requested));
+        assert_eq!(next(Permanent, counts.clone(), Some(true)), Transition::Acknowledge);
+        assert_eq!(next(Permanent, counts, Some(false)), Transition::DeadLetter);
+    }
+
+    #[test]
+    fn counts_that_an_older_release_has_copied_are_ignored() {
+        let field = counts(3, 2).to_field().expect("there are crashes");
+        assert_eq!(Counts::parse(Some(field.as_bytes()), 3), counts(3, 2));
+        assert_eq!(Counts::parse(Some(field.as_bytes()), 0), counts(0, 0));
     }
 }

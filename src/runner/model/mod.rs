@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O, reads a clock or starts a thread.
 
+mod counts;
 mod entry;
 mod lifecycle;
 mod listing;
@@ -19,10 +20,10 @@ pub use schedule::{Missed, Schedule, ScheduleInfo};
 pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use task::{AnyTask, FailedTask, Retry, Task};
 
+pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use lifecycle::{
-    FailureKind, NextInstance, NextStep, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
-    last_attempt_that_runs, last_delivery, next_step,
+    FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
 };
 pub(crate) use message::{
     DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,

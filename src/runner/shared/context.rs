@@ -33,8 +33,8 @@ impl Context {
         &self.run().task
     }
 
-    /// The number of this attempt, from 1. Deliveries to processes that died before they ran the task count as well, but
-    /// not those that a stop returned before the task began.
+    /// The number of this attempt, from 1. An attempt whose process died is counted here, although it uses up no
+    /// retry. A run that a stop interrupted is not, so attempt 1 can be a repeat.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.entry.entry().attempt()
@@ -67,8 +67,8 @@ impl Context {
     /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
     /// - its [timeout](crate::runner::Task::timeout) has ended: if it returns an error, it is tried again, up to its
     ///   retries;
-    /// - the task runner is being stopped: if it returns an error, that uses an attempt, and another instance
-    ///   tries it again within 5 s;
+    /// - the task runner is being stopped: if it returns an error, another instance runs it at once, and no attempt
+    ///   is used;
     /// - another instance has taken the task over.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {

@@ -3,7 +3,7 @@
 //! Each delivery is an [`EntryBatch`]. The pool keeps it while entries wait for a worker; then each [`HeldEntry`] does, until
 //! its task has run and is settled. [`HeldBatches`] knows all batches that still exist, and so which entries need heartbeats.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -197,7 +197,7 @@ impl EntryBatch {
     /// Withdraws all entries that wait. This delivery of them does not count as an attempt.
     fn withdraw_all(&self) -> Vec<ReturnedEntry> {
         let withdrawn = (0..self.len()).filter(|index| self.withdraw(*index)).map(|index| self.entry(index));
-        withdrawn.map(|entry| (Arc::clone(&entry.id), entry.deliveries.saturating_sub(1))).collect()
+        withdrawn.map(Entry::returned).collect()
     }
 }
 
@@ -239,16 +239,14 @@ impl HeldEntry {
     }
 }
 
-/// Returned entries by consumer. A consumer can be there several times.
-pub(crate) type ReturnedEntries = Vec<(Arc<str>, Vec<ReturnedEntry>)>;
-
-/// All batches with entries that need heartbeats, and the entries that a stop returns.
+/// All batches with entries that need heartbeats, and the entries that are to be handed back.
 ///
 /// An entry's heartbeats end with its state, see [`EntryBatch::ids`]. A batch is forgotten when nobody holds an entry of it.
 #[derive(Debug, Default)]
 pub(crate) struct HeldBatches {
     batches: Mutex<Vec<HeldBatch>>,
-    returned: Mutex<ReturnedEntries>,
+    /// By consumer.
+    returned: Mutex<BTreeMap<Arc<str>, Vec<ReturnedEntry>>>,
 }
 
 #[derive(Debug)]
@@ -326,20 +324,26 @@ impl HeldBatches {
         self.all().iter().flat_map(|batch| &batch.entries).for_each(TrackedEntry::end_wait);
     }
 
-    /// Withdraws the entries of a batch that wait for a worker, so that the stop returns them.
+    /// Withdraws the entries of a batch that wait for a worker, so that they are handed back.
     pub(crate) fn withdraw(&self, batch: &EntryBatch) {
-        self.return_at_stop(&batch.consumer, batch.withdraw_all());
+        self.return_later(&batch.consumer, batch.withdraw_all());
     }
 
-    /// Adds entries of a consumer that the stop has to return.
-    pub(crate) fn return_at_stop(&self, consumer: &Arc<str>, entries: Vec<ReturnedEntry>) {
-        lock(&self.returned).push((Arc::clone(consumer), entries));
-    }
-
-    /// Withdraws all entries that wait for a worker, and hands over all that are to be returned.
-    pub(crate) fn withdraw_all(&self) -> ReturnedEntries {
+    /// Withdraws all entries that wait for a worker.
+    pub(crate) fn withdraw_all(&self) {
         self.all().iter().for_each(|batch| self.withdraw(batch));
-        std::mem::take(&mut *lock(&self.returned))
+    }
+
+    /// Adds entries of a consumer that have to be handed back.
+    pub(crate) fn return_later(&self, consumer: &Arc<str>, entries: Vec<ReturnedEntry>) {
+        if !entries.is_empty() {
+            lock(&self.returned).entry(Arc::clone(consumer)).or_default().extend(entries);
+        }
+    }
+
+    /// Takes the entries of one consumer that have to be handed back.
+    pub(crate) fn take_returned(&self) -> Option<(Arc<str>, Vec<ReturnedEntry>)> {
+        lock(&self.returned).pop_first()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::{iter, vec};
 
-use redis::{Cmd, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::connection::BoundedConnection;
 use super::keys::unique_lock;
@@ -24,15 +24,15 @@ pub(crate) struct Acknowledged {
 }
 
 impl QueueStore {
-    /// Acknowledges entries. The same round trip deletes them if asked to, releases `locks` where possible, and forgets
-    /// that the tasks in `cancelled` were cancelled.
+    /// Acknowledges entries. The same round trip deletes them if asked to, and releases `locks` where possible. The
+    /// tasks in `task_ids` are then removed from the cancelled ones: this instance may not have heard of them all.
     pub(crate) fn acknowledge<'a>(
         &self,
         connection: &mut BoundedConnection,
         ids: impl Iterator<Item = &'a str> + Clone,
         deletes: bool,
         locks: impl Iterator<Item = &'a UniqueLock>,
-        cancelled: &[&str],
+        task_ids: impl Iterator<Item = &'a str>,
     ) -> Result<Acknowledged, CallError> {
         let keys = &self.keys;
         let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
@@ -42,17 +42,24 @@ impl QueueStore {
         if !keys.is_cluster {
             commands.extend(locks.map(release_command));
         }
-        if !cancelled.is_empty() {
-            commands.push(cmd("ZREM").arg(keys.cancelled()).arg(cancelled).take());
-        }
-        let mut replies = confirmations(connection.send_all(&keys.stream, &commands));
-        if !cancelled.is_empty() {
-            // An id that stays there does no harm, and is deleted later.
-            replies.next_back();
-        }
+        let cancelled = keys.cancelled();
+        commands.push(cmd("EXISTS").arg(&cancelled).take());
+        let mut replies = connection.send_all(&keys.stream, &commands);
+        let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
+        let mut replies = confirmations(replies);
         replies.next().transpose()?;
+        if has_cancelled {
+            // An id that stays there does no harm, and expires.
+            connection.send(&cancelled, &with_ids(cmd("ZREM").arg(&cancelled).arg(""), task_ids)).ok();
+        }
         let deleted = if deletes { replies.next() } else { None };
         Ok(Acknowledged { deleted, unlocked: replies })
+    }
+
+    /// Checks that this connection can acknowledge, with an id that no entry has.
+    pub(crate) fn check_acknowledge(&self, connection: &mut BoundedConnection) -> Result<(), CallError> {
+        let keys = &self.keys;
+        connection.send(&keys.stream, cmd("XACK").arg(&keys.stream).arg(&keys.group).arg("0-0")).map(drop)
     }
 
     /// Deletes entries from the stream.

@@ -1,4 +1,4 @@
-//! One thread's connection to the server. Every call has a timeout, and only the store can send commands.
+//! One thread's way to the server. Every call has a timeout, and only the store can send commands.
 
 use std::borrow::Borrow;
 use std::error::Error as _;
@@ -9,11 +9,10 @@ use std::{io, iter};
 use redis::{Cmd, Value, cmd};
 use rustix::io::Errno;
 
+use super::connection_pool::{Borrower, ConnectionPool, stopping};
 use super::reply::unsigned;
 use crate::clock::Instant;
-use crate::election::RedisStore;
 use crate::redis::{CallError, Connection, Deadline, ErrorClass, Outcome, Reply, Request, Usage};
-use crate::runner::error::Error;
 use crate::runner::model::millis;
 use crate::runner::threads::StopSignal;
 
@@ -37,7 +36,9 @@ pub(super) static USAGE: Usage = Usage {
 /// A connection on which every call ends within the call limit, or as soon as the task runner stops.
 #[derive(Debug)]
 pub(crate) struct BoundedConnection {
-    connection: Connection,
+    pool: Arc<ConnectionPool>,
+    /// With the most connections that its kind may use at once.
+    borrower: (Borrower, u32),
     stop: Arc<StopSignal>,
     call_limit: Duration,
     /// No call goes on after this.
@@ -47,23 +48,21 @@ pub(crate) struct BoundedConnection {
 }
 
 impl BoundedConnection {
-    /// Prepares a connection, which the first call opens. `stop` ends its calls.
+    /// Each call borrows a connection from the pool. `stop` ends the calls.
     pub(super) fn new(
-        store: &RedisStore,
+        pool: Arc<ConnectionPool>,
+        borrower: (Borrower, u32),
         stop: &Arc<StopSignal>,
         call_limit: Duration,
-    ) -> Result<Self, Error> {
-        let connection = store
-            .endpoint()
-            .connection(&USAGE)
-            .map_err(|error| Error::system("a descriptor for a connection", error))?;
-        Ok(Self {
-            connection,
+    ) -> Self {
+        Self {
+            pool,
+            borrower,
             stop: Arc::clone(stop),
             call_limit,
             deadline: Instant::NEVER,
             refused_since: None,
-        })
+        }
     }
 
     /// Whether the system has refused a descriptor for this long.
@@ -135,65 +134,66 @@ impl BoundedConnection {
         request: &Request,
         meanwhile: impl FnOnce() -> T,
     ) -> (Vec<Reply>, T) {
-        let (stop, from) = (Arc::clone(&self.stop), Instant::now());
-        let deadline = match self.begin(&stop, self.call_limit, request) {
-            Ok(deadline) => deadline,
-            Err(replies) => return (replies, meanwhile()),
-        };
-        let sent = self.connection.begin(request, &deadline);
-        let left = self.call_limit.saturating_sub(from.elapsed());
-        let done = meanwhile();
-        let waker = self.connection.waker();
-        // If the task runner was stopped meanwhile, no time is left.
-        let deadline =
-            stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
-        let replies = self.connection.finish(request, sent, &deadline);
-        (self.note(replies), done)
+        let (stop, mut meanwhile, mut done) = (Arc::clone(&self.stop), Some(meanwhile), None);
+        let replies = self.with_connection(&stop, self.call_limit, request, |connection, deadline| {
+            let sent = connection.begin(request, deadline);
+            let left = deadline.remaining().unwrap_or_default();
+            done = meanwhile.take().map(|meanwhile| meanwhile());
+            let waker = connection.waker();
+            // If the task runner was stopped meanwhile, no time is left.
+            let deadline =
+                stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
+            connection.finish(request, sent, &deadline)
+        });
+        (
+            replies,
+            meanwhile
+                .map(|meanwhile| meanwhile())
+                .or(done)
+                .expect("it is called before or after the request"),
+        )
     }
 
     /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. A nil
     /// reply means that nothing was written.
     pub(super) fn send_durably(&mut self, limit: Duration, request: &Request, replicas: u32) -> Vec<Reply> {
-        let deadline = match self.begin(&self.stop, limit, request) {
-            Ok(deadline) => deadline,
-            Err(replies) => return replies,
-        };
-        // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
-        let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(millis(limit / 4 * 3).max(1)).take());
-        let (mut replies, confirmed) = self.connection.call_and_wait(request, wait.as_ref(), &deadline);
-        if let Err(error) = check_replicas(confirmed, replicas) {
-            let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
-            written.for_each(|reply| *reply = Err(error.clone()));
-        }
-        self.note(replies)
+        self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
+            // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
+            let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
+            let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
+            let (mut replies, confirmed) = connection.call_and_wait(request, wait.as_ref(), deadline);
+            if let Err(error) = check_replicas(confirmed, replicas) {
+                let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
+                written.for_each(|reply| *reply = Err(error.clone()));
+            }
+            replies
+        })
     }
 
     fn call(&mut self, stop: &StopSignal, limit: Duration, request: &Request) -> Vec<Reply> {
-        match self.begin(stop, limit, request) {
-            Ok(deadline) => {
-                let replies = self.connection.call(request, &deadline);
-                self.note(replies)
-            }
-            Err(replies) => replies,
-        }
+        self.with_connection(stop, limit, request, |connection, deadline| connection.call(request, deadline))
     }
 
-    /// The deadline for a request, or the replies if it is not sent.
-    fn begin(
-        &self,
+    /// Borrows a connection for `send`. The limit includes the wait for it.
+    fn with_connection(
+        &mut self,
         stop: &StopSignal,
         limit: Duration,
         request: &Request,
-    ) -> Result<Arc<Deadline>, Vec<Reply>> {
+        send: impl FnOnce(&mut Connection, &Deadline) -> Vec<Reply>,
+    ) -> Vec<Reply> {
         if request.len() == 0 {
-            return Err(Vec::new());
+            return Vec::new();
         }
-        let limit = limit.min(self.deadline.saturating_duration_since(Instant::now()));
-        stop.deadline(limit, &self.connection.waker()).ok_or_else(|| {
-            let what = "the task runner is being stopped";
-            let stopping = CallError::new(Outcome::NotSent, ErrorClass::Transient, what);
-            vec![Err(stopping); request.len()]
-        })
+        let end = self.deadline.min(Instant::now() + limit);
+        let replies = self.pool.lend(self.borrower, stop, end).and_then(|mut loan| {
+            let left = end.saturating_duration_since(Instant::now());
+            let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+            let replies = send(&mut loan.connection, &deadline);
+            loan.keep(&self.stop);
+            Ok(replies)
+        });
+        self.note(replies.unwrap_or_else(|error| vec![Err(error); request.len()]))
     }
 
     /// Notes whether the system refused a descriptor.

@@ -10,7 +10,7 @@ use super::reply::{list, text, unsigned};
 use super::scripts::{self, fits_script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, RETRY_FIELD, UniqueLock};
+use crate::runner::model::{Entry, UniqueLock};
 
 /// A move to the dead letters, and how far it has got.
 pub(crate) struct PendingDeadLetter {
@@ -49,8 +49,8 @@ impl QueueStore {
         };
         if !self.keys.is_cluster && fits_script(entry) {
             let PendingDeadLetter { error, lock, .. } = &*dead_letter;
-            let moved =
-                self.move_on_server(connection, &entry.id, entry.deliveries, consumer, error, lock.as_ref());
+            let counts = (entry.deliveries, entry.attempt() - entry.earlier_attempts());
+            let moved = self.move_on_server(connection, &entry.id, counts, consumer, error, lock.as_ref());
             let moved_to = match moved.map_err(failed)? {
                 Moved::To(id) => Some(Some(id)),
                 Moved::NotPending => Some(None),
@@ -103,7 +103,7 @@ impl QueueStore {
         if self.keys.is_cluster {
             return Ok(None);
         }
-        self.move_on_server(connection, id, deliveries, consumer, error, None).map(Some)
+        self.move_on_server(connection, id, (deliveries, deliveries), consumer, error, None).map(Some)
     }
 
     /// Copies an entry to the dead letters. Returns the new one's id.
@@ -116,7 +116,7 @@ impl QueueStore {
         let keys = &self.keys;
         let mut add = cmd("XADD");
         add.arg(&keys.dead_letters).arg("*");
-        let fields = entry.fields.iter().filter(|(field, _)| field != RETRY_FIELD.as_bytes());
+        let fields = entry.task_fields().iter();
         fields.for_each(|(field, value)| _ = add.arg(field).arg(value));
         // Last, so that they replace fields of the same name.
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
@@ -146,7 +146,7 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
         id: &str,
-        deliveries: u32,
+        (deliveries, attempts): (u32, u32),
         consumer: &str,
         error: &str,
         lock: Option<&UniqueLock>,
@@ -158,7 +158,7 @@ impl QueueStore {
             [&keys.stream, &keys.dead_letters, &cancelled].into_iter().chain(&lock_key).map(String::as_str);
         let mut eval = scripts::MOVE_DEAD_LETTER.eval(&all.collect::<Vec<_>>());
         let deletes = u8::from(self.options.delete_on_ack);
-        eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error);
+        eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error).arg(attempts);
         eval.arg(lock.map(|lock| &lock.value));
         let reply = connection.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {

@@ -72,6 +72,11 @@ impl QueueKeys {
         format!("{}:unknown:{task}", self.group)
     }
 
+    /// The consumer that holds the entries which an instance has handed back. No instance fetches as this consumer.
+    pub(super) fn returned(&self) -> String {
+        format!("{}:returned", self.group)
+    }
+
     /// The key that names the consumer which searches for entries to reclaim. It is in the stream's slot.
     pub(super) fn search(&self) -> String {
         self.beside_stream("reclaim")
@@ -156,6 +161,11 @@ impl QueueKeys {
     /// The channel that announces cancelled tasks. The message is the task's id.
     pub(super) fn cancel_channel(&self) -> String {
         format!("taskrunner:{}:cancel:{}", self.group, self.stream)
+    }
+
+    /// The channel that announces entries which an instance has handed back.
+    pub(super) fn returned_channel(&self) -> String {
+        format!("taskrunner:{}:returned:wake", self.group)
     }
 
     /// The channel that announces new schedules.

@@ -17,15 +17,18 @@ pub(crate) enum Topic {
     SchedulesChanged,
     CapacityChanged,
     TaskCancelled,
+    /// An instance has handed entries back to the group.
+    EntriesReturned,
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::DelayedAdded,
         Self::RetryAdded,
         Self::SchedulesChanged,
         Self::CapacityChanged,
         Self::TaskCancelled,
+        Self::EntriesReturned,
     ];
 }
 
@@ -58,6 +61,7 @@ impl QueueStore {
             Topic::SchedulesChanged => self.keys.schedules_channel(),
             Topic::CapacityChanged => self.keys.capacity_channel(),
             Topic::TaskCancelled => self.keys.cancel_channel(),
+            Topic::EntriesReturned => self.keys.returned_channel(),
         });
         Ok(Subscriber { subscription, channels })
     }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connection::BoundedConnection;
+use super::connection::{BoundedConnection, USAGE};
+use super::connection_pool::{Borrower, ConnectionPool};
 use super::keys::QueueKeys;
 use crate::election::{self, Leader, RedisStore};
 use crate::runner::error::Error;
@@ -16,6 +17,11 @@ const RETURNED_IDLE_DELAYS: u32 = 64;
 /// The longest idle time that is set, since servers count it back from now and need a time after 1970.
 const MAX_IDLE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
+/// How many connections a runner's threads share on a single server. With two, one slow call holds up no other.
+const SHARED_CONNECTIONS: u32 = 2;
+/// How long a runner keeps an unused connection beyond those.
+const SURPLUS_LASTS: Duration = Duration::from_secs(3);
+
 /// One group's queue on one server or cluster.
 #[derive(Debug)]
 pub(crate) struct QueueStore {
@@ -23,6 +29,7 @@ pub(crate) struct QueueStore {
     /// Other modules use these only to name consumers, and in messages.
     pub(crate) keys: QueueKeys,
     pub(crate) options: Queue,
+    pool: Arc<ConnectionPool>,
 }
 
 impl QueueStore {
@@ -33,16 +40,45 @@ impl QueueStore {
         if keys.is_cluster {
             keys.check_slots()?;
         }
-        Ok(Self { redis, keys, options: queue.clone() })
+        let pool = Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE));
+        Ok(Self { redis, keys, options: queue.clone(), pool })
     }
 
-    /// A connection that opens on first use. `stop` interrupts its calls.
-    pub(crate) fn connection(
+    /// The connections that a runner's threads share. `stop` interrupts the calls.
+    pub(crate) fn connection(&self, stop: &Arc<StopSignal>, call_limit: Duration) -> BoundedConnection {
+        // On a cluster, calls to a node that hangs must not hold up those to the others.
+        let limit = if self.keys.is_cluster { u32::MAX } else { SHARED_CONNECTIONS };
+        BoundedConnection::new(Arc::clone(&self.pool), (Borrower::Runner, limit), stop, call_limit)
+    }
+
+    /// The same for a client, whose calls use at most `limit` connections at once.
+    pub(crate) fn client_connection(
         &self,
         stop: &Arc<StopSignal>,
         call_limit: Duration,
-    ) -> Result<BoundedConnection, Error> {
-        BoundedConnection::new(&self.redis, stop, call_limit)
+        limit: u32,
+    ) -> BoundedConnection {
+        BoundedConnection::new(Arc::clone(&self.pool), (Borrower::Client, limit), stop, call_limit)
+    }
+
+    /// A connection that is not shared, for commands that block.
+    pub(crate) fn blocking_connection(
+        &self,
+        stop: &Arc<StopSignal>,
+        call_limit: Duration,
+    ) -> BoundedConnection {
+        let pool = Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE));
+        BoundedConnection::new(pool, (Borrower::Runner, 1), stop, call_limit)
+    }
+
+    /// Closes the connections that a burst of calls has left behind.
+    pub(crate) fn close_surplus_connections(&self) {
+        self.pool.close_idle(SURPLUS_LASTS, SHARED_CONNECTIONS * if self.keys.is_cluster { 2 } else { 1 });
+    }
+
+    /// Closes all shared connections that are not in use.
+    pub(crate) fn close_connections(&self) {
+        self.pool.close_idle(Duration::ZERO, 0);
     }
 
     /// Looks up the group's leader.
@@ -51,7 +87,7 @@ impl QueueStore {
     }
 
     /// The idle time that marks returned entries.
-    pub(crate) fn returned_idle(&self) -> Duration {
+    pub(super) fn returned_idle(&self) -> Duration {
         self.options.reclaim_delay.saturating_mul(RETURNED_IDLE_DELAYS).min(MAX_IDLE)
     }
 
@@ -62,6 +98,7 @@ impl QueueStore {
             redis: self.redis.clone(),
             keys: QueueKeys { is_cluster, ..self.keys.clone() },
             options: self.options.clone(),
+            pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }
 }

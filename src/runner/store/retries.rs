@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redis::Value;
+use redis::{Value, cmd};
 
 use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
@@ -13,22 +13,66 @@ use super::scripts;
 use crate::redis::Outcome;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::error::{Error, counted};
-use crate::runner::model::{Entry, Retried, UniqueLock, millis};
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, RETRY_FIELD, Retried, UniqueLock, millis};
 
-/// How many bytes a message may have that is sent back to the server instead of being copied there.
+/// How many bytes an entry may have that is sent back to the server instead of being copied there.
 const MAX_SENT_BYTES: usize = 4096;
+/// How many bytes of entries one call stores. A single entry can have more.
+const MAX_STORED_BYTES: usize = 1 << 20;
+/// Each takes up to nine arguments, and some hosted servers refuse commands with a few thousand.
+const MAX_RETRIES: usize = 300;
 
 /// A failed task to be run again after a delay.
 pub(crate) struct RetryRequest<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) consumer: &'a str,
     pub(crate) delay: Duration,
+    pub(crate) counts: &'a Counts,
     /// The lock of a unique task, and how long it must last from now.
     pub(crate) lock: Option<&'a (UniqueLock, Duration)>,
     pub(crate) error: &'a str,
 }
 
+impl RetryRequest<'_> {
+    /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
+    /// followed by the counts.
+    fn member(&self, group: &str, sent: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+        let (first_id, counts) = (self.entry.task_id(), self.counts.to_field());
+        let retried = Retried { first_id, attempts: self.counts.attempts, group }.to_field();
+        let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
+        let values = sent.iter().flat_map(|(field, value)| [&**field, value]).chain(last.map(str::as_bytes));
+        // Writing to memory cannot fail, and all lengths are far below 4 GiB. Lua reads strings, not binary values.
+        let mut member = Vec::with_capacity(512);
+        let write = |member: &mut Vec<u8>, value: &[u8]| {
+            rmp::encode::write_str_len(member, value.len() as u32).ok();
+            member.extend_from_slice(value);
+        };
+        write(&mut member, first_id.as_bytes());
+        rmp::encode::write_array_len(&mut member, values.clone().count() as u32).ok();
+        values.for_each(|value| write(&mut member, value));
+        write(&mut member, self.error.as_bytes());
+        member
+    }
+}
+
+/// How many of these entries fit into one call of [`QueueStore::schedule_retries`]: at least one.
+pub(crate) fn retries_per_call<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        bytes += entry.size();
+        bytes <= MAX_STORED_BYTES
+    };
+    entries.take(MAX_RETRIES).take_while(fits).count().max(1)
+}
+
 impl QueueStore {
+    /// Whether any failed task waits for its next attempt.
+    pub(crate) fn has_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let key = self.keys.retries();
+        let exists = connection.send(&key, cmd("EXISTS").arg(&key));
+        Ok(exists.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
+    }
+
     /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that had been
     /// deleted. A lock that cannot be extended is passed to `report`, and fails nothing.
     pub(crate) fn schedule_retries<'a>(
@@ -53,21 +97,18 @@ impl QueueStore {
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(channel);
         for retry in retries.clone() {
             let entry = retry.entry;
-            let retried =
-                Retried { first_id: entry.task_id(), attempts: entry.attempt(), group: &keys.group }
-                    .to_field();
-            eval.arg(&*entry.id).arg(retry.consumer).arg(entry.deliveries);
-            eval.arg(millis(retry.delay)).arg(retried);
-            // To send a small message is faster than to copy the entry.
-            let has_other_fields = entry.fields.len() > 1 + usize::from(entry.retried().is_some());
-            let message =
-                entry.message().filter(|message| !has_other_fields && message.len() <= MAX_SENT_BYTES);
-            eval.arg(message.unwrap_or_default());
+            eval.arg(&*entry.id).arg(retry.consumer).arg(entry.deliveries).arg(millis(retry.delay));
+            // Sending a small entry is faster than copying it.
+            match entry.task_fields() {
+                fields if entry.size() <= MAX_SENT_BYTES => {
+                    eval.arg(retry.member(&keys.group, fields)).arg(0)
+                }
+                fields => eval.arg(retry.member(&keys.group, &[])).arg(2 * fields.len()),
+            };
             match lock(&retry) {
                 Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
                 None => eval.arg("").arg(""),
             };
-            eval.arg(retry.error);
         }
         let action = || {
             let tasks = counted(retries.len(), "failed task");

@@ -78,7 +78,8 @@ pub(crate) const NO_FENCE: Script = Script(&["local function leads() return true
 pub(crate) const NO_FENCE_WITH_WRITE: Script =
     Script(&["local function leads() redis.call('DEL', KEYS[1]) return true end\n"]);
 pub(crate) const MOVE_DUE: Script = script!("leader/move_due");
-pub(crate) const MOVE_RETRIES: Script = script!("leader/move_retries");
+pub(crate) const MOVE_RETRIES: Script =
+    Script(&[include_str!("scripts/append_task.lua"), include_str!("scripts/leader/move_retries.lua")]);
 pub(crate) const POSTPONE: Script = script!("leader/postpone");
 pub(crate) const COLLECT_TIMINGS: Script = script!("leader/collect_timings");
 pub(crate) const DELETE_TIMINGS: Script = script!("leader/delete_timings");

@@ -12,8 +12,8 @@ use crate::log;
 use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
-    AnyTask, Entry, FailedTask, FailureKind, NextAttempt, NextStep, TaskMessage, TextError, Transition,
-    UniqueLock, default_backoff, is_retry_of_other_group, last_attempt_that_runs, millis, next_step,
+    AnyTask, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TaskMessage,
+    TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::context::Context;
@@ -49,18 +49,8 @@ fn work(instance: &Instance) {
     }
 }
 
-/// How many characters of an error a dead letter has at most. The error may contain a large payload.
-const MAX_ERROR_CHARS: usize = 10_000;
 /// How many characters of its error a task has that waits for its next attempt.
 const MAX_LISTED_CHARS: usize = 1000;
-
-/// The first characters of a text.
-fn beginning(mut text: String, chars: usize) -> String {
-    if let Some((end, _)) = text.char_indices().nth(chars) {
-        text.truncate(end);
-    }
-    text
-}
 
 /// Runs the task of an entry, unless another instance has taken it over, and settles the entry.
 fn run(instance: &Instance, batch: &Arc<EntryBatch>, index: usize) {
@@ -86,7 +76,7 @@ fn run(instance: &Instance, batch: &Arc<EntryBatch>, index: usize) {
     }
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let result = run_task(instance, handler, message.as_ref(), &held);
-    let message = message.ok();
+    let message = message.as_ref().ok();
     let Err((failure, error)) = result else {
         instance.counters.done.fetch_add(1, Ordering::Relaxed);
         return instance.settle(Settlement::Acknowledge { entry: held, lock });
@@ -95,66 +85,77 @@ fn run(instance: &Instance, batch: &Arc<EntryBatch>, index: usize) {
         log::debug!("{error}; it was cancelled, and is not tried again");
         return instance.settle(Settlement::Acknowledge { entry: held, lock });
     }
-    // A task that another instance may know has not failed.
-    if failure != (FailureKind::UnknownTask { has_waited: false }) {
-        instance.counters.failed.fetch_add(1, Ordering::Relaxed);
-    }
     if batch.is_lost(index) {
+        instance.counters.failed.fetch_add(1, Ordering::Relaxed);
         let error = error.and(", and another instance has taken it over");
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
         return held.end_heartbeats();
     }
-    let retries = handler.map_or(0, Handler::retries);
-    let next = next_step(failure, entry.attempt(), retries, instance.settings.failed_task_tries, || {
-        call_failed_task_callback(instance, entry, message.as_ref(), &error)
+    let limits = instance.retry_limits(handler.map_or(0, Handler::retries));
+    // A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
+    let stores_retry = fits_script(entry) && instance.go_leader().is_none();
+    let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
+        call_failed_task_callback(instance, entry, message, &error)
     });
-    settle_failure(instance, held, handler, message.as_ref(), lock, next, error);
+    settle_failure(instance, held, handler, message, lock, next, error);
 }
 
-/// Reports a task's error, and carries out its next step.
+/// Reports a task's error, and carries out its transition.
 fn settle_failure(
     instance: &Instance,
     held: HeldEntry,
     handler: Option<&Handler>,
     message: Option<&TaskMessage<'_>>,
     lock: Option<UniqueLock>,
-    next: NextStep,
+    next: Transition,
     error: Error,
 ) {
-    let (entry, task) = (held.entry(), message.map_or("", |message| &message.task_name));
+    let (entry, before) = (held.entry(), held.entry().counts());
     let report = |error| instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
-    let with_retry = |error: Error, when: &str| match next {
-        NextStep::Retry(_) => error.and(&format!(", and is tried again {when}")),
-        _ => error,
+    let uses_attempt = match &next {
+        Transition::HandBack(_) => false,
+        Transition::Retry(_, counts) if counts.attempts < before.attempts => false,
+        _ => before.given_up.is_none(),
     };
-    // A Go leader does not move retries back to the stream.
-    let can_schedule = || instance.go_leader().is_none() && fits_script(entry);
-    let settlement = match next.transition(entry, task, instance.stopping.is_set(), can_schedule) {
+    instance.counters.failed.fetch_add(uses_attempt.into(), Ordering::Relaxed);
+    let settlement = match next {
         Transition::Acknowledge => {
             report(error);
             Settlement::Acknowledge { entry: held, lock }
         }
-        Transition::Retry(delay) => {
-            let handler = handler.expect("only a task with a handler is run");
-            let delay = delay.unwrap_or_else(|| backoff_delay(instance, &handler.task, entry.attempt()));
-            let why = beginning(error.to_string(), MAX_LISTED_CHARS);
-            report(with_retry(error, &format!("in {:?}", Duration::from_millis(millis(delay)))));
+        Transition::Retry(delay, counts) if fits_script(entry) => {
+            let backoff = || Some(backoff_delay(instance, &handler?.task, counts.attempts));
+            let delay = delay.or_else(backoff).unwrap_or_default();
+            let why = stored_error(&error, MAX_LISTED_CHARS);
+            match (&counts.given_up, error.kind()) {
+                (Some(_), _) => report(error),
+                (None, ErrorKind::Payload) if before.unreadable_ms > 0 => log::debug!("{error}"),
+                (None, ErrorKind::Payload) => {
+                    report(error.and(", so it waits up to an hour for an instance that can"))
+                }
+                _ => report(
+                    error.and(&format!(", and is tried again in {:?}", Duration::from_millis(millis(delay)))),
+                ),
+            }
             let lock = lock.zip(message.map(|message| delay.saturating_add(message.lock_lasts())));
-            Settlement::Retry(Box::new(ScheduledRetry { entry: held, delay, lock, error: why }))
-        }
-        Transition::DeadLetter => {
-            // It is logged later, with the id of the dead letter.
-            instance.callbacks.send(CallbackEvent::Error(error.clone()));
-            Settlement::DeadLetter { entry: held, error: beginning(error.to_string(), MAX_ERROR_CHARS), lock }
-        }
-        Transition::Reassign { deliveries, to } => {
-            report(with_retry(error, "at once by another instance"));
-            Settlement::Reassign(Reassignment { entry: held, deliveries, to })
+            Settlement::Retry(Box::new(ScheduledRetry { entry: held, delay, counts, lock, error: why }))
         }
         Transition::Abandon => {
             let delay = instance.queue.store.options.reclaim_delay;
-            report(with_retry(error, &format!("after the reclaim delay ({delay:?})")));
+            report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
             return held.end_heartbeats();
+        }
+        Transition::Retry(..) | Transition::DeadLetter => {
+            // It is logged later, with the id of the dead letter.
+            instance.callbacks.send(CallbackEvent::Error(error.clone()));
+            Settlement::DeadLetter { entry: held, error: stored_error(&error, MAX_ERROR_CHARS), lock }
+        }
+        Transition::HandBack(to) => {
+            match to {
+                NextInstance::KnowsTask(_) => report(error),
+                _ => log::info!("{}", error.and(", and is handed back without using an attempt")),
+            }
+            Settlement::Reassign(Reassignment { entry: held, to })
         }
     };
     instance.settle(settlement);
@@ -172,36 +173,36 @@ fn backoff_delay(instance: &Instance, task: &AnyTask, attempt: u32) -> Duration 
 
 /// Runs the user's code for a task, unless the message cannot be read, the task is unknown, or there were too many
 /// deliveries.
-fn run_task(
+fn run_task<'a>(
     instance: &Instance,
     handler: Option<&Handler>,
-    message: Result<&TaskMessage<'_>, &String>,
+    message: Result<&'a TaskMessage<'_>, &String>,
     held: &HeldEntry,
-) -> Result<(), (FailureKind, Error)> {
-    let entry = held.entry();
+) -> Result<(), (FailureKind<'a>, Error)> {
+    let (entry, counts) = (held.entry(), held.entry().counts());
+    if let Some(given_up) = &counts.given_up {
+        return Err((FailureKind::Permanent, given_up.error()));
+    }
     let message = message.map_err(|why| {
         let what = format!("could not read the entry {} of the stream: {why}", entry.id);
-        (FailureKind::Unreadable, Error::new(ErrorKind::Payload, what))
+        (FailureKind::Permanent, Error::new(ErrorKind::Payload, what))
     })?;
     let Some(handler) = handler else {
         let (id, name) = (&entry.id, &message.task_name);
         let what = format!("entry {id} needs task {name:?}, which is not registered on this instance");
-        let failure = FailureKind::UnknownTask { has_waited: entry.has_waited };
+        let failure = FailureKind::UnknownTask { name, has_waited: entry.has_waited };
         return Err((failure, Error::new(ErrorKind::UnknownTask, what)));
     };
     let name = handler.task.name();
-    let last = last_attempt_that_runs(handler.retries(), instance.settings.failed_task_tries);
-    if entry.attempt() > last {
-        let tries = handler.retries() + 1;
+    if counts.attempts > instance.retry_limits(handler.retries()).last_attempt() {
         let what = format!(
-            "task {name:?} ({}) was delivered {} times, and is run no more after {last}: {}, and {} deliveries whose result was \
-             lost or that only called the callback for failed tasks",
+            "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
+             whether it crashes its process",
             entry.task_id(),
-            entry.attempt(),
-            counted(tries, "attempt"),
-            last - tries,
+            counts.attempts,
+            counted(counts.crashes, "attempt"),
         );
-        return Err((FailureKind::Exhausted, Error::new(ErrorKind::Failed, what)));
+        return Err((FailureKind::Permanent, Error::new(ErrorKind::Failed, what)));
     }
     if let Some(interval) = message.heartbeat_interval() {
         held.batch.limit_heartbeat_interval(interval);
@@ -210,30 +211,35 @@ fn run_task(
     let context = Context {
         entry: held.clone(),
         elector: Some(Arc::clone(&instance.elector)),
-        stopping: Arc::clone(&instance.stopping),
+        stopping: Arc::clone(&instance.interrupting),
     };
     let result = handler.run(&context, message.payload);
     run.set_ended();
     let took = run.began.elapsed();
     handler.times.add(took);
     result.map_err(|error| {
-        let attempt = format!("task {name:?} ({}, attempt {})", entry.task_id(), entry.attempt());
+        let attempt = format!("task {name:?} ({}, attempt {})", entry.task_id(), counts.attempts);
+        let timed_out = run.timeout.filter(|timeout| took >= *timeout);
+        // The error need not mention the stop: the program may have closed what the task uses.
+        let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();
+        let failure = if is_interrupted { FailureKind::Interrupted } else { FailureKind::Failed };
         match error {
             RunError::Payload(error) => {
                 let what = format!("could not read the payload of {attempt} as the type that the task takes");
-                (FailureKind::Unreadable, Error::with(ErrorKind::Payload, what, error))
+                (FailureKind::UnreadablePayload, Error::with(ErrorKind::Payload, what, error))
             }
             RunError::Failed(error, next) => {
-                let what = match run.timeout.filter(|timeout| took >= *timeout) {
+                let what = match timed_out {
                     Some(timeout) => format!("{attempt} did not succeed within its timeout ({timeout:?})"),
+                    None if is_interrupted => format!("{attempt} was interrupted by the stop"),
                     None => format!("{attempt} failed"),
                 };
                 let error = Error::with(ErrorKind::Failed, what, error);
-                (FailureKind::Failed(next), error)
+                (failure(next), error)
             }
             RunError::Panicked(panic) => {
                 let error = Error::with(ErrorKind::Panicked, format!("{attempt} panicked"), panic);
-                (FailureKind::Failed(NextAttempt::ByBackoff), error)
+                (failure(NextAttempt::ByBackoff), error)
             }
         }
     })
@@ -256,7 +262,7 @@ fn call_failed_task_callback(
         error,
     };
     let result = caught(|| callback(&failed).map_err(|error| TextError::new(&*error)));
-    let what = format!("the callback for failed tasks could not take care of {}", entry.id);
+    let what = format!("the callback for failed tasks could not take care of {}", entry.task_id());
     let error = match result {
         Ok(Ok(())) => return Some(true),
         Ok(Err(error)) => Error::with(ErrorKind::Failed, what, error),

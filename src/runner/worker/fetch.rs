@@ -57,14 +57,20 @@ impl Throughput {
 }
 
 /// Fetches new entries as this consumer, until the task runner stops.
-pub(crate) fn fetch(instance: &Instance, consumer: &str, connection: &mut BoundedConnection) {
+pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
     let consumer: Arc<str> = consumer.into();
+    let connection = &mut instance.queue.store.blocking_connection(&instance.ending, shared.call_limit());
     let stopping = &instance.stopping;
     let mut throughput = Throughput::new(Instant::now());
     let mut backoff = Backoff::default();
     instance.queue.cursors.begin(&consumer, Instant::now());
     let mut has_more = true;
     while !stopping.is_set() {
+        if let Err(error) = check_acknowledge(instance, shared) {
+            instance.report_unless(stopping, error);
+            stopping.wait(backoff.next());
+            continue;
+        }
         throughput.measure(instance.pool.finished(), Instant::now());
         let (fetchers, max) = (instance.settings.fetchers, instance.queue.fetch_sizes().next());
         let fetch_count = |idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(max);
@@ -96,6 +102,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, connection: &mut Bounde
                 }
             }
             Err(error) => {
+                instance.queue.can_acknowledge.store(false, Ordering::Relaxed);
                 // The reply may have been too large to arrive in time.
                 if error.outcome() == Outcome::Unknown {
                     instance.queue.fetch_sizes().failed(reservation.count());
@@ -107,6 +114,18 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, connection: &mut Bounde
             }
         }
     }
+}
+
+/// Fails if tasks could be fetched but not acknowledged, as on a server at `maxclients`. They would all run twice.
+fn check_acknowledge(instance: &Instance, shared: &mut BoundedConnection) -> Result<(), Error> {
+    let queue = &instance.queue;
+    if !queue.can_acknowledge.load(Ordering::Relaxed) {
+        let failed =
+            |error| Error::call(format!("fetch from the stream {:?}", queue.store.keys.stream), error);
+        queue.store.check_acknowledge(shared).map_err(failed)?;
+        queue.can_acknowledge.store(true, Ordering::Relaxed);
+    }
+    Ok(())
 }
 
 /// Reads new entries. If `blocks` is set, the server waits for one, for as long as the block time.

@@ -9,12 +9,10 @@ use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
 use crate::runner::shared::held::DueHeartbeat;
-use crate::runner::store::{BoundedConnection, HeartbeatReply};
+use crate::runner::store::{BoundedConnection, HeartbeatReply, MAX_IDS};
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
-/// How many entries one call sends heartbeats for.
-const HEARTBEATS: usize = 500;
 
 /// The longest time between two looks for entries that need a heartbeat. New entries may have been fetched since the
 /// last one.
@@ -37,7 +35,7 @@ pub(super) fn send_heartbeats(
         // Small batches share a call.
         let ids: Vec<_> =
             due.iter().flat_map(|due| due.batch.ids().into_iter().map(move |id| (*due, id))).collect();
-        for chunk in ids.chunks(HEARTBEATS) {
+        for chunk in ids.chunks(MAX_IDS) {
             let from = Instant::now();
             if let Err(error) = heartbeat(instance, connection, left, &consumer, chunk) {
                 left = left.saturating_sub(Instant::now().saturating_duration_since(from));

@@ -13,7 +13,7 @@ use super::queue::QueueState;
 use super::settlement::Settlement;
 use crate::election::{Elector, Leader};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailedTaskCallback, TasksByName};
+use crate::runner::model::{Entry, FailedTaskCallback, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::held::EntryBatch;
@@ -37,6 +37,8 @@ pub(crate) struct Instance {
     pub(crate) id: String,
     /// Ends fetching and reclaiming.
     pub(crate) stopping: Arc<StopSignal>,
+    /// Asks the running tasks to end.
+    pub(crate) interrupting: Arc<StopSignal>,
     /// Ends all calls and threads.
     pub(crate) ending: Arc<StopSignal>,
     pub(crate) pool: Pool,
@@ -73,6 +75,17 @@ impl Instance {
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
     pub(crate) fn close_pool(&self) {
         self.pool.close().iter().for_each(|batch| self.queue.held.withdraw(batch));
+    }
+
+    pub(crate) fn interrupt_tasks(&self) {
+        self.interrupting.set();
+        self.queue.held.end_waits();
+    }
+
+    /// The limits of a task with this many retries.
+    pub(crate) fn retry_limits(&self, retries: u32) -> RetryLimits {
+        let callback_pause = self.queue.store.options.reclaim_delay;
+        RetryLimits { retries, callback_tries: self.settings.failed_task_tries, callback_pause }
     }
 
     /// Creates the stream and the consumer group, if they do not exist.
@@ -151,8 +164,8 @@ impl Instance {
         let consequence = if is_vital {
             // Tasks that began now would not be acknowledged, or would be run elsewhere at the same time.
             self.stopping.set();
-            self.queue.held.end_waits();
             self.close_pool();
+            self.interrupt_tasks();
             "this instance begins no more tasks and gives up leadership"
         } else {
             "the other threads go on"

@@ -10,6 +10,7 @@ use super::execute::resize_pool;
 use super::heartbeat::{heartbeat_pause, send_heartbeats};
 use super::instance::Instance;
 use super::overdue::end_overdue_tasks;
+use super::poll::PollState;
 use crate::clock::Instant;
 use crate::election::{self, Event};
 use crate::log;
@@ -18,8 +19,6 @@ use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
 
-/// How often the instance's record is renewed. The Go version does so at the same interval.
-const RECORD_EVERY: Duration = Duration::from_secs(10);
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
@@ -34,6 +33,7 @@ const WARN_OF_GO_LEADER_EVERY: Duration = Duration::from_secs(10 * 60);
 struct Keeper<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
+    poll: PollState,
     /// The last decision of a leader that was applied here.
     applied: Option<CapacityDecision>,
     /// Whether the schedules were declared since the start.
@@ -49,10 +49,7 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         // Entries cannot wait long for their heartbeats, even after a failure.
         chore(now, |keeper| Ok(send_heartbeats(keeper.instance, keeper.connection)?))
             .with_longest_pause(heartbeat_pause(instance)),
-        chore(now, |keeper| {
-            record_instance(keeper.instance, keeper.connection, true)?;
-            Ok(Instant::now() + RECORD_EVERY)
-        }),
+        chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
         chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
         // If the notification is lost, the next heartbeat finds the cancelled tasks.
         chore(now, |keeper| Ok(keeper.read_cancelled().map(|()| Instant::NEVER)?))
@@ -67,7 +64,8 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
     ];
     let Instance { wakeups, callbacks, ending, .. } = &**instance;
     let mut chores = ChoreLoop { chores, wakeups, callbacks, ending };
-    let mut keeper = Keeper { instance, connection, applied: None, has_declared: false };
+    let mut keeper =
+        Keeper { instance, connection, poll: PollState::default(), applied: None, has_declared: false };
     let mut events = instance.elector.events();
     loop {
         match chores.wait(&events) {
@@ -140,7 +138,7 @@ impl Keeper<'_> {
     fn apply_capacity(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, applied, .. } = self;
         let decision = instance.queue.store.read_capacity(connection)?;
-        let next = Instant::now() + READ_CAPACITY_EVERY;
+        let next = Instant::now() + instance.queue.store.unless_polled(READ_CAPACITY_EVERY);
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
         let Some(decision) = decision.filter(is_new) else { return Ok(next) };
         if instance.stopping.is_set() {
@@ -152,25 +150,13 @@ impl Keeper<'_> {
         log::debug!("{}, as the leader with token {} decided", counted(workers, "worker"), decision.token);
         match resize_pool(instance, workers) {
             Ok(()) => *applied = Some(decision),
-            Err(error) => instance.report_unless(&instance.ending, error),
+            Err(error) => {
+                instance.report_unless(&instance.ending, error);
+                return Ok(Instant::now() + READ_CAPACITY_EVERY);
+            }
         }
         Ok(next)
     }
-}
-
-/// Renews or deletes this instance's record in the group, and the one that the Go version reads.
-pub(crate) fn record_instance(
-    instance: &Instance,
-    connection: &mut BoundedConnection,
-    is_alive: bool,
-) -> Result<(), Error> {
-    instance.queue.store.record_instance(
-        connection,
-        &instance.id,
-        &instance.host,
-        instance.pool.target(),
-        is_alive,
-    )
 }
 
 /// Reports the run times since the last report.

@@ -5,8 +5,8 @@
 //! 2. `tr-work-N` runs a task, and asks the model what happens to it next ([`execute`]).
 //! 3. `tr-settle` tells the server, in batches ([`settle`]).
 //!
-//! Until then, `tr-keeper` ([`keeper`]) sends a [`heartbeat`] for each entry. A stop [`returns`] the entries that have
-//! not started.
+//! Until then, `tr-keeper` ([`keeper`]) sends a [`heartbeat`] for each entry. The instance [`returns`] the entries
+//! that it cannot start soon, and those that a stop interrupts.
 
 mod cursors;
 pub(crate) mod execute;
@@ -17,6 +17,7 @@ pub(crate) mod instance;
 pub(crate) mod keeper;
 pub(crate) mod listen;
 mod overdue;
+mod poll;
 pub(crate) mod pool;
 pub(crate) mod queue;
 pub(crate) mod reclaim;

@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::shared::held::EntryBatch;
 use crate::runner::threads::{GracePeriod, Threads};
@@ -29,6 +31,9 @@ pub(crate) struct Pool {
     room: (Sender<()>, Receiver<()>),
     /// How many fetchers wait for room.
     fetchers_waiting: AtomicU32,
+    /// While this is set, fetchers get no room, and each finished entry is announced on `worker_freed`.
+    is_fetching_paused: AtomicBool,
+    worker_freed: (Sender<()>, Receiver<()>),
     /// How many workers have to end, because the pool was made smaller.
     excess: AtomicU32,
     threads: Threads,
@@ -56,6 +61,7 @@ pub(crate) struct SharedBatch {
     pub(crate) batch: Arc<EntryBatch>,
     /// The first entry that no worker has taken. It can be past the end.
     next: AtomicUsize,
+    added: Instant,
 }
 
 impl SharedBatch {
@@ -95,6 +101,8 @@ impl Default for Pool {
             finished: AtomicU64::new(0),
             room: bounded(1),
             fetchers_waiting: AtomicU32::new(0),
+            is_fetching_paused: AtomicBool::new(false),
+            worker_freed: bounded(1),
             excess: AtomicU32::new(0),
             threads: Threads::default(),
         }
@@ -184,7 +192,7 @@ impl Pool {
         let mut reserved = self.reserved.load(Ordering::SeqCst);
         loop {
             let count = fetch_count(idle, reserved);
-            if count == 0 {
+            if count == 0 || self.is_fetching_paused.load(Ordering::SeqCst) {
                 return None;
             }
             let sum = reserved.saturating_add(count);
@@ -204,7 +212,9 @@ impl Pool {
     pub(crate) fn wait_for_room(&self, stop: &Receiver<()>) {
         let _waiting = WaitingFetcher::new(self);
         // A worker may have become idle before this fetcher was counted.
-        if self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
+        if !self.is_fetching_paused.load(Ordering::SeqCst)
+            && self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
+        {
             return;
         }
         crossbeam_channel::select! {
@@ -213,8 +223,22 @@ impl Pool {
         }
     }
 
+    /// Keeps the workers that become idle for the caller, until the result is dropped.
+    pub(crate) fn pause_fetching(&self) -> FetchPause<'_> {
+        self.is_fetching_paused.store(true, Ordering::SeqCst);
+        FetchPause(self)
+    }
+
+    /// Whether an entry has waited this long while no worker is free.
+    pub(crate) fn is_stalled_for(&self, time: Duration) -> bool {
+        let has_waited = |shared: &Arc<SharedBatch>| shared.left() > 0 && shared.added.elapsed() >= time;
+        self.idle() < 0 && self.lock().batches.iter().any(has_waited)
+    }
+
     fn wake_fetcher(&self) {
-        if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
+        if self.is_fetching_paused.load(Ordering::SeqCst) {
+            self.worker_freed.0.try_send(()).ok();
+        } else if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
             // If the channel is full, a fetcher is about to wake anyway.
             self.room.0.try_send(()).ok();
         }
@@ -230,9 +254,11 @@ impl Pool {
             return true;
         }
         self.waiting.fetch_add(batch.len(), Ordering::SeqCst);
-        state
-            .batches
-            .push_back(Arc::new(SharedBatch { batch: Arc::clone(batch), next: AtomicUsize::new(0) }));
+        state.batches.push_back(Arc::new(SharedBatch {
+            batch: Arc::clone(batch),
+            next: AtomicUsize::new(0),
+            added: Instant::now(),
+        }));
         self.wake_worker(state);
         true
     }
@@ -240,13 +266,17 @@ impl Pool {
     /// Lets the workers take no more entries, and end after the task that they run. Returns the batches with entries
     /// that no worker has taken.
     pub(crate) fn close(&self) -> Vec<Arc<EntryBatch>> {
+        self.lock().is_closed = true;
+        self.work.notify_all();
+        self.take_waiting()
+    }
+
+    /// Takes the entries that no worker has taken, and returns their batches.
+    pub(crate) fn take_waiting(&self) -> Vec<Arc<EntryBatch>> {
         let mut state = self.lock();
-        state.is_closed = true;
         let batches = std::mem::take(&mut state.batches);
         let left: usize = batches.iter().map(|shared| shared.take_all()).sum();
         self.waiting.fetch_sub(left, Ordering::SeqCst);
-        drop(state);
-        self.work.notify_all();
         batches.iter().map(|shared| Arc::clone(&shared.batch)).collect()
     }
 
@@ -329,6 +359,23 @@ impl fmt::Debug for Pool {
             .field("target", &self.target())
             .field("busy", &self.busy())
             .finish_non_exhaustive()
+    }
+}
+
+/// See [`Pool::pause_fetching`].
+pub(crate) struct FetchPause<'a>(&'a Pool);
+
+impl FetchPause<'_> {
+    /// Gets a message when a worker may have become idle.
+    pub(crate) fn worker_freed(&self) -> &Receiver<()> {
+        &self.0.worker_freed.1
+    }
+}
+
+impl Drop for FetchPause<'_> {
+    fn drop(&mut self) {
+        self.0.is_fetching_paused.store(false, Ordering::SeqCst);
+        self.0.wake_fetcher();
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct QueueState {
     pub(crate) schedules: Vec<DeclaredSchedule>,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
+    /// False at the start and after an error, until a fetcher has checked. Nothing is fetched meanwhile.
+    pub(crate) can_acknowledge: AtomicBool,
 }
 
 impl QueueState {
@@ -50,6 +52,7 @@ impl QueueState {
             unsettled: AtomicUsize::new(0),
             schedules,
             has_group: AtomicBool::new(false),
+            can_acknowledge: AtomicBool::new(false),
         }
     }
 

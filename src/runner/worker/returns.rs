@@ -1,15 +1,25 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 
-use std::collections::HashMap;
-
 use super::instance::Instance;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::ReturnedEntry;
-use crate::runner::shared::held::ReturnedEntries;
+use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::store::{BoundedConnection, may_lack_group};
+
+/// Hands a consumer's entries back, and reports those that were deleted meanwhile.
+pub(super) fn hand_back(
+    instance: &Instance,
+    connection: &mut BoundedConnection,
+    consumer: &str,
+    to: &NextInstance,
+    entries: &[ReturnedEntry],
+) -> Result<(), CallError> {
+    let deleted = instance.queue.store.return_entries(connection, consumer, to, entries)?;
+    deleted.iter().for_each(|id| instance.report_deleted(id));
+    Ok(())
+}
 
 /// Returns the entries that were delivered to a consumer in a reply that was lost. The delivery does not count as an
 /// attempt.
@@ -32,28 +42,42 @@ pub(crate) fn return_unreceived(
     Ok(())
 }
 
+/// Hands back the entries that were withdrawn from the workers. After an error they are kept for the next call.
+pub(crate) fn return_withdrawn(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
+    while let Some((consumer, entries)) = instance.queue.held.take_returned() {
+        let returned = hand_back(instance, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
+        check(instance, "return entries to", &consumer, returned)
+            .inspect_err(|_| instance.queue.held.return_later(&consumer, entries))?;
+    }
+    Ok(())
+}
+
+/// Takes back the attempts of the tasks that have outlived the grace period, unless they have also outlived their
+/// timeout. They still run here, so other instances wait for the reclaim delay.
+pub(crate) fn return_running(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
+    let mut running = instance.queue.held.running();
+    running.retain(|held| held.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now()));
+    for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
+        let (consumer, entries) =
+            (&same[0].batch.consumer, Vec::from_iter(same.iter().map(|held| held.entry().returned())));
+        let returned = hand_back(instance, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
+        check(instance, "return entries to", consumer, returned)?;
+    }
+    Ok(())
+}
+
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,
 /// and returns the first error. The first consumer is the one that reclaims.
 pub(crate) fn return_all(
     instance: &Instance,
     connection: &mut BoundedConnection,
     consumers: &[String],
-    returned: ReturnedEntries,
 ) -> Result<(), Error> {
-    let mut by_consumer: HashMap<&str, Vec<ReturnedEntry>> =
-        consumers.iter().map(|consumer| (consumer.as_str(), Vec::new())).collect();
-    for (consumer, entries) in returned {
-        if let Some(found) = by_consumer.get_mut(&*consumer) {
-            found.extend(entries);
-        }
-    }
-    let mut outcome = Ok(());
-    for (consumer, entries) in by_consumer {
-        let idle = instance.queue.store.returned_idle();
-        let withdrawn = instance.queue.store.return_entries(connection, consumer, consumer, idle, &entries);
+    instance.queue.held.withdraw_all();
+    let mut outcome = return_withdrawn(instance, connection);
+    for consumer in consumers {
         let unreceived = return_unreceived(instance, connection, consumer);
-        let returned = check(instance, "return entries to", consumer, withdrawn.and(unreceived));
-        outcome = outcome.and(returned);
+        outcome = outcome.and(check(instance, "return entries to", consumer, unreceived));
     }
     if let Some(consumer) = consumers.first() {
         let ended = instance.queue.store.end_search(connection, consumer);

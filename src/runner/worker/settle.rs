@@ -10,13 +10,16 @@ use crossbeam_channel::{Receiver, Sender, select};
 
 use super::instance::Instance;
 use super::retry_queue::{BATCH, RetryQueue};
+use super::returns::hand_back;
 use super::settlement::{Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
-use crate::runner::model::{NextInstance, UNKNOWN_TASK_WAIT, UniqueLock};
+use crate::runner::model::{Entry, UniqueLock, is_retry_of_other_group};
 use crate::runner::shared::held::HeldEntry;
-use crate::runner::store::{Acknowledged, BoundedConnection, PendingDeadLetter, QueueStore, RetryRequest};
+use crate::runner::store::{
+    Acknowledged, BoundedConnection, PendingDeadLetter, RetryRequest, retries_per_call,
+};
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait. Most of its own queues
 /// have the same limit.
@@ -163,18 +166,16 @@ impl Settler<'_> {
         let unlocks_now = self.locks.is_empty();
         let locks =
             self.acknowledgements.iter().filter_map(|(_, lock)| lock.as_ref().filter(|_| unlocks_now));
-        let cancelled: Vec<_> = self
-            .acknowledgements
-            .iter()
-            .filter(|(entry, _)| entry.cancelled_at().is_some())
-            .map(|(entry, _)| entry.entry().task_id())
-            .collect();
-
+        let entries = self.acknowledgements.iter().map(|(held, _)| held.entry());
+        let task_ids = entries
+            .filter(|entry| !is_retry_of_other_group(entry, &store.keys.group, deletes))
+            .map(Entry::task_id);
         let Acknowledged { deleted, unlocked } =
-            match store.acknowledge(self.connection, ids, deletes_now, locks, &cancelled) {
+            match store.acknowledge(self.connection, ids, deletes_now, locks, task_ids) {
                 Ok(acknowledged) => acknowledged,
                 Err(error) => {
                     self.acknowledgements.failed(Instant::now());
+                    self.instance.queue.can_acknowledge.store(false, Ordering::Relaxed);
                     let tasks = counted(self.acknowledgements.len(), "task");
                     let action = format!("acknowledge {tasks} of the stream {:?}", store.keys.stream);
                     return self.report(Error::call(action, error));
@@ -292,13 +293,7 @@ impl Settler<'_> {
         }
         let end = Instant::now() + SLOW_OPERATIONS_LIMIT;
         while self.retries.is_ready(Instant::now()) && Instant::now() < end {
-            let mut bytes = 0;
-            let fits = |retry: &&ScheduledRetry| {
-                let is_first = bytes == 0;
-                bytes += retry.entry.entry().size();
-                is_first || bytes <= MAX_COPIED_BYTES
-            };
-            let count = self.retries.iter().take(BATCH).take_while(fits).count();
+            let count = retries_per_call(self.retries.iter().map(|retry| retry.entry.entry()));
             let retries = self.retries.take(count);
             let Err(error) = schedule_retries(self.instance, self.connection, &retries) else {
                 self.retries.succeeded();
@@ -349,7 +344,7 @@ impl Settler<'_> {
         }
     }
 
-    /// Sets who takes pending entries over, when, and how many of their deliveries count.
+    /// Hands entries back to the group.
     fn reassign(&mut self) {
         if !self.reassignments.is_ready(Instant::now()) {
             return;
@@ -357,19 +352,16 @@ impl Settler<'_> {
         let mut groups: HashMap<_, Vec<Reassignment>> = HashMap::new();
         for one in self.reassignments.take(BATCH) {
             let consumer = Arc::clone(&one.entry.batch.consumer);
-            let (next, idle) = self.next_consumer(&consumer, &one.to);
-            groups.entry((consumer, next, idle)).or_default().push(one);
+            groups.entry((consumer, one.to.clone())).or_default().push(one);
         }
         let (mut failed, end) = (None, Instant::now() + SLOW_OPERATIONS_LIMIT);
-        for ((consumer, next, idle), group) in groups {
+        for ((consumer, to), group) in groups {
             if failed.is_some() || Instant::now() >= end {
                 group.into_iter().for_each(|one| self.reassignments.push(one));
                 continue;
             }
-            let entries: Vec<_> =
-                group.iter().map(|one| (Arc::clone(one.entry.id()), one.deliveries)).collect();
-            match self.instance.queue.store.return_entries(self.connection, &consumer, &next, idle, &entries)
-            {
+            let entries: Vec<_> = group.iter().map(|one| one.entry.entry().returned()).collect();
+            match hand_back(self.instance, self.connection, &consumer, &to, &entries) {
                 Ok(()) => group.iter().for_each(|one| one.entry.end_heartbeats()),
                 Err(error) => {
                     failed = Some((entries.len(), error));
@@ -379,28 +371,10 @@ impl Settler<'_> {
         }
         let Some((count, error)) = failed else { return self.reassignments.succeeded() };
         self.reassignments.failed(Instant::now());
-        let action = format!("set the deliveries of {} that stay pending", counted(count, "task"));
+        let action = format!("hand {} back to the group", counted(count, "task"));
         self.report(Error::call(action, error));
         let dropped = self.reassignments.take_dropped();
         self.report_dropped(dropped, "failed tasks stay pending and may be run again");
-    }
-
-    /// The consumer that has an entry next, and the entry's idle time.
-    fn next_consumer(&self, consumer: &Arc<str>, to: &NextInstance) -> (Arc<str>, Duration) {
-        let QueueStore { keys, options, .. } = &*self.instance.queue.store;
-        match to {
-            NextInstance::AnyAfterDelay => (Arc::clone(consumer), Duration::ZERO),
-            NextInstance::AnyAtOnce => (Arc::clone(consumer), self.instance.queue.store.returned_idle()),
-            // Go instances claim entries that have been idle for the reclaim delay.
-            NextInstance::KnowsTask { task, has_waited: false } => {
-                (keys.waiting_for(task).into(), options.reclaim_delay)
-            }
-            // The search for idle entries (`reclaim.lua`) ignores this much of their idle time, so that instances which do
-            // not know the task take the entry over after the reclaim delay.
-            NextInstance::KnowsTask { task, has_waited: true } => {
-                (keys.waiting_for(task).into(), UNKNOWN_TASK_WAIT)
-            }
-        }
     }
 
     fn report_dropped(&self, count: usize, consequence: &str) {
@@ -437,9 +411,6 @@ impl Settler<'_> {
     }
 }
 
-/// How many bytes of entries one call copies on the server. A single entry can have more.
-const MAX_COPIED_BYTES: usize = 1 << 20;
-
 /// Acknowledges entries, and adds their tasks to those that wait for their next attempt.
 fn schedule_retries(
     instance: &Instance,
@@ -450,6 +421,7 @@ fn schedule_retries(
         entry: retry.entry.entry(),
         consumer: &retry.entry.batch.consumer,
         delay: retry.delay,
+        counts: &retry.counts,
         lock: retry.lock.as_ref(),
         error: &retry.error,
     });

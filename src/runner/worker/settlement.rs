@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::runner::model::{NextInstance, UniqueLock};
+use crate::runner::model::{Counts, NextInstance, UniqueLock};
 use crate::runner::shared::held::HeldEntry;
 
 /// What the server has to know about an entry that has ended on this instance. The entry is held until then.
@@ -15,7 +15,7 @@ pub(crate) enum Settlement {
     Retry(Box<ScheduledRetry>),
     /// The task was given up: moves the entry to the dead letters and releases the lock.
     DeadLetter { entry: HeldEntry, error: String, lock: Option<UniqueLock> },
-    /// The entry stays pending, but with another consumer, idle time or number of deliveries.
+    /// The entry stays pending for another instance, and this delivery does not count.
     Reassign(Reassignment),
     /// Replies once all earlier settlements are done.
     Flush(Sender<()>),
@@ -25,6 +25,7 @@ pub(crate) enum Settlement {
 pub(crate) struct ScheduledRetry {
     pub(crate) entry: HeldEntry,
     pub(crate) delay: Duration,
+    pub(crate) counts: Counts,
     /// Its lock, and how long that has to last from now on.
     pub(crate) lock: Option<(UniqueLock, Duration)>,
     /// Why it has failed, for people.
@@ -34,7 +35,5 @@ pub(crate) struct ScheduledRetry {
 /// Who takes over a pending entry.
 pub(crate) struct Reassignment {
     pub(crate) entry: HeldEntry,
-    /// How often the entry then counts as delivered.
-    pub(crate) deliveries: u32,
     pub(crate) to: NextInstance,
 }

@@ -7,7 +7,7 @@ use crossbeam_channel::unbounded;
 
 use super::settlement::{ScheduledRetry, Settlement};
 use crate::runner::error::ErrorKind;
-use crate::runner::model::Entry;
+use crate::runner::model::{Counts, Entry};
 use crate::runner::settings::Queue;
 use crate::runner::shared::context::Context;
 use crate::runner::shared::held::{EntryBatch, HeldEntry};
@@ -103,6 +103,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
         runner.instance.settle(Settlement::Retry(Box::new(ScheduledRetry {
             entry,
             delay,
+            counts: Counts::default(),
             lock: None,
             error,
         })));

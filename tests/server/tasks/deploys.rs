@@ -1,1 +1,230 @@
 //! Graceful stops, canaries and rollbacks.
+
+use std::time::Duration;
+use std::{io, thread};
+
+use crossbeam_channel::{Receiver, bounded, unbounded};
+use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
+
+use super::{Bench, CAP, STREAM, field, leave_all, noting};
+use crate::support::eventually;
+use crate::support::own_process::in_own_process;
+use crate::support::warnings::warnings;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// An instance that reclaims nothing because of its age.
+fn patient(bench: &Bench) -> Builder {
+    bench.builder().queue(bench.queue().reclaim_delay(HOUR))
+}
+
+/// An instance whose task `note` has no retries, reports its attempt, and sleeps until it is interrupted.
+fn sleeping(builder: Builder) -> (TaskRunner, Receiver<u32>) {
+    let (began, attempts) = unbounded();
+    let builder = builder.task(Task::new("note").retries(0), move |context: &Context, _: u32| {
+        began.send(context.attempt()).ok();
+        context.sleep(HOUR)
+    });
+    (builder.start().expect("it starts"), attempts)
+}
+
+#[test]
+fn a_task_without_retries_survives_any_number_of_stops() {
+    let bench = Bench::new("stops");
+    bench.pour(5);
+    let (mut runner, mut attempts) = sleeping(patient(&bench));
+    for _ in 0..8 {
+        assert_eq!([(); 5].map(|()| attempts.recv_timeout(CAP)), [Ok(1); 5]);
+        let next = sleeping(patient(&bench));
+        runner.stop(CAP).expect("it stops");
+        assert_eq!(runner.activity().failed, 0);
+        (runner, attempts) = next;
+    }
+    assert_eq!((bench.dead(), bench.told(ErrorKind::Failed)), (vec![], vec![]));
+}
+
+#[test]
+fn tasks_can_use_the_grace_period_and_are_interrupted_before_it_ends() {
+    let bench = Bench::new("undisturbed");
+    let ((go, gone), (finished, was_cancelled)) = (bounded::<()>(0), unbounded());
+    let builder =
+        patient(&bench).interrupt_after(Duration::MAX).task("short", move |context: &Context, (): ()| {
+            gone.iter().count();
+            finished.send(context.is_cancelled())
+        });
+    let (runner, attempts) = sleeping(builder);
+    bench.pour(1);
+    runner.dispatch("short", &()).expect("it is dispatched");
+    go.send_timeout((), CAP).expect("it begins");
+    assert_eq!(attempts.recv_timeout(CAP), Ok(1));
+    let leadership = runner.elector().wait_for_leadership(CAP).expect("it leads");
+    thread::scope(|scope| {
+        scope.spawn(|| runner.stop(3 * CAP));
+        leadership.lost().recv_timeout(CAP).expect_err("the stop has begun");
+        drop(go);
+        assert_eq!(was_cancelled.recv_timeout(CAP), Ok(false));
+        runner.stop(Duration::from_secs(2)).expect("the sleeping task has returned in time");
+    });
+    assert_eq!((bench.left(), bench.dead()), ((1, 1), vec![]));
+}
+
+#[test]
+fn a_crash_uses_no_retry() {
+    let bench = Bench::new("crash");
+    bench.pour(1);
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    leave_all(&bench);
+    let (ran, attempts) = unbounded();
+    let task = Task::new("note").retries(2).backoff(|_| Duration::ZERO);
+    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).task(
+        task,
+        move |context: &Context, _: u32| {
+            ran.send(context.attempt()).ok();
+            Err(io::Error::other("no luck"))
+        },
+    );
+    let _runner = builder.start().expect("it starts");
+    bench.tells(ErrorKind::Lost, "dead letter");
+    assert_eq!(Vec::from_iter(attempts.try_iter()), [2, 3, 4]);
+}
+
+/// The worst case of the guide's bound: Go uses all its tries on each entry before this version gets it.
+#[test]
+fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
+    const RETRIES: u32 = 2;
+    for go_runs in 1..=RETRIES + 1 {
+        let bench = Bench::new("go-runs");
+        bench.pour(1);
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+        let go_fails = "for _, task in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do \
+              redis.call('XADD', KEYS[1], '*', unpack((select(2, cmsgpack.unpack(task))))) redis.call('DEL', KEYS[2]) end \
+            local id = redis.call('XREADGROUP', 'GROUP', ARGV[1], 'go', 'STREAMS', KEYS[1], '>')[1][2][1][1] \
+            redis.call('XCLAIM', KEYS[1], ARGV[1], 'go', 0, id, 'IDLE', 9999999, 'RETRYCOUNT', ARGV[2])";
+        let ((ran, rust_runs), mut runs) = (unbounded(), 0);
+        while bench.dead().is_empty() {
+            bench.server.command(&[
+                "EVAL",
+                go_fails,
+                "2",
+                STREAM,
+                &bench.retries(),
+                &bench.group,
+                &go_runs.to_string(),
+            ]);
+            let (task, ran) = (Task::new("note").retries(RETRIES).backoff(|_| HOUR), ran.clone());
+            let fails = move |_: &Context, _: u32| Err(io::Error::other(format!("{:?}", ran.send(()))));
+            let runner = patient(&bench).task(task, fails).start().expect("it starts");
+            eventually(CAP, || (runner.activity().failed == 1).then_some(()).ok_or("it has not failed"));
+            runner.stop(CAP).expect("it stops");
+            runs += go_runs + rust_runs.try_iter().count() as u32;
+            assert!(runs <= 2 * RETRIES + 5, "{runs} runs, {go_runs} per entry by Go");
+        }
+    }
+}
+
+#[test]
+fn a_payload_that_one_instance_cannot_read_waits_for_one_that_can() {
+    let bench = Bench::new("variant");
+    let old =
+        patient(&bench).task(Task::new("note").retries(0), noting::<String>().0).start().expect("it starts");
+    bench.pour(40);
+    bench.tells(ErrorKind::Payload, "waits up to an hour");
+    let (note, noted) = noting::<u32>();
+    let _new = patient(&bench).task(Task::new("note").retries(0), note).start().expect("it starts");
+    assert_eq!([(); 40].map(|()| noted.recv_timeout(CAP).map(|(_, attempt)| attempt)), [Ok(1); 40]);
+    assert_eq!((bench.dead(), old.activity().failed), (vec![], 0));
+}
+
+#[test]
+fn a_payload_that_nobody_could_read_for_an_hour_becomes_a_dead_letter() {
+    let bench = Bench::new("unreadable");
+    let (message, counts) = (r#"{"task_name":"note","payload":"text"}"#, r#"{"unreadable_ms":3600000}"#);
+    bench.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
+    let _runner = patient(&bench).task("note", noting::<u32>().0).start().expect("it starts");
+    bench.tells(ErrorKind::Lost, "dead letter");
+    assert!(field(&bench.dead()[0], "error").contains("expected u32"), "{:?}", bench.dead());
+}
+
+/// One worker that has prefetched at full speed, and is then held at the task numbered `SLOW`.
+fn stalled(bench: &Bench) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Sender<()>) {
+    let ((hold, held), (ran, numbers)) = (bounded::<()>(0), unbounded());
+    bench.pour(SLOW + 2000);
+    let builder = patient(bench).workers(1).task("note", move |context: &Context, number: u32| {
+        assert_eq!(context.attempt(), 1);
+        if number == SLOW {
+            held.iter().count();
+        }
+        ran.send(number)
+    });
+    let runner = builder.start().expect("it starts");
+    hold.send_timeout((), CAP).expect("the slow task begins");
+    (runner, numbers, hold)
+}
+
+const SLOW: u32 = 5000;
+
+#[test]
+fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle() {
+    let bench = Bench::new("prefetched");
+    let _stalled = stalled(&bench);
+    let (note, noted) = noting::<u32>();
+    let _idle = patient(&bench).task("note", note).start().expect("it starts");
+    assert!((0..2000).all(|_| noted.recv_timeout(CAP).is_ok_and(|(_, attempt)| attempt == 1)));
+}
+
+#[test]
+fn tasks_that_were_handed_back_run_before_newer_ones() {
+    let bench = Bench::new("handed-back");
+    let (_runner, numbers, hold) = stalled(&bench);
+    let returned = ["XPENDING", STREAM, &bench.group, "-", "+", "9999", &format!("{}:returned", bench.group)];
+    eventually(CAP, || match (bench.left().1, bench.server.command(&returned).list().len() as i64) {
+        (pending, returned) if pending == returned + 1 => Ok(()),
+        counts => Err(counts),
+    });
+    drop(hold);
+    (1..=SLOW + 2000).for_each(|number| assert_eq!(numbers.recv_timeout(CAP), Ok(number)));
+}
+
+#[test]
+fn groups_that_delete_each_others_tasks_both_warn() {
+    in_own_process(|| {
+        let (warnings, bench) = (warnings(), Bench::new("shared"));
+        let start = |group| {
+            TaskRunner::builder(bench.server.url(), group).queue(bench.queue()).start().expect("it starts")
+        };
+        let _runners = ["staging", "prod"].map(start);
+        for group in ["staging", "prod"] {
+            let is_it = |line: &String| {
+                line.starts_with(&format!("group {group:?}")) && line.contains("delete_on_ack loses")
+            };
+            eventually(CAP, || {
+                warnings.lock().expect("no panic").iter().any(is_it).then_some(()).ok_or(group)
+            });
+        }
+    });
+}
+
+#[test]
+fn only_the_last_instance_warns_that_go_cannot_see_the_retries() {
+    in_own_process(|| {
+        let (warnings, bench) = (warnings(), Bench::new("stranded"));
+        let runners = [(); 2].map(|()| {
+            let fails = |_: &Context, _: u32| Err(io::Error::other("no luck"));
+            patient(&bench).task(Task::new("note").backoff(|_| HOUR), fails).start().expect("it starts")
+        });
+        bench.pour(25);
+        eventually(CAP, || match runners[0].stats() {
+            Ok(stats) if (stats.failing, stats.instances) == (25, 2) => Ok(()),
+            other => Err(other),
+        });
+        for (expected, runner) in runners.iter().enumerate() {
+            runner.stop(CAP).expect("it stops");
+            let warnings = warnings.lock().expect("no panic");
+            assert_eq!(
+                warnings.iter().filter(|line| line.contains("back to Go")).count(),
+                expected,
+                "{warnings:?}"
+            );
+        }
+    });
+}

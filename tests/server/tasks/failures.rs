@@ -53,7 +53,8 @@ fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entr
             .builder()
             .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
             .failed_task_tries(3)
-            .on_failed_task(move |_| {
+            .on_failed_task(move |failed| {
+                assert!(failed.error().to_string().ends_with("no luck") && failed.attempts() == 1);
                 of_hook.lock().expect("no panic with it").push(Instant::now());
                 assert!(!panics, "a callback that panics");
                 Err(io::Error::other("no help"))
@@ -69,7 +70,9 @@ fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entr
         for (delays, at) in [0, 1, 2].into_iter().zip(&times) {
             assert!(*at - from >= delays * (RECLAIM - COARSE), "{from:?} {times:?}");
         }
-        assert_eq!(bench.dead().len(), 1);
+        let [letter] = &bench.dead()[..] else { panic!("{:?}", bench.dead()) };
+        assert!(field(letter, "error").ends_with("attempt 1) failed: no luck"), "{letter:?}");
+        assert_eq!((field(letter, "attempts"), letter.len(), runner.activity().failed), ("1", 5, 1));
         bench.tells(ErrorKind::Lost, "dead letter");
     }
 }
@@ -79,8 +82,7 @@ fn an_entry_that_cannot_be_read_goes_to_the_dead_as_it_is_and_holds_nothing_up()
     let bench = Bench::new("poison");
     let (note, noted) = noting::<u32>();
     let runner = bench.builder().workers(1).task("note", note).start().expect("it starts");
-    let poison =
-        ["", "{", "[]", "null", "7", r#"{"task_name":7}"#, r#"{"task_name":"note","payload":"text"}"#];
+    let poison = ["", "{", "[]", "null", "7", r#"{"task_name":7}"#];
     for payload in poison {
         bench.add("payload", payload);
     }
@@ -104,7 +106,7 @@ fn an_entry_that_cannot_be_read_goes_to_the_dead_as_it_is_and_holds_nothing_up()
     // After the stop everything has been reported.
     runner.stop(CAP).expect("it stops");
     let told = bench.told(ErrorKind::Lost);
-    assert_eq!(told.len(), 8, "{told:#?}");
+    assert_eq!(told.len(), 7, "{told:#?}");
     assert!(noted.try_recv().is_err());
 }
 

@@ -1,1 +1,173 @@
 //! The queue on hosted and sharded servers.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Barrier;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::unbounded;
+use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
+
+use super::{Bench, CAP, QUIET, STREAM, noting};
+use crate::support::{Server, cluster, eventually};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// A cluster without replicas.
+fn nodes<const N: usize>() -> [Server; N] {
+    let nodes = [(); N].map(|()| Server::with(&["--cluster-enabled", "yes"]));
+    cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
+    nodes
+}
+
+/// A proxy that calls a cluster node standalone. Returns its port.
+fn sharded_proxy(node: &Server) -> u16 {
+    let (listener, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), node.address());
+    let port = listener.local_addr().expect("an address").port();
+    let serve = move |mut client: TcpStream| -> io::Result<()> {
+        let (mut server, mut hello) = (TcpStream::connect(node)?, [0; 4096]);
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+        let length = server.read(&mut hello)?;
+        let hello = String::from_utf8_lossy(&hello[..length]).replace("$7\r\ncluster", "$10\r\nstandalone");
+        client.write_all(hello.as_bytes())?;
+        io::copy(&mut server, &mut client).map(drop)
+    };
+    thread::spawn(move || {
+        listener.incoming().flatten().for_each(|client| _ = thread::spawn(move || serve(client)))
+    });
+    port
+}
+
+#[test]
+fn a_sharded_proxy_works_through_the_url_that_its_error_names() {
+    let [node] = nodes();
+    let (port, task) =
+        (sharded_proxy(&node), Task::<u32>::new("note").unique(HOUR).backoff(|_| Duration::ZERO));
+    let client =
+        Client::builder(format!("redis://127.0.0.1:{port}"), "shop").connect().expect("valid options");
+    let error = task.dispatch(&client, &1).expect_err("the keys are in two slots").to_string();
+    assert!(error.contains("CROSSSLOT") && error.contains("redis-cluster://"), "{error}");
+    let (ran, attempts) = unbounded();
+    let runner = TaskRunner::builder(format!("redis-cluster://127.0.0.1:{port}"), "shop").task(
+        &task,
+        move |context, _| {
+            ran.send(context.attempt()).ok();
+            if context.attempt() == 1 { Err("no luck") } else { Ok(()) }
+        },
+    );
+    let runner = runner.start().expect("it starts");
+    task.dispatch_after(runner.client(), &1, Duration::ZERO).expect("it is dispatched");
+    assert_eq!([(); 2].map(|()| attempts.recv_timeout(CAP)), [Ok(1), Ok(2)]);
+}
+
+#[test]
+fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
+    let logs_all = ["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"];
+    let bench = Bench::on(Server::with(&logs_all), "arguments");
+    bench.pour(4000);
+    let fails = |_: &Context, _: u32| Err("no luck");
+    let builder = (0..3100)
+        .fold(bench.builder(), |builder, number| builder.task(Task::new(format!("t{number}")), fails));
+    let together = Barrier::new(1000);
+    let builder = builder.queue(bench.queue().reclaim_delay(HOUR)).task(
+        Task::new("note").backoff(|_| HOUR),
+        move |context, number| {
+            together.wait();
+            fails(context, number)
+        },
+    );
+    let _runner = builder.workers(1000).batch(1000).start().expect("it starts");
+    eventually(CAP, || (bench.failing() == 4000).then_some(()).ok_or(bench.failing()));
+    // The log has 31 arguments, and then "... (N more arguments)".
+    let log = bench.server.command(&["SLOWLOG", "GET", "100000"]);
+    let more = log.list().iter().filter_map(|entry| {
+        entry.list()[3].list().get(31)?.text().strip_prefix("... (")?.split(' ').next()?.parse::<u32>().ok()
+    });
+    let most = more.max().expect("some commands are long") + 31;
+    assert!(most < 3000, "{most}");
+}
+
+#[test]
+fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
+    let nodes = nodes::<2>();
+    let url = format!("redis-cluster://{}", nodes[0].address());
+    let (began, attempts) = unbounded();
+    let runner = TaskRunner::builder(url, "shop")
+        .queue(Queue::new("tests", "queue").reclaim_delay(Duration::from_secs(3)));
+    let task = Task::new("note").reservation_timeout(Duration::from_millis(50));
+    let runner = runner.task(task, move |context: &Context, (): ()| {
+        began.send(context.attempt()).ok();
+        context.sleep(HOUR)
+    });
+    let runner = runner.start().expect("it starts");
+    runner.dispatch("note", &()).expect("it is dispatched");
+    assert_eq!(attempts.recv_timeout(CAP), Ok(1));
+    let slot = nodes[0].command(&["CLUSTER", "KEYSLOT", STREAM]).int();
+    let (from, to) = (&nodes[usize::from(slot >= 8192)], &nodes[usize::from(slot < 8192)]);
+    for (node, state, other) in [(to, "IMPORTING", from), (from, "MIGRATING", to)] {
+        let id = other.command(&["CLUSTER", "MYID"]);
+        assert_eq!(node.command(&["CLUSTER", "SETSLOT", &slot.to_string(), state, id.text()]).text(), "OK");
+    }
+    let before = from.admin().calls("xclaim");
+    eventually(CAP, || {
+        (from.admin().calls("xclaim") > before + 20).then_some(()).ok_or("too few heartbeats")
+    });
+    assert!(attempts.is_empty());
+}
+
+#[test]
+fn three_busy_runners_fit_into_20_connections() {
+    let bench = Bench::on(Server::with(&["--maxclients", "20"]), "maxclients");
+    let mut admin = bench.server.admin();
+    bench.pour(3000);
+    let runners = [(); 3].map(|()| {
+        let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).task("note", noting::<u32>().0);
+        builder.periodic("note", &0, Schedule::every(Duration::from_millis(50))).start().expect("it starts")
+    });
+    eventually(CAP, || match runners.iter().map(|runner| runner.activity().done).sum::<u64>() {
+        3010.. => Ok(()),
+        done => Err(done),
+    });
+    assert!(admin.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count() <= 3 * 6);
+    runners.iter().for_each(|runner| runner.stop(CAP).expect("all is acknowledged"));
+    assert!(admin.command(&["INFO", "stats"]).text().contains("rejected_connections:0"));
+}
+
+#[test]
+fn an_instance_that_cannot_acknowledge_does_not_fetch() {
+    let bench = Bench::new("no-xack");
+    bench.pour(1);
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    bench.server.command(&["ACL", "SETUSER", "default", "-xack"]);
+    let (note, noted) = noting::<u32>();
+    let _runner = bench.builder().task("note", note).start().expect("it starts");
+    bench.tells(ErrorKind::Permanent, "xack");
+    assert!(noted.recv_timeout(QUIET).is_err());
+    bench.server.command(&["ACL", "SETUSER", "default", "+xack"]);
+    assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
+}
+
+#[test]
+fn many_threads_share_a_clients_connections_even_if_the_server_allows_fewer() {
+    for maxclients in ["1000", "3"] {
+        let server = Server::with(&["--maxclients", maxclients]);
+        let mut admin = server.admin();
+        admin.command(&["CONFIG", "RESETSTAT"]);
+        let client = Client::builder(server.url(), "shop")
+            .task("note")
+            .call_limit(CAP)
+            .connect()
+            .expect("valid options");
+        client.dispatch("note", &0).expect("it is dispatched");
+        thread::scope(|scope| {
+            for _ in 0..32 {
+                scope.spawn(|| {
+                    (0..50).for_each(|number| _ = client.dispatch("note", &number).expect("it is dispatched"))
+                });
+            }
+        });
+        assert!(admin.calls("hello") <= 8, "{} connections", admin.calls("hello"));
+    }
+}

@@ -1,11 +1,9 @@
 //! The leader's chores are done, or another instance gets to do them.
 
-use std::fs::File;
-use std::iter;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::bounded;
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use taskrunner::election::{self, Reason};
 use taskrunner::runner::{ErrorKind, Load, Task};
 
@@ -13,23 +11,13 @@ use super::{Bench, CAP, noting};
 use crate::support::electors::{builder, demotion, follows, leads, next};
 use crate::support::{eventually, in_own_process};
 
-/// Opens files until the system refuses more, and closes this many of them.
-fn leave_descriptors(free: usize) -> Vec<File> {
-    let few = Rlimit { current: Some(256), maximum: Some(256) };
-    setrlimit(Resource::Nofile, few).expect("a limit can be lowered");
-    let mut files: Vec<_> = iter::from_fn(|| File::open("/dev/null").ok()).collect();
-    files.truncate(files.len() - free);
-    files
-}
-
 #[test]
 fn a_leader_that_gets_no_descriptor_for_its_chores_steps_down_and_does_them_in_a_later_term() {
-    // Two are enough for what interrupts a connection, and not for the connection itself.
-    in_own_process(|| [0, 2].into_iter().for_each(steps_down_with));
+    in_own_process(|| steps_down_with(3));
 }
 
 #[track_caller]
-fn steps_down_with(free: usize) {
+fn steps_down_with(descriptors: u64) {
     let bench = Bench::new("descriptors");
     let first = builder(&bench.server.url(), &bench.group).start().expect("it starts");
     leads(&first);
@@ -41,14 +29,26 @@ fn steps_down_with(free: usize) {
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
     // Now there is the connection over which it is acknowledged, too.
     bench.is_emptied();
-    runner.dispatch_at("note", &2, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     let events = runner.elector().events();
 
-    let files = leave_descriptors(free);
-    // It keeps its connections, whose descriptors would be free otherwise.
+    let (mut monitor, mut admin, limit) =
+        (bench.server.admin_within(CAP), bench.server.admin(), getrlimit(Resource::Nofile));
+    monitor.command(&["MONITOR"]);
+    setrlimit(Resource::Nofile, Rlimit { current: Some(descriptors), ..limit }).expect("a lower limit");
     first.step_down(CAP * 2).expect("the lease is released");
+    // Closes each connection that is used for the queue.
+    let end = Instant::now() + CAP;
+    while bench.told(ErrorKind::System).is_empty() && Instant::now() < end {
+        let line = monitor.read().expect("the election goes on");
+        if let Some(address) =
+            line.text().split([' ', ']']).nth(2).filter(|_| line.text().contains(super::STREAM))
+        {
+            admin.command(&["CLIENT", "KILL", address]);
+        }
+    }
     assert_eq!(next(&events, "of a demotion", demotion).1, Reason::SteppedDown);
-    drop(files);
+    setrlimit(Resource::Nofile, limit).expect("the old limit");
+    runner.dispatch_at("note", &2, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((2, 1)));
     bench.tells(ErrorKind::System, "open files");
 }

@@ -154,42 +154,26 @@ fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace(
 }
 
 #[test]
-fn what_is_trimmed_away_while_it_waits_for_a_worker_is_done_all_the_same() {
+fn what_is_trimmed_away_while_it_waits_for_a_worker_is_reported() {
     let bench = Bench::new("trimmed-ahead");
     // What is left alone for as long is taken for lost, also on a machine that stands still.
     let delay = Duration::from_secs(4);
-    let (_first, begun, go) = with_long_tasks_ahead(&bench, bench.queue().reclaim_delay(delay));
+    let (first, _begun, go) = with_long_tasks_ahead(&bench, bench.queue().reclaim_delay(delay));
+    let fetcher = format!("{}_{}_1", bench.group, first.host());
     let ahead = bench.left().1 - 10;
     bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
-    // For a heartbeat, which comes after a third of it.
-    std::thread::sleep(delay / 2);
+    eventually(CAP, || {
+        match bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "11", &fetcher]).list().len()
+        {
+            ..=10 => Ok(()),
+            _ => Err("they were not handed back"),
+        }
+    });
     drop(go);
-    for _ in 0..ahead {
-        begun.recv_timeout(CAP).expect("it is begun");
-    }
-}
-
-#[test]
-fn what_fails_during_a_stop_is_tried_elsewhere_at_once() {
-    let bench = Bench::new("fails-stopped");
-    // Nobody reclaims within the test what was not returned.
-    let queue = bench.queue().reclaim_delay(MINUTE);
-    let (begun, of_begun) = unbounded();
-    let ends = move |context: &Context, (): ()| {
-        begun.send(()).ok();
-        context.cancelled().recv_timeout(CAP).ok();
-        Err(std::io::Error::other("it is to end"))
-    };
-    let first = bench.builder().queue(queue.clone()).task("ends", ends).start().expect("it starts");
-    first.dispatch("ends", &()).expect("it is dispatched");
-    of_begun.recv_timeout(CAP).expect("it is run");
-    first.stop(CAP).expect("it stops");
-    assert_eq!(bench.left(), (1, 1));
-    let (note, noted) = noting::<()>();
-    let second = bench.builder().queue(queue).task("ends", note).start().expect("it starts");
-    assert_eq!(noted.recv_timeout(CAP), Ok(((), 2)));
-    second.stop(CAP).expect("it stops");
-    assert_eq!(bench.left(), (0, 0));
+    eventually(CAP, || match bench.told(ErrorKind::Lost).len() as i64 {
+        lost if lost >= ahead => Ok(()),
+        lost => Err((lost, ahead)),
+    });
 }
 
 #[test]
@@ -210,7 +194,7 @@ fn a_task_that_outlives_the_grace_is_told_and_done_again_elsewhere() {
     assert!(error.to_string().contains("1 task still runs after "), "{error}");
     assert_eq!(first.stop(CAP).expect_err("the same").kind(), ErrorKind::Overrun);
     let second = bench.builder().task("slow", work).start().expect("it starts");
-    assert_eq!(of_begun.recv_timeout(CAP), Ok(2));
+    assert_eq!(of_begun.recv_timeout(CAP), Ok(1), "a stop uses no attempt");
     // The first one's run ends without effect: its instance has been stopped.
     for _ in 0..2 {
         go.send_timeout((), CAP).expect("both run");

@@ -1,8 +1,7 @@
 -- Resets the idle time of a consumer's entries, so that no other instance reclaims them.
--- KEYS: stream, cancelled tasks.
+-- KEYS: stream.
 -- ARGV: group, consumer, the idle time in ms that marks returned entries, ids...
--- Returns the ids that this consumer no longer has, those that were deleted from the stream, and the ids of all cancelled
--- tasks.
+-- Returns the ids that this consumer no longer has, and those that were deleted from the stream.
 local lost, deleted = {}, {}
 for i = 4, #ARGV do
   local pending = redis.call('XPENDING', KEYS[1], ARGV[1], ARGV[i], ARGV[i], 1)
@@ -12,4 +11,4 @@ for i = 4, #ARGV do
     deleted[#deleted + 1] = ARGV[i]
   end
 end
-return {lost, deleted, redis.call('ZRANGE', KEYS[2], 0, -1)}
+return {lost, deleted}

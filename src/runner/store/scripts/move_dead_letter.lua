@@ -1,7 +1,7 @@
 -- Moves an entry to the dead letters. The server copies it, so that a large entry does not have to be sent.
 -- KEYS: stream, dead letters, cancelled tasks, and the lock if the task is unique.
 -- ARGV: group, id, whether to delete the entry from the stream (1 or 0), its number of deliveries and its consumer, which
--- show that nobody else has it, error, and the value of the lock.
+-- show that nobody else has it, error, how many of the deliveries were attempts, and the value of the lock.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it
 -- over or handled it, or if the task was cancelled, which ends it.
 local stream, group, id = KEYS[1], ARGV[1], ARGV[2]
@@ -13,20 +13,21 @@ if not entry then return 'deleted' end
 -- missing right fails here.
 redis.call('XACK', stream, group, '0-0')
 if ARGV[3] == '1' then redis.call('XDEL', stream, '0-0') end
-local fields, first_id, attempts = entry[2], id, tonumber(ARGV[4])
+local fields, first_id, attempts = entry[2], id, tonumber(ARGV[7])
 -- A task that was tried again has its first id here, and how many attempts it has had before this entry.
 if fields[#fields - 1] == 'retry' then
   local id, earlier = string.match(fields[#fields], '^(%S+) (%d+) ')
   if id then
     first_id, attempts = id, attempts + earlier
     fields[#fields], fields[#fields - 1] = nil, nil
+    if fields[#fields - 1] == 'counts' then fields[#fields], fields[#fields - 1] = nil, nil end
   end
 end
 local function finish()
   redis.call('XACK', stream, group, id)
   if ARGV[3] == '1' then redis.call('XDEL', stream, id) end
   -- In the same step, since a task that is requeued takes its lock again under the same value.
-  if KEYS[4] and redis.pcall('GET', KEYS[4]) == ARGV[7] then redis.pcall('DEL', KEYS[4]) end
+  if KEYS[4] and redis.pcall('GET', KEYS[4]) == ARGV[8] then redis.pcall('DEL', KEYS[4]) end
 end
 if redis.call('ZREM', KEYS[3], first_id) == 1 then
   finish()

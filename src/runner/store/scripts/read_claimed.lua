@@ -1,8 +1,7 @@
 -- Reads the claimed entries that this consumer still has, and resets their idle time.
--- KEYS: stream, cancelled tasks.
+-- KEYS: stream.
 -- ARGV: group, consumer, ids...
--- Returns {id, fields} for each, and the ids of all cancelled tasks. An entry without fields was deleted, and is no longer
--- pending.
+-- Returns {id, fields} for each. An entry without fields was deleted, and is no longer pending.
 local read = {}
 for i = 3, #ARGV do
   local pending = redis.call('XPENDING', KEYS[1], ARGV[1], ARGV[i], ARGV[i], 1, ARGV[2])
@@ -13,4 +12,4 @@ for i = 3, #ARGV do
     read[#read + 1] = entry or {ARGV[i], {}}
   end
 end
-return {read, redis.call('ZRANGE', KEYS[2], 0, -1)}
+return read

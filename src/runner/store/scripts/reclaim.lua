@@ -1,5 +1,5 @@
--- Claims pending entries for a consumer: those that wait for an instance that knows their task, if this one does, and
--- those that have been idle for the reclaim delay. It does not read them.
+-- Claims pending entries for a consumer: first those that were handed back or wait for a task that its instance knows,
+-- then those that have been idle for the reclaim delay. It does not read them.
 --
 -- Only one consumer at a time searches through all pending entries, 1000 per call. The key `search` has the id at which
 -- the search continues, and the consumer. It expires if that consumer stops searching.
@@ -8,10 +8,10 @@
 -- ARGV: group, consumer, reclaim delay in ms, most entries, for how many ms the search belongs to this consumer, for
 -- how many ms more an entry waits whose task is unknown, the number of deliveries after which an entry may count as
 -- having waited long enough, the prefix of the consumers under which entries wait for an instance that knows their
--- task, and the names of those consumers for the tasks that this instance knows...
+-- task, the consumers whose entries this instance takes at once (one per line), and how many more idle entries it takes.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
--- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; and after how
--- many ms to look again, or nil if another consumer searches.
+-- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
+-- consumers have more; and after how many ms to look again, or nil if another consumer searches.
 local stream, search, group, consumer = KEYS[1], KEYS[2], ARGV[1], ARGV[2]
 local delay, left, lease, patience = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
 -- Changes nothing. A replica refuses the script here; and after a script's first write, a server that is out of memory
@@ -33,19 +33,24 @@ local function claim(id, count, has_waited)
   left = left - 1
 end
 
-for i = 9, #ARGV do
-  if left == 0 then break end
-  for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left, ARGV[i])) do
-    claim(entry[1], entry[4], false)
+local holders = '\n' .. ARGV[9] .. '\n'
+for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
+  if string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
+    for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
+      if left == 0 then return {claimed, deleted, 1} end
+      claim(entry[1], entry[4], false)
+    end
   end
 end
+if ARGV[4] + ARGV[10] == 0 then return {claimed, deleted, 0} end
+left = left + ARGV[10]
 
 local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
 from, holder = from or '-', holder or ''
 -- A key without expiry, or with a longer one than any consumer sets, is ignored: the clock was set back, or somebody
 -- has changed the key.
 local lasts = redis.call('PTTL', search)
-if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted} end
+if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0} end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
 local longest = 0
 for _, entry in ipairs(pending) do
@@ -61,10 +66,10 @@ for _, entry in ipairs(pending) do
   else
     -- Another instance may have an idle worker for this entry.
     redis.call('SET', search, entry[1] .. ' ', 'PX', lease)
-    return {claimed, deleted, 0}
+    return {claimed, deleted, 0, 0}
   end
 end
 local is_end = #pending < 1000
 from = is_end and '-' or '(' .. pending[1000][1]
 redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
-return {claimed, deleted, is_end and delay - longest or 30}
+return {claimed, deleted, 0, is_end and delay - longest or 30}

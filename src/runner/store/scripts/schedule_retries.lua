@@ -2,9 +2,9 @@
 -- KEYS: stream, retries, cancelled tasks, then the lock of each unique task.
 -- ARGV: group, whether to delete the entries from the stream (1 or 0), the channel on which to notify the leader (empty
 -- if no task is due soon), then for each entry: its id; its consumer and its number of deliveries, which show that
--- nobody else has it; after how many ms it is due; its new field `retry`; its message, or nothing if the server has to
--- copy the entry; the value of its lock, and for how many ms that lasts from now on (both empty if it has no lock); its
--- error, for people.
+-- nobody else has it; after how many ms it is due; its member of the set; how many of the entry's values the server
+-- has to copy into that member; the value of its lock, and for how many ms that lasts from now on (both empty if it has
+-- no lock).
 -- Returns the ids of the entries that were deleted from the stream before.
 local stream, retries, cancelled, group, deletes = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2] == '1'
 -- Redis rolls nothing back, so each command is tried first in a way that changes nothing: a missing right fails here. And
@@ -17,26 +17,36 @@ local time = redis.call('TIME')
 -- Rounded up, since a task must not run early.
 local now = time[1] * 1000 + math.ceil(time[2] / 1000)
 local has_cancelled = redis.call('EXISTS', cancelled) == 1
-local ended, deleted, added, next_lock = {}, {}, {}, 4
-for i = 4, #ARGV, 9 do
-  local id, lock, value = ARGV[i], nil, ARGV[i + 6]
+-- Entries that fail together are usually neighbours, so one call finds most of them.
+local known = {}
+for _, entry in ipairs(redis.call('XPENDING', stream, group, ARGV[4], '+', (#ARGV - 3) / 8)) do known[entry[1]] = entry end
+
+-- Puts the entry's first values before the member's fields. Returns nil if the entry was deleted.
+local function with_copy(member, id, count)
+  local entry = redis.call('XRANGE', stream, id, id)[1]
+  if not entry then return nil end
+  local fields, first_id, last, why = {unpack(entry[2], 1, count)}, cmsgpack.unpack(member)
+  for _, value in ipairs(last) do fields[#fields + 1] = value end
+  return cmsgpack.pack(first_id, fields, why)
+end
+
+local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 4
+for i = 4, #ARGV, 8 do
+  local id, delay, member, lock, value = ARGV[i], ARGV[i + 3], ARGV[i + 4], nil, ARGV[i + 6]
   if value ~= '' then lock, next_lock = KEYS[next_lock], next_lock + 1 end
-  local pending = redis.call('XPENDING', stream, group, id, id, 1, ARGV[i + 1])[1]
+  local pending = known[id] or redis.call('XPENDING', stream, group, id, id, 1)[1]
   -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
-  if pending and pending[4] == tonumber(ARGV[i + 2]) then
+  if pending and pending[2] == ARGV[i + 1] and pending[4] == tonumber(ARGV[i + 2]) then
     ended[#ended + 1] = id
-    local fields = {'payload', ARGV[i + 5]}
-    if ARGV[i + 5] == '' then fields = (redis.call('XRANGE', stream, id, id)[1] or {})[2] end
-    local first_id, holder = string.match(ARGV[i + 4], '^%S+'), lock and redis.pcall('GET', lock)
-    if has_cancelled and redis.call('ZREM', cancelled, first_id) == 1 then
+    local holder = lock and redis.pcall('GET', lock)
+    if ARGV[i + 5] ~= '0' then member = with_copy(member, id, tonumber(ARGV[i + 5])) end
+    if has_cancelled and redis.call('ZREM', cancelled, (cmsgpack.unpack(ARGV[i + 4]))) == 1 then
       -- The instance has not heard of it in time.
       if holder == value then redis.pcall('DEL', lock) end
-    elseif fields then
-      -- An earlier retry has added the field at the end.
-      local at = fields[#fields - 1] == 'retry' and #fields - 1 or #fields + 1
-      fields[at], fields[at + 1] = 'retry', ARGV[i + 4]
-      added[#added + 1] = string.format('%.0f', now + ARGV[i + 3])
-      added[#added + 1] = cmsgpack.pack(first_id, fields, ARGV[i + 8])
+    elseif member then
+      scores[delay] = scores[delay] or string.format('%.0f', now + delay)
+      added[#added + 1] = scores[delay]
+      added[#added + 1] = member
       -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.
       if lock and (not holder or holder == value) then redis.pcall('SET', lock, value, 'PX', ARGV[i + 7]) end
     else

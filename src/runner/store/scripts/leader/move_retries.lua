@@ -1,5 +1,5 @@
--- Moves failed tasks whose next attempt is due back to the stream, the earliest first: at most 500, as many as have 1 MB
--- together, and at least one.
+-- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
+-- or 1 MB.
 -- KEYS[3..]: retries, stream.
 -- ARGV[3]: for how many ms to look ahead.
 -- Returns after how many ms the next one is due, or nil if none is due within that time.
@@ -10,22 +10,33 @@ local retries, stream = KEYS[3], KEYS[4]
 redis.call('ZREM', retries, '')
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
-local ahead = string.format('%.0f', now + ARGV[3])
-local moved, left = 0, 1048576
-while true do
-  -- One by one, since a whole range could be too large. Tasks that are due later are not read: that takes long if they are
-  -- large.
-  local task, due = unpack(redis.call('ZRANGE', retries, '-inf', ahead, 'BYSCORE', 'LIMIT', 0, 1, 'WITHSCORES'))
-  if not task then return nil end
-  if tonumber(due) > now then return due - now end
-  left = left - #task
-  if moved == 500 or (left < 0 and moved > 0) then return 0 end
-  local function add()
-    local _, fields = cmsgpack.unpack(task)
-    redis.call('XADD', stream, '*', unpack(fields))
-  end
-  -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
-  if not pcall(add) then redis.call('XADD', stream, '*', 'payload', task) end
-  redis.call('ZREM', retries, task)
-  moved = moved + 1
+local function due_by(time, count, ...)
+  return redis.call('ZRANGE', retries, '-inf', string.format('%.0f', time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
+local function add(task)
+  local _, fields = cmsgpack.unpack(task)
+  assert(type(append_task(stream, fields)) == 'string')
+end
+local count, tasks_left, bytes_left = 1, 500, 1048576
+while tasks_left > 0 and bytes_left > 0 do
+  local tasks, bytes = due_by(now, math.min(count, tasks_left)), 0
+  if #tasks == 0 then
+    -- Tasks that are due later are not read: that takes long if they are large.
+    local due = due_by(now + ARGV[3], 1, 'WITHSCORES')[2]
+    return due and due - now
+  end
+  for i, task in ipairs(tasks) do
+    -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
+    local added = pcall(add, task) or append_task(stream, {'payload', task})
+    if type(added) == 'table' then
+      redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
+      return added
+    end
+    bytes = bytes + #task
+  end
+  redis.call('ZREM', retries, unpack(tasks))
+  tasks_left, bytes_left = tasks_left - #tasks, bytes_left - bytes
+  -- Several are read at once only after small ones, since a whole range could be too large.
+  count = bytes < 32768 and math.min(2 * count, 16) or 1
+end
+return 0

@@ -1,0 +1,90 @@
+//! What has happened to a task so far. Each kind of event has its own count, and its own limit in `lifecycle`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::runner::error::{Error, ErrorKind};
+
+/// The field that holds [`Counts`] as JSON. Most tasks do not need it, because the field `retry` has their attempts.
+pub(crate) const COUNTS_FIELD: &str = "counts";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Counts {
+    /// Runs, including those lost to crashes. A run that a stop interrupted is not counted.
+    pub(crate) attempts: u32,
+    /// The attempts that ended without a result. They use up no retries.
+    pub(crate) crashes: u32,
+    /// How long the task has waited for an instance that can read its payload.
+    pub(crate) unreadable_ms: u64,
+    /// Set once the task has failed permanently and the callback for failed tasks has failed, too.
+    pub(crate) given_up: Option<GivenUp>,
+}
+
+/// A task that only waits for the callback for failed tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct GivenUp {
+    pub(crate) callback_tries: u32,
+    kind: String,
+    error: String,
+}
+
+/// The stored names of the kinds that a task's error can have, besides `Failed`.
+const KINDS: [(ErrorKind, &str); 3] = [
+    (ErrorKind::Panicked, "panicked"),
+    (ErrorKind::Payload, "payload"),
+    (ErrorKind::UnknownTask, "unknown_task"),
+];
+
+impl Counts {
+    /// Reads the field of an entry whose task has had `attempts`. Older releases copy the field without updating it, so
+    /// it is ignored if its attempts differ.
+    pub(super) fn parse(field: Option<&[u8]>, attempts: u32) -> Self {
+        let stored = field.and_then(|field| serde_json::from_slice::<Self>(field).ok());
+        stored.filter(|stored| stored.attempts == attempts).unwrap_or(Self { attempts, ..Self::default() })
+    }
+
+    /// The field, if there is more to store than the attempts.
+    pub(crate) fn to_field(&self) -> Option<String> {
+        let is_plain = *self == Self { attempts: self.attempts, ..Self::default() };
+        (!is_plain).then(|| serde_json::to_string(self).expect("numbers and text are JSON"))
+    }
+
+    /// Adds the deliveries of the task's current entry. All but the last have ended without a result.
+    pub(super) fn delivered(mut self, deliveries: u32) -> Self {
+        if self.given_up.is_none() {
+            self.attempts = self.attempts.saturating_add(deliveries);
+            self.crashes = self.crashes.saturating_add(deliveries.saturating_sub(1));
+        }
+        self
+    }
+
+    /// The counts as if the current attempt had not begun.
+    pub(super) fn without_attempt(self) -> Self {
+        Self { attempts: self.attempts.saturating_sub(1), ..self }
+    }
+}
+
+impl GivenUp {
+    pub(super) fn new(callback_tries: u32, error: &Error) -> Self {
+        let kind = KINDS.iter().find(|(kind, _)| *kind == error.kind()).map_or("failed", |(_, name)| name);
+        Self { callback_tries, kind: kind.to_owned(), error: stored_error(error, MAX_ERROR_CHARS) }
+    }
+
+    /// The task's own error.
+    pub(crate) fn error(&self) -> Error {
+        let kind = KINDS.iter().find(|(_, name)| *name == self.kind).map(|(kind, _)| *kind);
+        Error::new(kind.unwrap_or(ErrorKind::Failed), &self.error)
+    }
+}
+
+/// How many characters of its error a dead letter keeps. An error may contain a large payload.
+pub(crate) const MAX_ERROR_CHARS: usize = 10_000;
+
+/// The first characters of an error.
+pub(crate) fn stored_error(error: &Error, chars: usize) -> String {
+    let mut text = error.to_string();
+    if let Some((end, _)) = text.char_indices().nth(chars) {
+        text.truncate(end);
+    }
+    text
+}

@@ -1,0 +1,128 @@
+//! One command that renews an instance's record and checks for everything that a notification could have announced.
+//!
+//! It saves an idle instance from polling for each chore. On a cluster the keys are in several slots, so there each
+//! chore polls for itself.
+
+use std::time::Duration;
+
+use redis::Value;
+
+use super::connection::BoundedConnection;
+use super::keys::replication;
+use super::notifications::Topic;
+use super::queue::QueueStore;
+use super::reply::{int, list, malformed, text, texts};
+use super::scripts::{self, Script};
+use super::stats::INSTANCE_LASTS;
+use crate::redis::Outcome;
+use crate::runner::error::Error;
+use crate::runner::model::millis;
+
+const OTHER_GROUPS: Script = Script(&[include_str!("scripts/other_groups.lua")]);
+const POLL: Script = Script(&[
+    "local function record(KEYS, ARGV)\n",
+    include_str!("scripts/record_instance.lua"),
+    "end local function record_for_go(KEYS, ARGV)\n",
+    scripts::RECORD_INSTANCE_FOR_GO.0[0],
+    "\nend local function other_groups(KEYS, ARGV)\n",
+    OTHER_GROUPS.0[0],
+    "end\n",
+    include_str!("scripts/poll.lua"),
+]);
+
+/// Go instances do not announce their delayed tasks, so this is how late those can be.
+const LEADER_POLL: Duration = Duration::from_secs(2);
+const FOLLOWER_POLL: Duration = Duration::from_secs(5);
+/// On a cluster a poll only renews the record. The Go version does so at the same interval.
+const CLUSTER_POLL: Duration = Duration::from_secs(10);
+/// How long a chore sleeps if a poll would wake it.
+const UNTIL_WOKEN: Duration = Duration::from_secs(60 * 60);
+
+/// The instance that polls.
+pub(crate) struct PollRequest<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) host: &'a str,
+    pub(crate) workers: u32,
+    pub(crate) is_leader: bool,
+    /// Whether to check the schedules, which takes longer than the rest.
+    pub(crate) with_schedules: bool,
+}
+
+/// What a poll has found.
+#[derive(Debug, Default)]
+pub(crate) struct PollReply {
+    /// The topics whose chores have work.
+    pub(crate) due: Vec<Topic>,
+    /// Topics whose chores have work if this text differs from the last poll's.
+    pub(crate) versions: Vec<(Topic, String)>,
+    /// The stream's other consumer groups.
+    pub(crate) other_groups: Vec<String>,
+}
+
+impl QueueStore {
+    pub(crate) fn poll_interval(&self, is_leader: bool) -> Duration {
+        match (self.keys.is_cluster, is_leader) {
+            (true, _) => CLUSTER_POLL,
+            (false, true) => LEADER_POLL,
+            (false, false) => FOLLOWER_POLL,
+        }
+    }
+
+    /// How long a chore without work sleeps: for `pause`, or much longer if the poll checks for its work.
+    pub(crate) fn unless_polled(&self, pause: Duration) -> Duration {
+        if self.keys.is_cluster { pause } else { UNTIL_WOKEN }
+    }
+
+    pub(crate) fn poll(
+        &self,
+        connection: &mut BoundedConnection,
+        request: &PollRequest<'_>,
+    ) -> Result<PollReply, Error> {
+        let (keys, &PollRequest { id, host, workers, is_leader, with_schedules }) = (&self.keys, request);
+        if keys.is_cluster {
+            self.record_instance(connection, id, host, workers, true)?;
+            // The fetchers report what is wrong with the stream's node.
+            let groups =
+                connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]));
+            return Ok(PollReply {
+                other_groups: groups.map(texts).unwrap_or_default(),
+                ..PollReply::default()
+            });
+        }
+        let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
+        let mut eval = POLL.eval(&[
+            &keys.instances,
+            &go_record,
+            &keys.stream,
+            &retries,
+            &keys.delayed,
+            &keys.capacity,
+            &schedules,
+        ]);
+        eval.arg(id).arg(format!("{host}\t{}", keys.stream)).arg(workers).arg(millis(INSTANCE_LASTS));
+        eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
+        let reply =
+            connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
+        // A key that the user may not use fails the whole script, and must not cost the instance its records.
+        if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
+            self.record_instance(connection, id, host, workers, true)?;
+        }
+        reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
+    }
+}
+
+fn parse(reply: Value) -> Option<PollReply> {
+    let [pending, retries, delayed, capacity, schedules, groups] =
+        <[Value; 6]>::try_from(list(reply)?).ok()?;
+    let due =
+        [(Topic::EntriesReturned, pending), (Topic::RetryAdded, retries), (Topic::DelayedAdded, delayed)];
+    let versions = [(Topic::CapacityChanged, capacity), (Topic::SchedulesChanged, schedules)];
+    Some(PollReply {
+        due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
+        versions: versions
+            .iter()
+            .filter_map(|(topic, value)| Some((*topic, text(value)?.to_owned())))
+            .collect(),
+        other_groups: texts(groups),
+    })
+}

@@ -1,0 +1,39 @@
+-- Renews an instance's records, and checks which chores have work. A key that cannot be read counts as work, so that its
+-- chore reports the error.
+-- KEYS: instances, the record for Go, stream, retries, delayed tasks, capacity, schedules.
+-- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
+-- follower), whether to check the schedules (1 or 0).
+-- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity
+-- and of the schedules; and the stream's other groups.
+record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
+record({KEYS[1]}, {ARGV[1], ARGV[2], ARGV[3], ARGV[4], '0'})
+local time, ahead = redis.call('TIME'), tonumber(ARGV[6])
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
+
+local function any(reply) return reply.err ~= nil or #reply > 0 end
+local function any_due(key, score)
+  return any(redis.pcall('ZRANGE', key, '-inf', string.format('%.3f', score), 'BYSCORE', 'LIMIT', 0, 1))
+end
+local function digest(reply) return reply.err or redis.sha1hex(cjson.encode(reply)) end
+
+local schedules = false
+if ARGV[7] == '1' then
+  -- Only the schedules of live instances count, and not when they last declared them.
+  local all, instances = redis.pcall('HGETALL', KEYS[7]), redis.call('HGETALL', KEYS[1])
+  for i = 1, #all, 2 do
+    if string.find(all[i], '^declared:') then all[i + 1] = '' end
+  end
+  for i = 1, #all > 0 and #instances or 0, 2 do
+    local seen = tonumber(string.match(instances[i + 1], '^%d+') or 0)
+    if math.abs(now - seen) <= tonumber(ARGV[4]) then all[#all + 1] = instances[i] end
+  end
+  schedules = digest(all)
+end
+return {
+  any(redis.pcall('XPENDING', KEYS[3], ARGV[5], '-', '+', 1)) or any_due(KEYS[4], now),
+  ahead > 0 and any_due(KEYS[4], now + ahead),
+  ahead > 0 and any_due(KEYS[5], (now + ahead) / 1000),
+  digest(redis.pcall('HGETALL', KEYS[6])),
+  schedules,
+  other_groups({KEYS[3]}, {ARGV[5]}),
+}

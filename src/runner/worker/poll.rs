@@ -1,0 +1,74 @@
+//! The poll that renews this instance's record, and wakes the chores whose notification was lost or never sent.
+
+use std::time::Duration;
+
+use super::instance::Instance;
+use crate::clock::Instant;
+use crate::log;
+use crate::runner::error::Error;
+use crate::runner::store::{BoundedConnection, PollRequest, Topic};
+
+/// How soon a promotion shortens the interval.
+const ROLE_CHECK: Duration = Duration::from_secs(1);
+/// With a poll every 2 s, the leader checks the schedules every 10 s.
+const SCHEDULES_PAUSE: Duration = Duration::from_secs(9);
+
+/// What the earlier polls have found.
+#[derive(Debug, Default)]
+pub(super) struct PollState {
+    polled_at: Option<Instant>,
+    schedules_at: Option<Instant>,
+    /// By topic.
+    versions: [String; Topic::ALL.len()],
+    other_groups: Vec<String>,
+}
+
+impl PollState {
+    /// Polls if it is time. Returns when to call again.
+    pub(super) fn run(
+        &mut self,
+        instance: &Instance,
+        connection: &mut BoundedConnection,
+    ) -> Result<Instant, Error> {
+        let (store, now, is_leader) = (&instance.queue.store, Instant::now(), instance.elector.is_leader());
+        store.close_surplus_connections();
+        let due = self.polled_at.map_or(now, |at| at + store.poll_interval(is_leader));
+        if due > now {
+            return Ok(due.min(now + ROLE_CHECK));
+        }
+        let with_schedules = is_leader && self.schedules_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
+        let (id, host, workers) = (&*instance.id, &*instance.host, instance.pool.target());
+        let reply = store.poll(connection, &PollRequest { id, host, workers, is_leader, with_schedules });
+        // If the poll fails, each chore has to check for itself.
+        let reply =
+            reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wakeups.wake(topic)))?;
+        self.polled_at = Some(now);
+        if with_schedules {
+            self.schedules_at = Some(now);
+        }
+        reply.due.into_iter().for_each(|topic| instance.wakeups.wake(topic));
+        for (topic, version) in reply.versions {
+            if self.versions[topic as usize] != version {
+                self.versions[topic as usize] = version;
+                instance.wakeups.wake(topic);
+            }
+        }
+        self.warn_of_shared_stream(instance, reply.other_groups);
+        Ok(now + ROLE_CHECK)
+    }
+
+    /// Warns once for each group from which this one deletes tasks.
+    fn warn_of_shared_stream(&mut self, instance: &Instance, groups: Vec<String>) {
+        let store = &instance.queue.store;
+        if store.options.delete_on_ack && groups.iter().any(|group| !self.other_groups.contains(group)) {
+            log::warn!(
+                "group {:?} shares the stream {:?} with {groups:?}, so delete_on_ack loses tasks: it deletes them before \
+                 the other groups have read them; set delete_on_ack(false) in all groups, give each its own queue, or \
+                 remove an unused group with XGROUP DESTROY",
+                store.keys.group,
+                store.keys.stream,
+            );
+            self.other_groups = groups;
+        }
+    }
+}
