@@ -1,1 +1,242 @@
 //! The record of terms and runs.
+
+mod commands;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use taskrunner::election::{
+    Elector, ErrorKind, Fence, GroupKind, LeaseStore, MemoryStore, PeriodicRun, Reason, RedisStore, RunLog,
+    RunOutcome, Shards, TermEnd, group_status, groups, history, once_per,
+};
+
+use crate::logins::{rights, set_user};
+use crate::support::electors::{CAP, LONG, MS, builder, key_of, leads, renews, term_of};
+use crate::support::{Cluster, Proxy, Server, eventually};
+
+fn open(url: &str) -> RedisStore {
+    RedisStore::open(url).expect("a good URL")
+}
+
+fn as_user(server: &Server, rights: &[&str]) -> RedisStore {
+    set_user(server, "svc", rights);
+    open(&server.url().replace("//", "//svc:svc@"))
+}
+
+fn leader(store: &(impl LeaseStore + Clone), group: &str) -> Elector {
+    let elector =
+        Elector::builder(store.clone(), group).name("web 1").ttl(LONG).start().expect("good options");
+    leads(&elector);
+    elector
+}
+
+fn ends(store: &impl LeaseStore) -> Vec<Option<TermEnd>> {
+    history(store, "job").expect("readable").terms.iter().map(|term| term.end).collect()
+}
+
+fn outcomes(store: &impl LeaseStore) -> Vec<RunOutcome> {
+    history(store, "job").expect("readable").runs.iter().map(|run| run.outcome).collect()
+}
+
+fn records_terms_and_runs(store: &(impl LeaseStore + Clone)) {
+    let log = RunLog::open(store, "job").expect("a good name");
+    let status = || log.status().expect("readable");
+    assert!(!status().exists);
+    let first = leader(store, "job");
+    let term = leads(&first);
+    assert_eq!(status().kind, Some(GroupKind::Election));
+    let due = UNIX_EPOCH + Duration::from_micros(1_800_000_000_000_001);
+    log.set_due(&term, None, Some(due)).expect("it leads");
+    assert_eq!((status().kind, status().next_due), (Some(GroupKind::Job), Some(due)));
+
+    log.start(&term, Some(due)).expect("it leads");
+    let run = log.start(&term, Some(due)).expect("it can be repeated");
+    assert_eq!((status().last_run.as_ref(), &*run.instance), (Some(&run), first.id()));
+    log.finish(&run, RunOutcome::Failed, &"ü \n-".repeat(99)).expect("it leads");
+    assert_eq!(status().last_run.expect("a run").detail, "ü \n-".repeat(50));
+    assert_eq!((status().last_due, status().last_success), (None, None));
+
+    let run = log.start(&term, Some(due)).expect("it leads");
+    first.step_down(LONG).expect("released");
+    log.complete(&run, RunOutcome::Succeeded, "", due).expect("no other term has begun");
+    assert!(status().exists && status().leader_since.is_none() && status().has_succeeded_within(LONG));
+
+    let second = leader(store, "job");
+    let run = log.start(&leads(&second), None).expect("it leads");
+    second.stop().expect("released");
+    let _third = leader(store, "job");
+    let stale = [
+        log.finish(&run, RunOutcome::Succeeded, ""),
+        log.set_due(&term, None, Some(due)),
+        log.start(&term, None).map(drop),
+    ];
+    assert_eq!(stale.map(|it| it.expect_err("stale").kind()), [ErrorKind::NotLeading; 3]);
+    assert_eq!((status().last_due, status().next_due), (Some(due), None));
+    assert_eq!(outcomes(store), [RunOutcome::Abandoned, RunOutcome::Succeeded, RunOutcome::Failed]);
+    let released = |reason| Some(TermEnd::Released(reason));
+    assert_eq!(ends(store), [None, released(Reason::Stopped), released(Reason::SteppedDown)]);
+    let terms = history(store, "job").expect("readable").terms;
+    assert_eq!(status().leader_since, Some(terms[0].started_at));
+    assert!((terms[1].started_at..=terms[0].started_at).contains(&terms[1].ended_at.expect("released")));
+}
+
+#[test]
+fn terms_and_runs_are_recorded_under_the_minimal_acl_and_in_memory() {
+    records_terms_and_runs(&as_user(&Server::start(), &rights()));
+    records_terms_and_runs(&MemoryStore::new());
+}
+
+#[test]
+fn records_listings_and_fences_work_on_a_cluster() {
+    let cluster = Cluster::start();
+    records_terms_and_runs(&open(&cluster.url()));
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h", "job"];
+    let electors = names.map(|name| leader(&open(&cluster.url()), name));
+    let nodes = names.map(|name| cluster.master_of(cluster.slot(&key_of(name))));
+    assert!(nodes.iter().any(|node| *node != nodes[0]));
+    let found = groups(&open(&cluster.url())).expect("readable");
+    assert_eq!(found.iter().filter_map(|it| it.name.as_deref()).collect::<Vec<_>>(), names);
+
+    let client = redis::Client::open(cluster.node(nodes[0]).url()).expect("a good URL");
+    let (fence, mut connection) =
+        (Fence::by_lease(&leads(&electors[0])), client.get_connection().expect("it is up"));
+    let mut write = |key: &str| fence.exec(&mut connection, &[key], redis::pipe().set(key, 1));
+    write(&format!("{{{}}}:data", electors[0].key())).expect("the lease's slot");
+    let error = write("data").expect_err("another slot");
+    assert!(error.kind() == ErrorKind::Permanent && error.to_string().contains("Fence::by_key"), "{error}");
+}
+
+fn lists_shards_once_and_leaders_with_metadata(store: &(impl LeaseStore + Clone)) {
+    let shards = Shards::builder(store.clone(), "feeds", ["a", "b"]).start().expect("good options");
+    eventually(CAP, || (shards.held().len() == 2).then_some(()).ok_or("not all are held"));
+    let elector =
+        Elector::builder(store.clone(), "api").metadata("port 80").ttl(LONG).start().expect("good options");
+    leads(&elector);
+    let found = groups(store).expect("readable");
+    let rows: Vec<_> = found.iter().map(|it| it.name.as_deref().zip(it.kind)).collect();
+    assert_eq!(rows, [Some(("api", GroupKind::Election)), Some(("feeds", GroupKind::Shards))]);
+    assert_eq!(found[0].lease.leader.as_ref().and_then(|it| it.metadata.as_deref()), Some("port 80"));
+    assert!(group_status(store, "feeds").expect("readable").exists);
+}
+
+#[test]
+fn a_sharded_group_is_listed_once_and_a_leader_with_its_metadata() {
+    lists_shards_once_and_leaders_with_metadata(&open(&Server::start().url()));
+    lists_shards_once_and_leaders_with_metadata(&MemoryStore::new());
+}
+
+#[test]
+fn the_record_keeps_fifty_terms_and_runs_and_the_last_success() {
+    let server = Server::start();
+    let store = open(&server.url());
+    once_per(&store, "job", MS, |_| Ok(())).expect("it succeeds");
+    let success = group_status(&store, "job").expect("readable").last_success.expect("recorded");
+    let (mut tokens, mut sizes) = (Vec::new(), Vec::new());
+    for _ in 0..55 {
+        let failed = once_per(&store, "job", Duration::ZERO, |term| {
+            tokens.insert(0, term.token());
+            Err("no".into())
+        });
+        assert_eq!(failed.expect_err("it fails").kind(), ErrorKind::Failed);
+        sizes.push(server.command(&["HLEN", &term_of(&key_of("job"))]).int());
+    }
+    let found = history(&store, "job").expect("readable");
+    assert_eq!(found.terms.iter().map(|it| it.token).collect::<Vec<_>>(), tokens[..50]);
+    assert_eq!(found.runs.iter().map(|it| it.token).collect::<Vec<_>>(), tokens[..50]);
+    assert_eq!((sizes[49], found.status.last_success), (sizes[54], Some(success)));
+}
+
+#[test]
+fn renewals_write_no_record() {
+    let server = Server::start();
+    let elector = builder(&server.url(), "job").ttl(1000 * MS).start().expect("good options");
+    let calls = || ["hset", "time"].map(|command| server.admin().calls(command));
+    // A stall of the machine can end a term, and the next one is recorded.
+    let (before, after) = eventually(CAP, || {
+        let (term, before) = (leads(&elector), calls());
+        renews(&elector, 2);
+        let after = calls();
+        term.check().map(|()| (before, after))
+    });
+    assert_eq!(before, after);
+}
+
+#[test]
+fn a_write_gives_up_in_an_outage_and_can_be_repeated_afterwards() {
+    let server = Server::start();
+    let (store, proxy) = (open(&server.url()), Proxy::to(&server));
+    let (elector, log) =
+        (leader(&store, "job"), RunLog::open(&open(&proxy.url()), "job").expect("a good name"));
+    let run = log.start(&leads(&elector), None).expect("it leads");
+    proxy.refuse(true);
+    proxy.reset_all();
+    assert_eq!(log.finish(&run, RunOutcome::Failed, "").expect_err("cut off").kind(), ErrorKind::Transient);
+    proxy.refuse(false);
+    log.finish(&run, RunOutcome::Failed, "").expect("reconnected");
+    assert_eq!(outcomes(&store), [RunOutcome::Failed]);
+}
+
+#[test]
+fn terms_and_successes_of_an_older_version_appear_between_ours() {
+    let server = Server::start();
+    let (store, term_key) = (open(&server.url()), term_of(&key_of("job")));
+    let log = RunLog::open(&store, "job").expect("a good name");
+    let last_success = || log.status().expect("readable").last_success;
+    // As with `--on-failure skip`.
+    let fail_and_mark_done = || {
+        let (request, elector) =
+            (PeriodicRun::request(&store, "job", LONG).expect("it is up"), leader(&store, "job"));
+        let term = leads(&elector);
+        log.finish(&log.start(&term, None).expect("it leads"), RunOutcome::Failed, "").expect("it leads");
+        request.record(&term).expect("it leads");
+        term.token()
+    };
+    let token = fail_and_mark_done() + 1;
+    assert_eq!(last_success(), None);
+    let (text, time) = (token.to_string(), UNIX_EPOCH + Duration::from_micros(token));
+    server.command(&[
+        "HSET", &term_key, "token", &text, "since", &text, "holder", "old", "run", &text, "run_by", "old",
+    ]);
+    let stopped = Some(TermEnd::Released(Reason::Stopped));
+    assert_eq!((ends(&store), last_success()), (vec![Some(TermEnd::Unknown), stopped], Some(time)));
+    fail_and_mark_done();
+    assert_eq!(ends(&store), [stopped, Some(TermEnd::Unknown), stopped]);
+    log.start(&leads(&leader(&store, "job")), None).expect("it leads");
+    assert_eq!(last_success(), Some(time));
+}
+
+#[test]
+fn a_damaged_record_stops_neither_the_election_nor_the_next_run() {
+    let server = Server::start();
+    let store = open(&server.url());
+    for junk in ["", "x y", "-3", "0.5", "nan", "1e400", "18446744073709551615"] {
+        server.command(&["FLUSHALL"]);
+        for field in ["terms", "runs", "term:0", "term:1", "last_run", "revision", "next_due", "kind"] {
+            server.command(&["HSET", &term_of(&key_of("job")), field, junk]);
+        }
+        once_per(&store, "job", LONG, |_| Ok(())).expect(junk);
+        assert_eq!(outcomes(&store), [RunOutcome::Succeeded], "{junk}");
+        assert_eq!(ends(&store), [Some(TermEnd::Released(Reason::Stopped))], "{junk}");
+    }
+}
+
+#[test]
+fn a_read_only_user_lists_the_groups_that_it_may_see_among_many_keys() {
+    let server = Server::start();
+    let _electors = ["ours", "secret"].map(|group| leader(&open(&server.url()), group));
+    server.command(&["EVAL", "for i = 1, 5000 do redis.call('SET', 'taskrunner:leader:' .. i, '') end", "0"]);
+    server.command(&["SET", &key_of("go"), "GO"]);
+    server.command(&["LPUSH", &key_of("broken"), "x"]);
+    let keys = ["ours", "go", "broken"].map(|group| format!("~*{}*", key_of(group)));
+    let mut rights = vec!["+eval", "+get", "+pttl", "+hmget", &keys[0], &keys[1], &keys[2]];
+    let store = as_user(&server, &rights);
+    assert!(group_status(&store, "ours").expect("readable").leader_since.is_some());
+    let error = groups(&store).expect_err("it may not scan").to_string();
+    assert!(error.contains("+scan"), "{error}");
+    rights.push("+scan");
+    let found = groups(&as_user(&server, &rights)).expect("readable");
+    let found: Vec<_> = found.iter().map(|it| (it.name.as_deref(), it.kind, it.lease.key.clone())).collect();
+    assert_eq!(
+        found,
+        [(Some("ours"), Some(GroupKind::Election), key_of("ours")), (None, None, key_of("go"))]
+    );
+}

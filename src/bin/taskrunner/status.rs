@@ -1,48 +1,74 @@
-//! `taskrunner status`: who leads a group, as Redis says.
+//! `taskrunner status`: a group's leader and last run.
 
 use std::io::Write;
 use std::time::Duration;
 
-use taskrunner::election::{Inspection, inspect};
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, group_status};
 
 use crate::args::StatusOptions;
-use crate::lines::{Format, JsonObject, one_line};
-use crate::output::{CliError, election_error, print};
+use crate::lines::{Format, one_line};
+use crate::output::{CliError, election_error, print, report};
+use crate::record::{NO_SUCH_GROUP, instance_name, outcome, span, status_json, timestamp, until_due};
 
-/// The exit status of `--check`.
-const NOBODY_LEADS: u8 = 3;
+const CHECK_FAILED: u8 = 3;
 
 pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let store = options.target.store()?;
-    let found = inspect(&store, group).map_err(|error| election_error(&error))?;
-    render(group, &found, options.format).into_iter().try_for_each(|line| print(out, line))?;
-    if options.check && found.leader.is_none() { Err(CliError::Status(NOBODY_LEADS)) } else { Ok(()) }
+    let status = group_status(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+    let lines = match options.format {
+        Format::Json => vec![status_json(&status)],
+        Format::Text => text(group, &status),
+    };
+    lines.into_iter().try_for_each(|line| print(out, line))?;
+    match options.max_age {
+        Some(max_age) if !status.has_succeeded_within(max_age) => {
+            report(&format!(
+                "no run of group {group:?} has succeeded within {}",
+                humantime::format_duration(max_age)
+            ));
+            Err(CliError::Status(CHECK_FAILED))
+        }
+        None if options.check && status.lease.leader.is_none() => Err(CliError::Status(CHECK_FAILED)),
+        _ => Ok(()),
+    }
 }
 
-fn render(group: &str, found: &Inspection, format: Format) -> Vec<String> {
-    let holder = found.leader.as_ref().map(|leader| leader.id.as_str());
-    let token = found.leader.as_ref().and_then(|leader| leader.token);
-    let remaining_ms = found.remaining.map(whole_ms);
-    if format == Format::Json {
-        let object = JsonObject::new("group", group)
-            .field("key", found.key.as_str())
-            .field("holder", holder)
-            .field("token", token)
-            .field("remaining_ms", remaining_ms);
-        return vec![object.end()];
-    }
-    let mut fields = vec![("group", group.to_owned()), ("key", found.key.clone())];
-    match holder {
+fn text(group: &str, status: &GroupStatus) -> Vec<String> {
+    let GroupStatus { lease, now, .. } = status;
+    let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
+    let remaining_ms = lease.remaining.map(whole_ms);
+    let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
+    match &lease.leader {
         None => {
             fields.push(("holder", "nobody".to_owned()));
             fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
         }
-        Some(holder) => fields.extend([
-            ("holder", holder.to_owned()),
-            ("token", token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
+        Some(leader) => fields.extend([
+            ("holder", leader.id.clone()),
+            ("token", leader.token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
             ("remaining", remaining_ms.map_or_else(|| "without expiry".to_owned(), |ms| format!("{ms} ms"))),
         ]),
+    }
+    fields.extend(status.leader_since.map(|since| ("since", past(since))));
+    if let Some(run) = &status.last_run {
+        let took = match run.ended_at {
+            Some(end) => format!(" after {}", span(run.started_at, end)),
+            None if run.outcome == RunOutcome::Running => format!(" for {}", span(run.started_at, *now)),
+            None => String::new(),
+        };
+        fields.push(("last run", format!("{} on {}", past(run.started_at), instance_name(&run.instance))));
+        fields.push(("result", outcome(run) + &took));
+    }
+    if status.kind == Some(GroupKind::Job) || status.last_run.is_some() {
+        fields.push(("succeeded", status.last_success.map_or_else(|| "never".to_owned(), past)));
+    }
+    fields.extend(
+        status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, *now)))),
+    );
+    if status.kind == Some(GroupKind::Shards) {
+        fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));
+    } else if !status.exists {
+        fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
     fields.into_iter().map(|(name, value)| one_line(&format!("{name:<9}  {value}"))).collect()
 }

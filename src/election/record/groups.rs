@@ -7,7 +7,8 @@ use crate::election::store::record::RawRecord;
 use crate::election::store::{CallError, LeaseStore};
 use crate::log;
 
-/// Reads a group's leader, last run, last success and next due time. Blocks for at most 2 s, and writes nothing.
+/// Reads a group's leader, last run, last success and next due time. It writes nothing, and each of its at most two
+/// requests times out after 2 s.
 ///
 /// # Errors
 ///
@@ -18,7 +19,8 @@ pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus,
     Ok(read(store, &group, &status_fields())?.status(group.lease(), Some(group.name())))
 }
 
-/// Reads a group's last 50 terms and last 50 runs. Blocks for at most 2 s, and writes nothing.
+/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most two
+/// requests times out after 2 s.
 ///
 /// [The guide](crate::guide::history) has an example.
 ///
@@ -41,9 +43,18 @@ pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
 /// Why the store did not answer.
 pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
     let mut session = store.open_records().map_err(Error::session)?;
-    let leases = session.leases().map_err(Error::listing)?;
+    let has_shards = session.leases().map_err(Error::listing)?;
+    let leases: Vec<_> = has_shards.keys().cloned().collect();
     let mut groups = Vec::new();
     for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
+        let record = record.and_then(|mut record| {
+            if has_shards[lease]
+                && let Some(name) = session.sharded_name(lease)?
+            {
+                record.mark_sharded(name);
+            }
+            Ok(record)
+        });
         match record {
             Ok(record) => groups.push(record.status(lease, None)),
             Err(error) if is_about_key(&error) => log::warn!("skipped the group with key {lease}: {error}"),
@@ -62,7 +73,13 @@ fn is_about_key(error: &CallError) -> bool {
 
 fn read(store: &impl LeaseStore, group: &Group, fields: &[String]) -> Result<RawRecord, Error> {
     let mut session = store.open_records().map_err(Error::session)?;
-    session
-        .read_one(group.lease(), fields, false)
-        .map_err(|error| Error::store(Operation::Look, group.name(), error))
+    let record = session.read_one(group.lease(), fields, false);
+    let mut record = record.map_err(|error| Error::store(Operation::Look, group.name(), error))?;
+    // A user who may read only the lease and the term key still gets an answer.
+    if !record.exists()
+        && let Ok(Some(name)) = session.sharded_name(group.lease())
+    {
+        record.mark_sharded(name);
+    }
+    Ok(record)
 }

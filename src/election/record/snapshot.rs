@@ -19,7 +19,7 @@ pub struct GroupStatus {
     pub name: Option<String>,
     /// What the group is used for, if a leader has recorded that.
     pub kind: Option<GroupKind>,
-    /// Whether the store has a lease or an earlier term of this group.
+    /// Whether the store has a lease or an earlier term of this group, or instances that share its shards.
     pub exists: bool,
     /// When this status was read. It is the local time if the Redis user may not call `TIME`.
     pub now: SystemTime,
@@ -74,7 +74,8 @@ pub struct History {
 
 /// The fields that [`RawRecord::status`] and updates need.
 pub(super) fn status_fields() -> Vec<String> {
-    let names = "name kind token holder since run run_by run_seen runs last_run last_success last_due next_due revision";
+    let names = "name kind token holder since metadata metadata_by \
+        run run_by run_seen runs last_run last_success last_due next_due revision";
     names.split(' ').map(str::to_owned).collect()
 }
 
@@ -88,7 +89,8 @@ impl RawRecord {
     pub(super) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
         let token = self.current_token();
         let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
-        let metadata = None;
+        let metadata =
+            self.field("metadata").filter(|_| self.field("metadata_by") == holder).map(str::to_owned);
         let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token, metadata });
         let is_job = ["runs", "next_due", "run"].iter().any(|name| self.field(name).is_some());
         let kind = match self.field("kind").and_then(GroupKind::parse) {
@@ -98,7 +100,7 @@ impl RawRecord {
         GroupStatus {
             name: name.or(self.field("name")).map(str::to_owned),
             kind,
-            exists: self.holder.is_some() || !self.fields.is_empty(),
+            exists: self.exists(),
             now: self.now(),
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since: token.and(self.time_in("since")),
@@ -107,6 +109,15 @@ impl RawRecord {
             last_due: self.time_in("last_due"),
             next_due: self.time_in("next_due"),
         }
+    }
+
+    /// A sharded group has no term key of its own that could name it.
+    pub(super) fn mark_sharded(&mut self, name: String) {
+        self.fields.extend([("name".to_owned(), name), ("kind".to_owned(), GroupKind::Shards.to_string())]);
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.holder.is_some() || !self.fields.is_empty()
     }
 
     pub(super) fn history(&self, key: &str, name: &str) -> History {

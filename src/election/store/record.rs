@@ -4,7 +4,7 @@
 //! `terms` counts the terms, and term number N is in the field `term:(N mod 50)` as `TOKEN SINCE ENDED REASON HOLDER`.
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crate::redis::CallError;
@@ -40,8 +40,11 @@ pub trait RecordSession: Send {
         fields: &[(String, String)],
     ) -> Result<bool, CallError>;
 
-    /// The lease keys of all groups that have a lease or a term key.
-    fn leases(&mut self) -> Result<Vec<String>, CallError>;
+    /// The group's name, if it has shards and a live member.
+    fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
+
+    /// The lease key of each group, and whether the group has shards.
+    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError>;
 }
 
 /// A lease and fields of its term key, read atomically.

@@ -1,9 +1,9 @@
 //! Records in the embedded store, in the same format as on a server.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::{MemoryConnection, MemoryState, MemoryStore};
-use crate::election::kind::GroupKind;
+use crate::election::key::Group;
 use crate::election::store::record::{RawRecord, RecordSession, UNUSED, ring_field};
 use crate::election::store::{Answer, LeaseOperation};
 use crate::redis::CallError;
@@ -15,7 +15,7 @@ pub(super) struct MemoryRecords(HashMap<String, HashMap<String, String>>);
 impl MemoryRecords {
     /// Does what `term_began.lua` and `term_ended.lua` do.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
-        if !matches!(answer, Answer::Won { .. } | Answer::Released) {
+        if operation.group.is_shard() || !matches!(answer, Answer::Won { .. } | Answer::Released) {
             return;
         }
         let LeaseOperation { group, id, reason, .. } = operation;
@@ -26,9 +26,11 @@ impl MemoryRecords {
             set("name", group.name().to_owned());
             set("kind", group.kind().to_string());
             set("since", time_us.to_string());
-            if group.kind() != GroupKind::Shards {
-                set("terms", (count + 1).to_string());
-                set(&ring_field("term", count + 1), format!("{token} {time_us} - open {id}"));
+            set("terms", (count + 1).to_string());
+            set(&ring_field("term", count + 1), format!("{token} {time_us} - open {id}"));
+            if let Some(metadata) = id.metadata() {
+                set("metadata", metadata.to_owned());
+                set("metadata_by", id.to_string());
             }
         } else if let Some(term) = fields.get_mut(&ring_field("term", count)) {
             *term = term.replacen("- open", &format!("{time_us} {}", reason.unwrap_or(UNUSED)), 1);
@@ -69,9 +71,21 @@ impl RecordSession for MemoryRecordSession {
         })
     }
 
-    fn leases(&mut self) -> Result<Vec<String>, CallError> {
-        self.with_state(|state| state.records.0.keys().cloned().collect())
+    fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
+        self.with_state(|state| sharded(state).find(|it| it.lease() == lease).map(|it| it.name().to_owned()))
     }
+
+    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError> {
+        self.with_state(|state| {
+            let elections = state.records.0.keys().map(|lease| (lease.clone(), false));
+            elections.chain(sharded(state).map(|group| (group.lease().to_owned(), true))).collect()
+        })
+    }
+}
+
+fn sharded(state: &MemoryState) -> impl Iterator<Item = Group> {
+    let live = state.memberships.iter().filter(|(_, record)| record.is_live(state.now()));
+    live.filter_map(|(name, _)| Group::new(name).ok())
 }
 
 fn read(state: &MemoryState, lease: &str) -> RawRecord {

@@ -1,6 +1,6 @@
 //! Records on a Redis server.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -78,9 +78,13 @@ impl RecordSession for RedisRecords {
         self.call(lease, script(WRITE, lease).arg(token).arg(revision).arg(fields))
     }
 
-    fn leases(&mut self) -> Result<Vec<String>, CallError> {
+    fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
+        self.call(lease, cmd("HMGET").arg(format!("{{{lease}}}:shards")).arg("name")).map(|(name,)| name)
+    }
+
+    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError> {
         let pattern = format!("*{LEASE_PREFIX}*");
-        let mut leases = BTreeSet::new();
+        let mut leases = BTreeMap::new();
         for route in self.key_on_each_node()? {
             if self.is_cluster {
                 // SCAN has no key and is never redirected, so this finds the node for it.
@@ -91,13 +95,17 @@ impl RecordSession for RedisRecords {
                 let keys: Vec<Vec<u8>>;
                 (cursor, keys) =
                     self.call(&route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
-                leases.extend(keys.iter().filter_map(|key| lease_of(key)));
+                for key in &keys {
+                    if let Some(lease) = lease_of(key) {
+                        *leases.entry(lease).or_default() |= key.ends_with(b":shards");
+                    }
+                }
                 if cursor == "0" {
                     break;
                 }
             }
         }
-        Ok(leases.into_iter().collect())
+        Ok(leases)
     }
 }
 
@@ -158,10 +166,13 @@ fn script(text: &str, lease: &str) -> Cmd {
     command
 }
 
-/// The lease key, if this is a lease key or a term key.
+/// The lease key, if this is a group's lease, term or membership key.
 fn lease_of(key: &[u8]) -> Option<String> {
     let key = str::from_utf8(key).ok()?;
-    let lease = key.strip_prefix('{').and_then(|key| key.strip_suffix("}:term")).unwrap_or(key);
+    let lease = key
+        .strip_prefix('{')
+        .and_then(|key| key.strip_suffix("}:term").or(key.strip_suffix("}:shards")))
+        .unwrap_or(key);
     let hash = lease.strip_prefix(LEASE_PREFIX)?;
     (hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_alphanumeric())).then(|| lease.to_owned())
 }

@@ -3,8 +3,8 @@ local kind = table.remove(ARGV)
 local name = table.remove(ARGV)
 
 local function record_term(token, since, id)
-  redis.call('HSET', KEYS[2], 'name', name, 'kind', kind)
   if kind == 'shards' then return end
+  redis.call('HSET', KEYS[2], 'name', name, 'kind', kind)
   local last = redis.call('HMGET', KEYS[2], 'terms', 'token', 'since', 'holder')
   local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
   local function append(...)
