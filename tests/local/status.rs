@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::election::{Elector, ErrorKind, MemoryStore, RenewErrorPolicy, Role, inspect};
+use taskrunner::election::{Elector, ErrorKind, MemoryStore, RenewErrorPolicy, Role, inspect, join_metrics};
 
 use crate::support::command_line::{Process, taskrunner};
 use crate::support::electors::{CAP, MS, follows, leads, slow};
@@ -104,4 +104,22 @@ fn while_the_store_is_gone_the_status_says_so() {
         assert!(leads(&elector).token() > token);
         assert_eq!(elector.status().counters.promotions, 2);
     }
+}
+
+#[test]
+fn joined_metrics_have_each_header_once_with_all_its_samples_below() {
+    let pages = ["mail", "a \"b\"\n# HELP c"]
+        .map(|group| Elector::builder(MemoryStore::new(), group).start().expect("good options").metrics());
+    let joined = join_metrics([&pages[0], &pages[1], &pages[0]]);
+    for line in pages.iter().flat_map(|page| page.lines()) {
+        assert_eq!(joined.lines().filter(|it| *it == line).count(), 1, "{line}");
+    }
+    let mut family = "none";
+    for line in joined.lines().filter(|line| !line.starts_with("# HELP")) {
+        match line.strip_prefix("# TYPE ") {
+            Some(header) => family = header.split(' ').next().expect("a name"),
+            None => assert!(line.starts_with(family), "{line} is below {family}"),
+        }
+    }
+    assert_eq!(join_metrics([&pages[0]]), pages[0]);
 }

@@ -1,5 +1,7 @@
 //! Every term has a token greater than all earlier ones, even after a loss of data.
 
+mod writes;
+
 use taskrunner::election::{Event, Reason};
 
 use crate::support::electors::{CAP, MS, Name, builder, demotion, follows, holder, leads, next, term_of};
