@@ -12,13 +12,14 @@ use serde_json::value::RawValue;
 
 use super::client::{Client, to_json};
 use super::error::{Error, ErrorKind};
+use super::leader::closures::ClosureThread;
 use super::leader::term::{CapacityPolicy, Chores};
 use super::model::{
     AnyTask, DeclaredSchedule, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task,
     TasksByName, by_name,
 };
 use super::settings::{Queue, Settings};
-use super::shared::callbacks::{CallbackQueue, Closures, EventCallbacks};
+use super::shared::callbacks::{CallbackQueue, EventCallbacks};
 use super::shared::context::Context;
 use super::shared::timings::SharedReporter;
 use super::shared::wakeups::Wakeups;
@@ -106,9 +107,8 @@ impl Builder {
     /// Dispatches a task again and again, once in the whole group, whichever instances run. The task must be
     /// [added](Self::task) or [declared](Self::declare) here, too, with all its options: only its name counts here.
     ///
-    /// Every instance stores its schedules in Redis, and the leader runs those of all instances. If two of them have the same
-    /// name, that of the instance which was started last counts. A schedule that no instance has declared for a day is
-    /// removed.
+    /// A schedule runs while any live instance declares it. If their definitions differ, that of the instance that
+    /// started last applies. A schedule that none declares keeps its state for a day.
     ///
     /// # Examples
     ///
@@ -306,8 +306,8 @@ impl Builder {
     /// Give either all instances of a group a policy, or none of them: a leader without a policy withdraws an earlier
     /// leader's decision, and each instance runs its own [number](Self::workers) of workers again.
     ///
-    /// The leader waits 5 s for the policy. If it takes longer, the last decision stands until the policy returns, and
-    /// the log and [`on_error`](Self::on_error) get a message.
+    /// The policy runs on its own thread, and the last decision stands until it returns. A call that takes more than
+    /// 5 s is reported to the log and [`on_error`](Self::on_error).
     ///
     /// Defaults to no policy.
     pub fn capacity(mut self, policy: impl Fn(&Load) -> u32 + Send + Sync + 'static) -> Self {
@@ -365,7 +365,9 @@ impl Builder {
         let (stopping, ending) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
         let wakeups = Wakeups::default();
         let (settlements, settlements_received) = bounded(settle::MAX_WAITING);
-        let (closures, closure_calls) = Closures::new(callbacks.clone(), Arc::clone(&stopping));
+        let ((key_thread, run_keys), (policy_thread, run_policy)) =
+            (ClosureThread::new(), ClosureThread::new());
+        let has_policy = self.policy.is_some();
         let identity = Arc::new(OnceLock::new());
         let chores = Chores {
             store: Arc::clone(&store),
@@ -375,7 +377,10 @@ impl Builder {
             ending: Arc::clone(&ending),
             wakeups: wakeups.clone(),
             policy: self.policy.map(Arc::from),
-            closures,
+            policy_thread,
+            key_thread,
+            has_measurement_callback: self.callbacks.measured.is_some()
+                || self.callbacks.long_queue.is_some(),
             identity: Arc::clone(&identity),
         };
         let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&ending));
@@ -430,7 +435,11 @@ impl Builder {
         let callbacks = self.callbacks;
         runner.threads.callbacks.spawn("tr-events", move || callbacks.run(&events))?;
         let ending = Arc::clone(&instance.ending);
-        runner.threads.callbacks.spawn("tr-closures", move || Closures::run(&closure_calls, &ending))?;
+        runner.threads.callbacks.spawn("tr-closures", move || run_keys(&ending))?;
+        if has_policy {
+            let ending = Arc::clone(&instance.ending);
+            runner.threads.callbacks.spawn("tr-policy", move || run_policy(&ending))?;
+        }
         execute::resize_pool(instance, instance.settings.workers)?;
 
         let keepers = &runner.threads.keepers;
@@ -486,6 +495,9 @@ fn declare(
             return Err(Error::options(format!(
                 "there are two schedules {name:?}; name one of them with Schedule::name"
             )));
+        }
+        if let Some(warning) = &schedule.warning {
+            crate::log::warn!("schedule {:?}: {warning}", schedule.name);
         }
         schedules.push(schedule);
     }

@@ -388,6 +388,10 @@ impl TaskRunner {
             returns::delete_consumers(instance, connection, &consumers),
             keeper::report_timings(instance, connection),
             instance.queue.store.record_instance(connection, &instance.id, &instance.host, 0, false),
+            match instance.queue.schedules.is_empty() {
+                true => Ok(()),
+                false => instance.queue.store.withdraw_schedules(connection, &instance.id),
+            },
         ];
         results.into_iter().collect::<Result<(), _>>().inspect(|()| self.warn_of_stranded_retries(connection))
     }

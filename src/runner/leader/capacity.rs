@@ -4,10 +4,13 @@
 //! between the last two steps, the next one uses the same timings again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::closures::{CHECK_EVERY, PendingCalls};
 use super::term::LeaderTerm;
+use crate::clock::Instant;
 use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Load, Measurement, TaskTiming, predicted_wait};
@@ -43,24 +46,26 @@ pub(super) fn measure(
     collected.next += 1;
     let collections = term.fenced.collect_timings(connection, number)?;
     let timings = sum_unused(term, &collections, collected);
-    let backlog = chores.store.read_backlog(connection)?;
-    let instances = chores.store.count_instances(connection)?;
     let sum = timings.values().fold(TaskTiming::default(), TaskTiming::add);
     if sum.count > 0 {
         collected.average = sum.average();
     }
-    let found = Measurement {
-        predicted_wait: predicted_wait(collected.average, backlog.length, instances.workers),
-        timings,
-        length: backlog.length,
-        length_is_estimate: backlog.is_estimate,
-        instances: instances.count,
-        workers: instances.workers,
-    };
-    if chores.settings.long_queue.is_some_and(|threshold| found.predicted_wait > threshold) {
-        chores.callbacks.send(CallbackEvent::LongQueue(found.clone()));
+    if chores.has_measurement_callback {
+        let backlog = chores.store.read_backlog(connection)?;
+        let instances = chores.store.count_instances(connection)?;
+        let found = Measurement {
+            predicted_wait: predicted_wait(collected.average, backlog.length, instances.workers),
+            timings,
+            length: backlog.length,
+            length_is_estimate: backlog.is_estimate,
+            instances: instances.count,
+            workers: instances.workers,
+        };
+        if chores.settings.long_queue.is_some_and(|threshold| found.predicted_wait > threshold) {
+            chores.callbacks.send(CallbackEvent::LongQueue(found.clone()));
+        }
+        chores.callbacks.send(CallbackEvent::Measured(found));
     }
-    chores.callbacks.send(CallbackEvent::Measured(found));
     // From here on the timings are used, even if they cannot be deleted.
     for TimingCollection { token, number, .. } in &collections {
         if *token == term.fenced.token {
@@ -109,40 +114,62 @@ fn sum_unused(
 }
 
 /// What this leader has published.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct PublishedCapacity {
+    /// The call of the policy that has not returned yet.
+    pending: Option<PendingCalls<Result<u32, String>>>,
     sequence: u64,
     /// The workers of the last decision, which can be none. `None` before the first one.
     last: Option<Option<u32>>,
 }
 
 /// Asks the policy for the capacity, and publishes it if it has changed. A leader without a policy withdraws an earlier
-/// leader's decision, once.
+/// leader's decision, once. Returns when to run again.
 pub(super) fn decide(
     term: &LeaderTerm<'_>,
     connection: &mut BoundedConnection,
     average: Duration,
     published: &mut PublishedCapacity,
-) -> Result<(), ChoreError> {
+) -> Result<Instant, ChoreError> {
     let chores = term.chores;
-    let Some(policy) = &chores.policy else { return publish(term, connection, None, published) };
-    let instances = chores.store.count_instances(connection)?;
-    let backlog = chores.store.read_backlog(connection)?;
-    let load = Load {
+    let Some(policy) = &chores.policy else {
+        publish(term, connection, None, published)?;
+        return Ok(Instant::now() + chores.settings.decide_every);
+    };
+    let mut call = if let Some(call) = published.pending.take() {
+        call
+    } else {
+        let (policy, load) = (Arc::clone(policy), read_load(term, connection, average)?);
+        chores.policy_thread.start(iter::once_with(move || caught(|| policy(&load))))
+    };
+    let Some(decided) = call.take().pop() else {
+        if let Some(error) = call.overrun("the capacity policy", "the number of workers does not change") {
+            chores.callbacks.report(error);
+        }
+        published.pending = Some(call);
+        return Ok(Instant::now() + CHECK_EVERY);
+    };
+    let workers = decided
+        .map_err(|panic| Error::new(ErrorKind::Panicked, format!("the capacity policy panicked: {panic}")))?;
+    publish(term, connection, Some(workers), published)?;
+    Ok(Instant::now() + chores.settings.decide_every)
+}
+
+fn read_load(
+    term: &LeaderTerm<'_>,
+    connection: &mut BoundedConnection,
+    average: Duration,
+) -> Result<Load, Error> {
+    let instances = term.chores.store.count_instances(connection)?;
+    let backlog = term.chores.store.read_backlog(connection)?;
+    Ok(Load {
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,
         average,
         instances: instances.count,
         workers: instances.workers,
-        configured: chores.settings.workers,
-    };
-    let policy = Arc::clone(policy);
-    let decided = chores.closures.call("the capacity policy".to_owned(), move || caught(|| policy(&load)));
-    // If the policy does not return in time, the last decision stands.
-    let Some(decided) = decided else { return Ok(()) };
-    let workers = decided
-        .map_err(|panic| Error::new(ErrorKind::Panicked, format!("the capacity policy panicked: {panic}")))?;
-    publish(term, connection, Some(workers), published)
+        configured: term.chores.settings.workers,
+    })
 }
 
 fn publish(

@@ -6,15 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base32::Alphabet::Rfc4648;
-use serde_json::value::RawValue;
-use sha1::{Digest, Sha1};
-
+use super::closures::CHECK_EVERY;
+use super::planner::Planner;
 use super::term::{Chores, LeaderTerm};
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, DelayedMessage, Retried, UniqueLock};
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{BoundedConnection, ChoreError, MoveResult, MoveTarget, PlannedMove, Postponed};
 
@@ -37,8 +34,11 @@ pub(super) const MAX_POSTPONEMENTS: usize = 5;
 const MAX_REMEMBERED: usize = 1000;
 
 /// What the leader remembers between two parts of a pass.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct DelayedScheduler {
+    planner: Planner,
+    /// The pauses between checks for unique keys that are slow to compute.
+    key_pause: Duration,
     /// How many entries at the beginning are skipped, because they stayed before.
     skipped: usize,
     /// When they are looked at again.
@@ -121,22 +121,20 @@ impl DelayedScheduler {
         times: &RunTimes,
     ) -> Result<Instant, ChoreError> {
         let began = Instant::now();
+        // Before the read, which would otherwise return these entries again.
+        let late = self.planner.take_late(term.chores);
+        self.key_pause = (self.key_pause * 2).clamp(CHECK_EVERY, SKIPPED_FOR);
+        if !late.is_empty() {
+            // The entries that were skipped for their keys get their turn.
+            (self.is_midway, self.skipped_until, self.key_pause) = (false, None, CHECK_EVERY);
+            self.move_all(term, connection, late)?;
+        }
         self.begin(began);
         let max_bytes = self.max_bytes();
         let due = term.chores.store.read_due(connection, self.skipped, max_bytes)?;
         let count = due.entries.len();
-        // The closure for a unique key can take seconds, so the term is checked for each entry.
-        let plan = |entry| if term.fenced.remaining().is_zero() { None } else { plan(term.chores, entry) };
-        let (unreadable, readable): (Vec<_>, Vec<_>) =
-            due.entries.into_iter().filter_map(plan).partition(PlannedMove::is_unreadable);
-        let mut left = count - unreadable.len() - readable.len();
-        for moves in chunks(readable, max_bytes) {
-            left += self.move_readable(term, connection, moves)?;
-        }
-        // Last, so that they cannot delay other tasks.
-        for moves in chunks(unreadable, max_bytes) {
-            left += self.move_unreadable(term, connection, &moves)?;
-        }
+        let moves = self.planner.plan_all(term.chores, due.entries);
+        let left = count - moves.len() + self.move_all(term, connection, moves)?;
         if left < count {
             times.add(began.elapsed());
         }
@@ -148,8 +146,32 @@ impl DelayedScheduler {
             Some(next) => next.saturating_add(MARGIN).min(longest),
             None => longest,
         };
+        if self.planner.is_waiting() {
+            return Ok((began + pause.min(self.key_pause)).min(self.retry_at()));
+        }
+        self.key_pause = Duration::ZERO;
         // Counted from before the read, so that no task is late for the time that this took.
         Ok((began + pause).min(self.retry_at()))
+    }
+
+    /// Moves entries to their targets. Returns how many stay.
+    fn move_all(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        moves: Vec<PlannedMove>,
+    ) -> Result<usize, ChoreError> {
+        let (unreadable, readable): (Vec<_>, Vec<_>) =
+            moves.into_iter().partition(PlannedMove::is_unreadable);
+        let mut left = 0;
+        for moves in chunks(readable, self.max_bytes()) {
+            left += self.move_readable(term, connection, moves)?;
+        }
+        // Last, so that they cannot delay other tasks.
+        for moves in chunks(unreadable, self.max_bytes()) {
+            left += self.move_unreadable(term, connection, &moves)?;
+        }
+        Ok(left)
     }
 
     /// Begins a pass, unless one goes on.
@@ -278,39 +300,6 @@ impl DelayedScheduler {
         let too_often = times.into_iter().filter(|(_, times)| *times >= MAX_POSTPONEMENTS);
         too_often.map(|(beginning, _)| beginning.clone()).collect()
     }
-}
-
-/// Decides where to move an entry. `None` if it has to stay, because the closure for its unique key does not return.
-///
-/// The message is built here, since a script on the server would change numbers in the payload.
-pub(super) fn plan(chores: &Chores, entry: Vec<u8>) -> Option<PlannedMove> {
-    let mut retry = String::new();
-    let target = match DelayedMessage::parse(&entry) {
-        Ok(delayed) => {
-            retry = Retried { first_id: &delayed.id, attempts: 0, group: "" }.to_field();
-            plan_task(chores, &delayed.task, delayed.payload, &entry)
-                .unwrap_or_else(|error| Some(MoveTarget::DeadLetters(error.to_string())))?
-        }
-        Err(why) => MoveTarget::DeadLetters(why),
-    };
-    Some(PlannedMove { entry, retry, target })
-}
-
-fn plan_task(
-    chores: &Chores,
-    name: &str,
-    payload: &RawValue,
-    entry: &[u8],
-) -> Result<Option<MoveTarget>, Error> {
-    // A task that is not declared here has the default options.
-    let undeclared = AnyTask::from(name);
-    let task = chores.tasks.get(name).unwrap_or(&undeclared);
-    let Some(lock) = chores.closures.lock(task, payload) else { return Ok(None) };
-    // The value is made from the entry, so that every later attempt recognises the lock.
-    let value = || base32::encode(Rfc4648 { padding: false }, &Sha1::digest(entry));
-    let lock = lock?.map(|(name, lasts)| (UniqueLock { name, value: value() }, lasts));
-    let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
-    Ok(Some(MoveTarget::Stream { message: task.message(named, payload).to_json(), lock }))
 }
 
 /// Divides moves into parts of at most `max_bytes`, or of a single entry.

@@ -24,6 +24,8 @@ const LOG_EVERY: Duration = Duration::from_secs(10 * 60);
 pub(super) struct Migrator {
     /// Whether the last survey found this consumer group, or something to migrate.
     is_relevant: bool,
+    /// Whether the last check found no legacy keys. It had access to them, so there is no need to ask again.
+    was_absent: bool,
     /// What was migrated since the last message about it.
     unlogged: Migrated,
     progress_logged_at: Option<Instant>,
@@ -71,8 +73,14 @@ impl Migrator {
         term: &LeaderTerm<'_>,
         connection: &mut BoundedConnection,
     ) -> Result<Duration, ChoreError> {
-        if !self.is_relevant && !migration.may_access(connection)? {
-            return Ok(CHECK_ABSENT_EVERY);
+        if !self.is_relevant {
+            if !std::mem::take(&mut self.was_absent) && !migration.may_access(connection)? {
+                return Ok(CHECK_ABSENT_EVERY);
+            }
+            self.was_absent = migration.is_absent(connection)?;
+            if self.was_absent {
+                return Ok(CHECK_ABSENT_EVERY);
+            }
         }
         // Operators remove the stream from the ACL once it is drained.
         let survey =

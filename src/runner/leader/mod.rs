@@ -6,9 +6,11 @@
 //! changes nothing, see [`term`].
 
 mod capacity;
+pub(crate) mod closures;
 mod delayed;
 mod migrator;
 mod periodic;
+mod planner;
 mod pruner;
 pub(crate) mod term;
 #[cfg(test)]
@@ -122,8 +124,7 @@ impl TermState<'_> {
             chore(now, |state| state.periodic.run(state.term, state.connection))
                 .woken_by(Topic::SchedulesChanged),
             chore(now, |Self { term, connection, collected, published, .. }| {
-                capacity::decide(term, connection, collected.average, published)?;
-                Ok(Instant::now() + term.chores.settings.decide_every)
+                capacity::decide(term, connection, collected.average, published)
             }),
             chore(now + settings.measure_every, |Self { term, connection, collected, .. }| {
                 capacity::measure(term, connection, collected)?;

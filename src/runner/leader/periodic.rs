@@ -1,16 +1,18 @@
-//! Running the schedules of periodic tasks: those of all instances, whether this one declares them or not.
+//! Runs the schedules that live instances declare, whether this one declares them or not.
 //!
-//! A schedule knows up to when it is done. One script adds the tasks that are due and moves that time on, and does nothing if
-//! the time is another than the leader has read. So each task is added once, whatever becomes of a reply or of the leader.
+//! A schedule records the time up to which it is done. One script adds the tasks that are due and advances that time,
+//! unless it has changed since the leader read it. So each task is added once, even if a reply or the leader is lost.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use super::term::LeaderTerm;
 use crate::clock::Instant;
 use crate::log;
+use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Missed, StoredSchedule, millis};
-use crate::runner::store::{BoundedConnection, ChoreError};
+use crate::runner::store::{BoundedConnection, ChoreError, ScheduleRun, ScheduleStep};
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -22,7 +24,7 @@ const MARGIN: Duration = Duration::from_millis(1);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How many tasks one call adds.
 const MAX_TASKS: usize = 100;
-/// How long a schedule is kept that no instance declares.
+/// How long a retired schedule keeps its state.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long, in ms, a leader removes none: after a long pause of the whole group, instances first have to declare theirs.
 pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
@@ -32,6 +34,16 @@ pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
 pub(super) struct PeriodicScheduler {
     /// The server's time at the leader's first look, in Unix ms. What was due before it was missed.
     pub(super) leads_since: Option<u64>,
+    /// The unique schedules that are running their missed occurrences one by one, by name.
+    pub(super) catching_up: HashMap<String, CatchUp>,
+}
+
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    /// Fixed at the start. Otherwise a task that takes longer than its interval would never catch up.
+    missed_until: u64,
+    /// The pauses between attempts to take the lock.
+    backoff: Backoff,
 }
 
 impl PeriodicScheduler {
@@ -42,62 +54,87 @@ impl PeriodicScheduler {
         connection: &mut BoundedConnection,
     ) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        let (now, schedules) = term.chores.store.read_schedules(connection)?;
+        let (now, schedules) = term.fenced.current_schedules(connection)?;
         let leads_since = *self.leads_since.get_or_insert(now);
-        let mut next = if schedules.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
+        let mut next = Duration::MAX;
         for schedule in &schedules {
-            let is_abandoned = now.saturating_sub(schedule.declared_at) > millis(KEPT_FOR);
-            if is_abandoned && now.saturating_sub(leads_since) > REMOVES_NONE_FOR {
-                remove(term, connection, schedule)?;
-            } else if !schedule.is_paused {
-                let pause = match run_schedule(term, connection, schedule, leads_since, now) {
-                    Ok(due) => due.map_or(LONGEST_PAUSE, |due| match due.saturating_sub(now) {
-                        0 => Duration::ZERO,
-                        ms => Duration::from_millis(ms) + MARGIN,
-                    }),
-                    // It delays no other schedule.
-                    Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
-                        term.chores.callbacks.report(error);
-                        RETRY_AFTER
-                    }
-                    Err(error) => return Err(error),
-                };
-                next = next.min(pause);
+            if schedule.is_retired || schedule.is_paused {
+                self.catching_up.remove(&schedule.name);
+                let is_expired = now.saturating_sub(schedule.declared_at) > millis(KEPT_FOR);
+                if is_expired && now.saturating_sub(leads_since) > REMOVES_NONE_FOR {
+                    remove(term, connection, schedule)?;
+                }
+                continue;
+            }
+            let pause = match self.run_schedule(term, connection, schedule, leads_since, now) {
+                Ok(due) => due.map_or(Duration::MAX, |due| match due.saturating_sub(now) {
+                    0 => Duration::ZERO,
+                    ms => Duration::from_millis(ms) + MARGIN,
+                }),
+                // It delays no other schedule.
+                Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
+                    term.chores.callbacks.report(error);
+                    RETRY_AFTER
+                }
+                Err(error) => return Err(error),
+            };
+            next = next.min(pause);
+        }
+        // The clocks drift apart during a long sleep, so it ends early and is followed by a short one.
+        if next > 2 * LONGEST_PAUSE {
+            next -= LONGEST_PAUSE;
+        }
+        let longest = if schedules.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
+        // Counted from before the read, so that no task is late for the time that this took.
+        Ok(began + next.min(term.chores.store.unless_polled(longest)))
+    }
+
+    /// Adds the tasks of one schedule that are due, or some of them if there are many. Returns when to look at it again.
+    pub(super) fn run_schedule(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        schedule: &StoredSchedule,
+        leads_since: u64,
+        now: u64,
+    ) -> Result<Option<u64>, ChoreError> {
+        let (name, timing, mut task) = (&schedule.name, schedule.timing()?, schedule.task()?);
+        let missed_until = match self.catching_up.get(name) {
+            Some(catch_up) => catch_up.missed_until,
+            None => Missed::until(leads_since.max(schedule.revived_at), now),
+        };
+        // Each run of a unique task has a lock of its own.
+        let most = if task.unique { 1 } else { MAX_TASKS };
+        let (due, done_until) = timing.plan(schedule.missed, schedule.done_until, missed_until, now, most);
+        let next = timing.next_after(done_until);
+        if done_until != schedule.done_until {
+            let was_missed = due.first().is_some_and(|due| *due <= missed_until);
+            let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;
+            let step = ScheduleStep { due, done_until, waits_for_lock };
+            let fresh = CatchUp { missed_until, backoff: Backoff::default() };
+            match term.fenced.run_schedule(connection, schedule, &mut task, step)? {
+                ScheduleRun::Changed => return Ok(Some(now)),
+                ScheduleRun::Locked if waits_for_lock => {
+                    let catch_up = self.catching_up.entry(name.clone()).or_insert(fresh);
+                    return Ok(Some(now + millis(catch_up.backoff.next())));
+                }
+                ScheduleRun::Locked => {
+                    let what = format!(
+                        "the periodic task {:?} of schedule {name:?} was not dispatched: another one with its unique key \
+                         has not ended",
+                        task.task_name,
+                    );
+                    term.chores.callbacks.report(Error::new(ErrorKind::Duplicate, what));
+                }
+                ScheduleRun::Done if waits_for_lock => _ = self.catching_up.insert(name.clone(), fresh),
+                ScheduleRun::Done => {}
             }
         }
-        // Counted from before the read, so that no task is late for the time that this took.
-        Ok(began + next)
+        if next.is_none_or(|next| next > now) {
+            self.catching_up.remove(name);
+        }
+        Ok(next)
     }
-}
-
-/// Adds the tasks of one schedule that are due, or some of them if there are many. Returns when the next one is due.
-pub(super) fn run_schedule(
-    term: &LeaderTerm<'_>,
-    connection: &mut BoundedConnection,
-    schedule: &StoredSchedule,
-    leads_since: u64,
-    now: u64,
-) -> Result<Option<u64>, ChoreError> {
-    let timing = schedule.timing()?;
-    let mut task = schedule.task()?;
-    // Each run of a unique task has a lock of its own.
-    let most = if task.unique { 1 } else { MAX_TASKS };
-    let (due, done_until) =
-        timing.plan(schedule.missed, schedule.done_until, Missed::until(leads_since, now), now, most);
-    if done_until == schedule.done_until {
-        return Ok(timing.next_after(done_until));
-    }
-    let run = term.fenced.run_schedule(connection, schedule, &mut task, due, done_until)?;
-    if run.is_duplicate {
-        let name = &schedule.name;
-        let what = format!(
-            "the periodic task {:?} of schedule {name:?} was not dispatched: another one with its unique key has not ended",
-            task.task_name,
-        );
-        term.chores.callbacks.report(Error::new(ErrorKind::Duplicate, what));
-    }
-    // After a change, the schedule is read again at once.
-    Ok(if run.has_changed { Some(now) } else { timing.next_after(done_until) })
 }
 
 fn remove(
@@ -105,11 +142,10 @@ fn remove(
     connection: &mut BoundedConnection,
     schedule: &StoredSchedule,
 ) -> Result<(), ChoreError> {
-    let (keys, name) = (&term.chores.store.keys, &schedule.name);
+    let (group, name) = (&term.chores.store.keys.group, &schedule.name);
     if term.fenced.remove_schedule(connection, schedule)? {
         log::warn!(
-            "group {:?}: removed the schedule {name:?}, which no instance has declared for a day; its task no longer runs",
-            keys.group
+            "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"
         );
     }
     Ok(())

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use super::closures::ClosureThread;
 use crate::election::{Group, InstanceId};
 use crate::runner::model::{AnyTask, Load, TasksByName};
 use crate::runner::settings::Settings;
-use crate::runner::shared::callbacks::{CallbackQueue, Closures};
+use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{FencedStore, QueueStore};
 use crate::runner::threads::StopSignal;
@@ -22,7 +23,11 @@ pub(crate) struct Chores {
     /// Ends the chores when the task runner stops.
     pub(crate) ending: Arc<StopSignal>,
     pub(crate) policy: Option<Arc<CapacityPolicy>>,
-    pub(crate) closures: Closures,
+    pub(crate) policy_thread: ClosureThread,
+    /// Computes the unique keys of delayed tasks.
+    pub(crate) key_thread: ClosureThread,
+    /// Whether any callback receives measurements. If not, the queue's length is not read.
+    pub(crate) has_measurement_callback: bool,
     /// The election's group and this instance's id. They are set once the elector has started, which needs the chores
     /// before.
     pub(crate) identity: Arc<OnceLock<(Group, InstanceId)>>,

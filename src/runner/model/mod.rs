@@ -28,7 +28,7 @@ pub(crate) use lifecycle::{
 pub(crate) use message::{
     DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,
 };
-pub(crate) use schedule::{DeclaredSchedule, ScheduleTiming, StoredSchedule};
+pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use task::{FailedTaskCallback, NextAttempt, TasksByName, TextError, by_name, default_backoff};
 pub(crate) use time::{due_time, millis};

@@ -147,7 +147,7 @@ impl Schedule {
         if name.is_empty() || name.contains(char::is_control) {
             return Err(refused("a name must not be empty, and have no control characters".to_owned()));
         }
-        let timing = self.checked_timing(now).map_err(refused)?.text.clone();
+        let ScheduleTiming { text: timing, warning, .. } = self.checked_timing(now).map_err(refused)?.clone();
         // Each run takes a lock of its own.
         let lock = task.lock(payload)?;
         let message = task.message(lock.as_ref().map(|(name, _)| (name.as_str(), "")), payload).to_json();
@@ -158,7 +158,7 @@ impl Schedule {
                 message.len()
             )));
         }
-        Ok(DeclaredSchedule { timing, missed: self.missed.as_str(), message, name })
+        Ok(DeclaredSchedule { timing, missed: self.missed.as_str(), message, name, warning })
     }
 }
 
@@ -170,6 +170,8 @@ pub(crate) struct DeclaredSchedule {
     pub(crate) timing: String,
     pub(crate) missed: &'static str,
     pub(crate) message: String,
+    /// To be logged at the start.
+    pub(crate) warning: Option<String>,
 }
 
 impl Missed {
@@ -324,6 +326,10 @@ pub(crate) struct StoredSchedule {
     pub(crate) done_until: u64,
     /// When an instance has declared it last, in Unix ms.
     pub(crate) declared_at: u64,
+    /// No live instance declares it, so it does not run.
+    pub(crate) is_retired: bool,
+    /// When it last came out of retirement, in Unix ms, or 0. Occurrences before that count as missed.
+    pub(crate) revived_at: u64,
     /// The id of the task that it has added last.
     pub(crate) last_id: Option<String>,
     pub(crate) is_paused: bool,
@@ -362,7 +368,8 @@ pub struct ScheduleInfo {
     pub paused: bool,
     /// When it has added its task to the queue last, by the server's clock.
     pub last: Option<SystemTime>,
-    /// When it is due next. `None` if it is paused or will never be due. If that time has passed, the group has no leader.
+    /// When it is due next. `None` if it is paused, no running instance declares it, or it will never be due.
+    /// If that time has passed, the group has no leader.
     pub next: Option<SystemTime>,
 }
 
@@ -380,7 +387,7 @@ impl From<StoredSchedule> for ScheduleInfo {
             missed: stored.missed,
             paused: stored.is_paused,
             last: last.and_then(from_unix_ms),
-            next: next.filter(|_| !stored.is_paused).and_then(from_unix_ms),
+            next: next.filter(|_| !stored.is_paused && !stored.is_retired).and_then(from_unix_ms),
             name: stored.name,
             timing: stored.timing,
         }

@@ -1,22 +1,28 @@
 //! Reading the delayed tasks that are due, and moving them to the stream or the dead letters.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redis::{Value, cmd};
 
 use super::connection::{BoundedConnection, USAGE};
+use super::dispatch::{LOCK_RULES, LockRequest};
 use super::fence::{ChoreError, FencedStore};
-use super::keys::{QueueKeys, unique_lock};
+use super::keys::QueueKeys;
 use super::queue::QueueStore;
 use super::reply::{bytes, list, malformed, text};
-use super::scripts;
+use super::scripts::{self, Script};
 use crate::clock::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, millis};
 
-/// How many entries one call reads.
-pub(crate) const MAX_ENTRIES: usize = 500;
+const APPEND_TASK: &str = include_str!("scripts/append_task.lua");
+const MOVE_DUE: Script = Script(&[APPEND_TASK, LOCK_RULES, include_str!("scripts/leader/move_due.lua")]);
+pub(crate) const ADD_TASKS: Script = Script(&[APPEND_TASK, include_str!("scripts/leader/add_tasks.lua")]);
+
+/// How many entries one call reads. Moving one takes up to eight arguments, and a command must have fewer than 3,000.
+pub(crate) const MAX_ENTRIES: usize = 350;
 
 /// Entries that are due, as many as fit into one call.
 #[derive(Debug, PartialEq)]
@@ -92,6 +98,8 @@ pub(crate) struct LockReport<'a> {
     results: Vec<MoveResult>,
     /// The locks that were free before.
     pub(crate) taken: Vec<&'a UniqueLock>,
+    /// The lock that each message must name, by the position of its entry.
+    named: BTreeMap<usize, UniqueLock>,
     /// Why the first lock was refused.
     error: Option<Error>,
 }
@@ -136,10 +144,10 @@ impl FencedStore<'_> {
         }
         let keys = self.keys();
         let locks = moves.iter().filter_map(PlannedMove::lock);
-        let locks: Vec<_> = locks.map(|(lock, _)| unique_lock(&lock.name)).collect();
+        let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
         // Only the keys that are needed, since the user may lack access to others.
         let all = [&keys.delayed, target_key(keys, moves)].into_iter().chain(&locks).map(String::as_str);
-        let mut eval = self.eval(scripts::MOVE_DUE, &all.collect::<Vec<_>>());
+        let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
         for PlannedMove { entry, retry, target } in moves {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),
@@ -210,8 +218,8 @@ impl FencedStore<'_> {
         // Entries that cannot be removed would be added again and again.
         let check = self.eval(scripts::CHECK_REMOVAL, &[&keys.delayed]);
         self.send(connection, &keys.delayed, &check, || moving(keys, moves))?;
-        let LockReport { mut results, taken, error } = self.take_locks(connection, moves)?;
-        let (ids, add_error) = match self.add_moved(connection, moves, &mut results) {
+        let LockReport { mut results, taken, named, error } = self.take_locks(connection, moves)?;
+        let (ids, add_error) = match self.add_moved(connection, moves, &named, &mut results) {
             Ok(added) => added,
             Err(error) => {
                 // If the tasks may have been added, or the next leader may have added them by now, the locks stay: the
@@ -233,36 +241,33 @@ impl FencedStore<'_> {
         connection: &mut BoundedConnection,
         moves: &'a [PlannedMove],
     ) -> Result<LockReport<'a>, ChoreError> {
-        let mut report =
-            LockReport { results: Vec::with_capacity(moves.len()), taken: Vec::new(), error: None };
+        let mut report = LockReport {
+            results: Vec::with_capacity(moves.len()),
+            taken: Vec::new(),
+            named: BTreeMap::new(),
+            error: None,
+        };
         let mut is_unanswered = false;
         for planned in moves {
             let result = match planned.lock() {
                 None => MoveResult::Moved,
                 Some(_) if is_unanswered => MoveResult::Refused,
                 Some((lock, lasts)) => {
-                    // A lock has no fence, so the call has to end within the term.
-                    let limit = connection.call_limit().min(self.remaining());
-                    if limit.is_zero() {
-                        return Err(ChoreError::NotLeader);
-                    }
-                    let key = unique_lock(&lock.name);
-                    let arguments = [&lock.value, &millis(*lasts).to_string()];
-                    let take = scripts::LOCK_DELAYED.eval_with(&[&key], &arguments);
-                    match connection.send_within(limit, &key, &take).as_ref().map(text) {
-                        Ok(Some("taken")) => {
-                            report.taken.push(lock);
+                    let limit = self.unfenced_limit(connection)?;
+                    match self.lock_request(lock, *lasts).take(connection, limit) {
+                        // If it was not free, it is from an earlier attempt, which may not have added the task.
+                        Ok(Some(taken)) => {
+                            report.taken.extend(taken.was_free.then_some(lock));
+                            report.named.insert(report.results.len(), taken.lock);
                             MoveResult::Moved
                         }
-                        // From an earlier attempt, which may not have added the task.
-                        Ok(Some("own")) => MoveResult::Moved,
-                        Ok(_) => MoveResult::Duplicate,
+                        Ok(None) => MoveResult::Duplicate,
                         Err(error) => {
                             is_unanswered = error.outcome() != Outcome::Refused;
                             let name = &lock.name;
                             let action =
                                 || format!("take the lock {name:?} of a delayed task (this is tried again)");
-                            report.error.get_or_insert_with(|| Error::call(action(), error.clone()));
+                            report.error.get_or_insert_with(|| Error::call(action(), error));
                             MoveResult::Refused
                         }
                     }
@@ -277,14 +282,18 @@ impl FencedStore<'_> {
     /// locks. It recognises those that are not released, or they expire.
     pub(crate) fn release_locks(&self, connection: &mut BoundedConnection, locks: &[&UniqueLock]) {
         let end = Instant::now() + connection.call_limit();
-        for UniqueLock { name, value } in locks {
+        for lock in locks {
             let limit = end.saturating_duration_since(Instant::now()).min(self.remaining());
             if limit.is_zero() {
                 return;
             }
-            let key = unique_lock(name);
-            connection.send_within(limit, &key, &scripts::UNLOCK.eval_with(&[&key], &[value])).ok();
+            self.lock_request(lock, Duration::ZERO).release(connection, limit).ok();
         }
+    }
+
+    pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
+        let keys = self.keys().lock_keys(&lock.name, lock.scope());
+        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
     }
 
     /// Adds the entries whose result is `Moved`, on a cluster. Changes it to `Refused` for those that the server
@@ -293,18 +302,22 @@ impl FencedStore<'_> {
         &self,
         connection: &mut BoundedConnection,
         moves: &[PlannedMove],
+        named: &BTreeMap<usize, UniqueLock>,
         results: &mut [MoveResult],
     ) -> Result<AddReport, ChoreError> {
         let keys = self.keys();
         let target = target_key(keys, moves);
-        let script =
-            if *target == keys.dead_letters { scripts::ADD_DEAD_LETTERS } else { scripts::ADD_TASKS };
+        let script = if *target == keys.dead_letters { scripts::ADD_DEAD_LETTERS } else { ADD_TASKS };
         let mut add = self.eval(script, &[target]);
         let mut added = Vec::with_capacity(moves.len());
-        for (planned, result) in moves.iter().zip(results).filter(|(_, result)| **result == MoveResult::Moved)
+        for ((position, planned), result) in
+            moves.iter().enumerate().zip(results).filter(|(_, result)| **result == MoveResult::Moved)
         {
             match &planned.target {
-                MoveTarget::Stream { message, .. } => add.arg(message).arg(&planned.retry),
+                MoveTarget::Stream { message, .. } => {
+                    let renamed = named.get(&position).map(|lock| lock.put_into(message));
+                    add.arg(renamed.as_deref().unwrap_or(message)).arg(&planned.retry)
+                }
                 MoveTarget::DeadLetters(why) => add.arg(&planned.entry).arg(why),
             };
             added.push(result);

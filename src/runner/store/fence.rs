@@ -30,13 +30,15 @@ impl From<Error> for ChoreError {
 
 /// The leader's operations on a queue, for one term.
 pub(crate) struct FencedStore<'a> {
-    store: &'a QueueStore,
+    pub(super) store: &'a QueueStore,
     leadership: &'a Leadership,
     group: &'a Group,
-    id: &'a InstanceId,
+    pub(super) id: &'a InstanceId,
     pub(crate) token: String,
     /// After the fence has refused the term for the first time: when the term would have ended without another renewal.
     refused_until: Cell<Option<Instant>>,
+    /// When the instance records may be read again, after their cluster node did not answer.
+    pub(super) read_records_at: Cell<Instant>,
 }
 
 impl<'a> FencedStore<'a> {
@@ -47,7 +49,15 @@ impl<'a> FencedStore<'a> {
         id: &'a InstanceId,
     ) -> Self {
         let token = leadership.token().to_string();
-        Self { store, leadership, group, id, token, refused_until: Cell::default() }
+        Self {
+            store,
+            leadership,
+            group,
+            id,
+            token,
+            refused_until: Cell::default(),
+            read_records_at: Cell::new(Instant::now()),
+        }
     }
 
     pub(super) fn keys(&self) -> &'a QueueKeys {
@@ -57,6 +67,13 @@ impl<'a> FencedStore<'a> {
     /// How long the term lasts without another renewal. Zero if it has ended.
     pub(crate) fn remaining(&self) -> Duration {
         self.leadership.remaining()
+    }
+
+    /// The time limit for a call that has no fence, and therefore has to end within the term.
+    pub(super) fn unfenced_limit(&self, connection: &BoundedConnection) -> Result<Duration, ChoreError> {
+        Some(connection.call_limit().min(self.remaining()))
+            .filter(|limit| !limit.is_zero())
+            .ok_or(ChoreError::NotLeader)
     }
 
     /// The command that runs a script on these keys, with the fence in front. The first key decides on the cluster

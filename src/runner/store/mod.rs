@@ -12,6 +12,7 @@ mod connection;
 mod connection_pool;
 mod consumers;
 mod dead_letters;
+mod declarations;
 mod delayed;
 mod dispatch;
 mod fence;
@@ -51,10 +52,11 @@ pub(crate) use queue::QueueStore;
 pub(crate) use reply::{lacks_group, may_lack_group};
 pub(crate) use retention::PruneCursor;
 pub(crate) use retries::{RetryRequest, retries_per_call};
+pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use scripts::fits_script;
 pub(crate) use timings::{ReportedTimes, TimingCollection, TimingField};
 
 #[cfg(test)]
-pub(crate) use delayed::{MAX_ENTRIES, MoveReport};
+pub(crate) use delayed::{ADD_TASKS, MAX_ENTRIES, MoveReport};
 #[cfg(test)]
-pub(crate) use scripts::{ADD_TASKS, COLLECT_TIMINGS, DECLARE_SCHEDULES, DELETE_TIMINGS};
+pub(crate) use scripts::DELETE_TIMINGS;

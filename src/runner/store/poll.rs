@@ -3,6 +3,7 @@
 //! It saves an idle instance from polling for each chore. On a cluster the keys are in several slots, so there each
 //! chore polls for itself.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use redis::Value;
@@ -14,6 +15,7 @@ use super::queue::QueueStore;
 use super::reply::{int, list, malformed, text, texts};
 use super::scripts::{self, Script};
 use super::stats::INSTANCE_LASTS;
+use crate::clock::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::model::millis;
@@ -37,6 +39,9 @@ const FOLLOWER_POLL: Duration = Duration::from_secs(5);
 const CLUSTER_POLL: Duration = Duration::from_secs(10);
 /// How long a chore sleeps if a poll would wake it.
 const UNTIL_WOKEN: Duration = Duration::from_secs(60 * 60);
+
+/// The origin of the local time against which a poll detects jumps of the server's clock.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The instance that polls.
 pub(crate) struct PollRequest<'a> {
@@ -101,6 +106,7 @@ impl QueueStore {
         ]);
         eval.arg(id).arg(format!("{host}\t{}", keys.stream)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
+        eval.arg(millis(ORIGIN.elapsed()));
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.

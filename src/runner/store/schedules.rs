@@ -1,26 +1,42 @@
 //! The schedules of periodic tasks, which share one hash.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use base32::Alphabet::Rfc4648;
 use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
 use super::connection::BoundedConnection;
+use super::dispatch::LOCK_RULES;
 use super::fence::{ChoreError, FencedStore};
-use super::keys::unique_lock;
 use super::queue::QueueStore;
 use super::reply::{int, list, malformed, pairs, text, unsigned};
-use super::scripts;
+use super::scripts::{self, Script};
 use crate::runner::error::Error;
-use crate::runner::model::{DeclaredSchedule, Missed, StoredSchedule, TaskMessage};
+use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
 
-/// What kept a schedule from adding its tasks, if anything.
-pub(crate) struct ScheduleRun {
+const RUN_SCHEDULE: Script = Script(&[
+    include_str!("scripts/append_task.lua"),
+    LOCK_RULES,
+    include_str!("scripts/leader/run_schedule.lua"),
+]);
+
+/// How to advance a schedule. Times are in Unix ms.
+pub(crate) struct ScheduleStep {
+    /// The occurrences to add a task for.
+    pub(crate) due: Vec<u64>,
+    pub(crate) done_until: u64,
+    /// If another task holds the unique lock, the occurrence stays due instead of being skipped.
+    pub(crate) waits_for_lock: bool,
+}
+
+/// The result of a [`ScheduleStep`].
+pub(crate) enum ScheduleRun {
+    Done,
     /// Another task holds the unique lock.
-    pub(crate) is_duplicate: bool,
+    Locked,
     /// The schedule has changed since it was read.
-    pub(crate) has_changed: bool,
+    Changed,
 }
 
 impl QueueStore {
@@ -33,26 +49,6 @@ impl QueueStore {
         let failed = |error| Error::call(format!("read the schedules in {key:?}"), error);
         let reply = connection.send(key, &scripts::READ_SCHEDULES.eval(&[key])).map_err(failed)?;
         parse(reply).ok_or_else(|| failed(malformed()))
-    }
-
-    /// Stores the schedules that an instance declares. `is_first` marks its first declaration since it started.
-    pub(crate) fn declare_schedules(
-        &self,
-        connection: &mut BoundedConnection,
-        schedules: &[DeclaredSchedule],
-        is_first: bool,
-    ) -> Result<(), Error> {
-        let keys = &self.keys;
-        let key = keys.schedules();
-        let mut eval = scripts::DECLARE_SCHEDULES.eval(&[&key]);
-        eval.arg(i32::from(is_first)).arg(keys.schedules_channel());
-        for DeclaredSchedule { name, timing, missed, message } in schedules {
-            eval.arg(name).arg(timing).arg(missed).arg(message);
-        }
-        connection.send(&key, &eval).map_err(|error| {
-            Error::call(format!("declare the schedules of periodic tasks in {key:?}"), error)
-        })?;
-        Ok(())
     }
 
     /// Pauses or resumes a schedule. Returns whether it exists.
@@ -89,50 +85,40 @@ impl FencedStore<'_> {
         connection: &mut BoundedConnection,
         schedule: &StoredSchedule,
         task: &mut TaskMessage<'_>,
-        mut due: Vec<u64>,
-        done_until: u64,
+        ScheduleStep { mut due, done_until, waits_for_lock }: ScheduleStep,
     ) -> Result<ScheduleRun, ChoreError> {
         let StoredSchedule { name, done_until: was_done_until, .. } = schedule;
         let keys = self.keys();
         let schedules = keys.schedules();
         let action = || format!("run the schedule {name:?} in {schedules:?}");
-        // The value is made from the schedule, so that every later attempt recognises the lock.
-        let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
-        task.unique_lock_value = base32::encode(Rfc4648 { padding: false }, &digest).into();
-        let lock = task.lock().map(|lock| (unique_lock(&lock.name), lock.value, task.unique_for * 1000));
-        let mut is_held = false;
-        let mut script_keys = vec![schedules.as_str(), &keys.stream];
-        if let Some((key, value, lasts)) = lock.as_ref().filter(|_| !due.is_empty()) {
-            if self.keys().is_cluster {
-                // It can be on another node, and has no fence, so the call has to end within the term.
-                let limit = connection.call_limit().min(self.remaining());
-                if limit.is_zero() {
-                    return Err(ChoreError::NotLeader);
-                }
-                let take = scripts::LOCK_DELAYED.eval_with(&[key], &[value, &lasts.to_string()]);
-                let taken = connection
-                    .send_within(limit, key, &take)
-                    .map_err(|error| Error::call(action(), error))?;
-                is_held = !matches!(text(&taken), Some("taken" | "own"));
-                if is_held {
-                    due.clear();
+        let lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
+        let (mut lock_keys, mut is_held) = (None, false);
+        if task.unique && !due.is_empty() {
+            // The value is made from the schedule, so that every later attempt recognises the lock.
+            let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
+            let lock = UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest);
+            task.unique_lock_value = lock.value.clone().into();
+            let request = self.lock_request(&lock, lasts);
+            if keys.is_cluster {
+                let limit = self.unfenced_limit(connection)?;
+                match request.take(connection, limit).map_err(|error| Error::call(action(), error))? {
+                    Some(taken) => task.unique_key = taken.lock.name.into(),
+                    None if waits_for_lock => return Ok(ScheduleRun::Locked),
+                    None => (due, is_held) = (Vec::new(), true),
                 }
             } else {
-                script_keys.push(key);
+                lock_keys = Some(request.keys);
             }
         }
-        let mut eval = self.eval(scripts::RUN_SCHEDULE, &script_keys);
+        let all = [&schedules, &keys.stream].into_iter().chain(lock_keys.iter().flatten());
+        let mut eval = self.eval(RUN_SCHEDULE, &all.map(String::as_str).collect::<Vec<_>>());
         eval.arg(name).arg(was_done_until).arg(done_until);
-        match &lock {
-            Some((_, value, lasts)) => eval.arg(task.to_json()).arg(value).arg(lasts),
-            None => eval.arg(&schedule.message).arg("").arg(""),
-        };
-        eval.arg(due);
-        let outcome = self.send(connection, &schedules, &eval, action)?;
-        let outcome = text(&outcome);
-        Ok(ScheduleRun {
-            is_duplicate: is_held || outcome == Some("held"),
-            has_changed: outcome == Some("changed"),
+        eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
+        eval.arg(&*task.unique_lock_value).arg(millis(lasts)).arg(u8::from(waits_for_lock)).arg(due);
+        Ok(match text(&self.send(connection, &schedules, &eval, action)?) {
+            Some("changed") => ScheduleRun::Changed,
+            Some("done") if !is_held => ScheduleRun::Done,
+            _ => ScheduleRun::Locked,
         })
     }
 
@@ -153,7 +139,7 @@ impl FencedStore<'_> {
     }
 }
 
-fn parse(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
+pub(super) fn parse(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
     let [now, fields] = <[Value; 2]>::try_from(list(reply)?).ok()?;
     let mut schedules = BTreeMap::<String, BTreeMap<String, String>>::new();
     for (field, value) in pairs(fields)? {
@@ -170,7 +156,9 @@ fn parse(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
         Some(StoredSchedule {
             name,
             done_until: number(fields.get("done"))?,
-            declared_at: number(fields.get("declared"))?,
+            declared_at: number(fields.get("declared").or(fields.get("retired")))?,
+            is_retired: !fields.contains_key("declared"),
+            revived_at: number(fields.get("revived")).unwrap_or(0),
             missed: missed.unwrap_or_default(),
             is_paused: fields.contains_key("paused"),
             timing: fields.remove("timing")?,

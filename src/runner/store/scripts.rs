@@ -30,7 +30,7 @@ pub(crate) const NEWEST_DEAD_LETTER: Script = Script(&[
     "local time, newest = redis.call('TIME'), redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]\n",
     "return {time[1] * 1000 + math.floor(time[2] / 1000), newest and newest[1]}",
 ]);
-/// The server's time in ms, and all fields of the schedules. The leader uses it, too.
+/// The server's time in ms, and all fields of the schedules.
 pub(crate) const READ_SCHEDULES: Script = Script(&[
     "local time = redis.call('TIME')\n",
     "return {time[1] * 1000 + math.floor(time[2] / 1000), redis.call('HGETALL', KEYS[1])}",
@@ -77,7 +77,6 @@ pub(crate) const NO_FENCE: Script = Script(&["local function leads() return true
 /// that is out of memory lets it finish.
 pub(crate) const NO_FENCE_WITH_WRITE: Script =
     Script(&["local function leads() redis.call('DEL', KEYS[1]) return true end\n"]);
-pub(crate) const MOVE_DUE: Script = script!("leader/move_due");
 pub(crate) const MOVE_RETRIES: Script =
     Script(&[include_str!("scripts/append_task.lua"), include_str!("scripts/leader/move_retries.lua")]);
 pub(crate) const POSTPONE: Script = script!("leader/postpone");
@@ -86,19 +85,12 @@ pub(crate) const DELETE_TIMINGS: Script = script!("leader/delete_timings");
 pub(crate) const PUBLISH_CAPACITY: Script = script!("leader/publish_capacity");
 pub(crate) const DELETE_IDLE_CONSUMERS: Script = script!("leader/delete_idle_consumers");
 pub(crate) const DROP_DEAD_LETTERS: Script = script!("leader/drop_dead_letters");
-pub(crate) const RUN_SCHEDULE: Script = script!("leader/run_schedule");
 pub(crate) const REMOVE_SCHEDULE: Script = script!("leader/remove_schedule");
 
 // The leader in a cluster, where the keys of one move can be on several nodes
 pub(crate) const CHECK_REMOVAL: Script = script!("leader/check_removal");
-pub(crate) const ADD_TASKS: Script = script!("leader/add_tasks");
 pub(crate) const ADD_DEAD_LETTERS: Script = script!("leader/add_dead_letters");
 pub(crate) const REMOVE_DELAYED: Script = script!("leader/remove_delayed");
-/// It has no fence. The DEL of a key that does not exist makes a server that is out of memory accept the lock.
-pub(crate) const LOCK_DELAYED: Script = Script(&[
-    "if redis.call('EXISTS', KEYS[1]) == 0 then redis.call('DEL', KEYS[1]) end\n",
-    include_str!("scripts/lock.lua"),
-]);
 
 impl Script {
     /// The command that runs the script behind a fence, which defines `leads()` and takes the first two keys and

@@ -9,7 +9,7 @@ use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
-use super::reply::{int, list, malformed, text, unsigned};
+use super::reply::{int, list, malformed, text, texts, unsigned};
 use super::scripts;
 use super::stats::parse_metrics_field;
 use crate::runner::error::{Error, ErrorKind};
@@ -17,6 +17,8 @@ use crate::runner::model::{TaskTiming, millis};
 
 /// For how long the server remembers the number of a reporter's last report.
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+/// How many earlier leaders' timings one measurement includes.
+const MAX_INHERITED: usize = 100;
 
 /// One task's part of a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,9 +61,11 @@ impl QueueStore {
         let last_number = beside(metrics, format!("reported:{reporter}"));
         let mut eval = scripts::REPORT_TIMINGS.eval(&[metrics, &last_number]);
         eval.arg(number).arg(millis(REMEMBERED_FOR));
-        for ReportedTimes { task, sum_ms, count } in times {
-            eval.arg(format!("{task}_sum")).arg(sum_ms).arg(format!("{task}_count")).arg(count);
-        }
+        // One argument, however many tasks there are. The amounts are strings, since Lua would round large numbers.
+        let amounts = times.iter().flat_map(|ReportedTimes { task, sum_ms, count }| {
+            [[format!("{task}_sum"), sum_ms.to_string()], [format!("{task}_count"), count.to_string()]]
+        });
+        eval.arg(serde_json::json!(amounts.collect::<Vec<_>>()).to_string());
         let reply = connection.send(metrics, &eval).map_err(|error| Error::call(action(), error))?;
         let refused = list(reply).and_then(|all| all.into_iter().map(refusal).collect::<Option<Vec<_>>>());
         let refused = refused.ok_or_else(|| Error::call(action(), malformed()))?;
@@ -82,14 +86,36 @@ impl FencedStore<'_> {
         connection: &mut BoundedConnection,
         number: u64,
     ) -> Result<Vec<TimingCollection>, ChoreError> {
+        let mut tokens = vec![self.token.clone()];
+        let (collections, others) = self.collect_for(connection, number, &tokens)?;
+        if others.is_empty() {
+            return Ok(collections);
+        }
+        // A script may use only the keys that it is given, so what earlier leaders left needs a second call.
+        tokens.extend(others.into_iter().take(MAX_INHERITED));
+        Ok(self.collect_for(connection, number, &tokens)?.0)
+    }
+
+    /// Returns the collections of these tokens, and the other tokens that have one.
+    fn collect_for(
+        &self,
+        connection: &mut BoundedConnection,
+        number: u64,
+        tokens: &[String],
+    ) -> Result<(Vec<TimingCollection>, Vec<String>), ChoreError> {
         let metrics = &self.keys().metrics;
-        let mut eval = self.eval(scripts::COLLECT_TIMINGS, &[metrics, &beside(metrics, "taken")]);
-        eval.arg(beside(metrics, "")).arg(number);
+        let mut keys = vec![metrics.clone(), beside(metrics, "taken")];
+        keys.extend(tokens.iter().map(|token| beside(metrics, token)));
+        let mut eval =
+            self.eval(scripts::COLLECT_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
         let action = || format!("collect the timings in {metrics:?}");
-        let reply = self.send(connection, metrics, &eval, action)?;
-        let parse = |value| TimingCollection::from_value(self.keys(), value);
-        let collections = list(reply).and_then(|all| all.into_iter().map(parse).collect());
-        collections.ok_or_else(|| Error::call(action(), malformed()).into())
+        let reply = self.send(connection, metrics, eval.arg(number).arg(tokens), action)?;
+        let parsed = list(reply).and_then(|parts| {
+            let [taken, others] = <[Value; 2]>::try_from(parts).ok()?;
+            let parse = |value| TimingCollection::from_value(self.keys(), value);
+            Some((list(taken)?.into_iter().map(parse).collect::<Option<_>>()?, texts(others)))
+        });
+        parsed.ok_or_else(|| Error::call(action(), malformed()).into())
     }
 
     /// Deletes timings that were used, and stores their sum for [`Stats`](crate::runner::Stats).
@@ -103,9 +129,11 @@ impl FencedStore<'_> {
             return Ok(());
         }
         let metrics = &self.keys().metrics;
+        let mut keys = vec![beside(metrics, "taken"), beside(metrics, "last")];
+        keys.extend(collections.iter().map(|collection| beside(metrics, &collection.token)));
         let mut eval =
-            self.eval(scripts::DELETE_TIMINGS, &[&beside(metrics, "taken"), &beside(metrics, "last")]);
-        eval.arg(beside(metrics, "")).arg(sum.sum_ms).arg(sum.count);
+            self.eval(scripts::DELETE_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+        eval.arg(sum.sum_ms).arg(sum.count);
         collections.iter().for_each(|collection| _ = eval.arg(&collection.token).arg(collection.number));
         let action = || format!("delete the timings that were collected from {metrics:?}");
         self.send(connection, metrics, &eval, action).map(drop)

@@ -9,6 +9,7 @@ use crossbeam_channel::never;
 use super::execute::resize_pool;
 use super::heartbeat::{heartbeat_pause, send_heartbeats};
 use super::instance::Instance;
+use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
 use super::poll::PollState;
 use crate::clock::Instant;
@@ -38,6 +39,7 @@ struct Keeper<'a> {
     applied: Option<CapacityDecision>,
     /// Whether the schedules were declared since the start.
     has_declared: bool,
+    leader_check: LeaderCheck,
 }
 
 /// Runs the periodic chores until `ending` is set. `capacity_changed` announces a decision of the leader, and
@@ -60,12 +62,19 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
             Ok(Instant::now() + REPORT_TIMINGS_EVERY)
         }),
         chore(now, |keeper| Ok(Instant::now() + warn_of_go_leader(keeper.instance))),
+        chore(now, |keeper| Ok(keeper.leader_check.run(keeper.instance, keeper.connection)?)),
         chore(now, |keeper| Ok(end_overdue_tasks(keeper.instance)?)),
     ];
     let Instance { wakeups, callbacks, ending, .. } = &**instance;
     let mut chores = ChoreLoop { chores, wakeups, callbacks, ending };
-    let mut keeper =
-        Keeper { instance, connection, poll: PollState::default(), applied: None, has_declared: false };
+    let mut keeper = Keeper {
+        instance,
+        connection,
+        poll: PollState::default(),
+        applied: None,
+        has_declared: false,
+        leader_check: LeaderCheck::default(),
+    };
     let mut events = instance.elector.events();
     loop {
         match chores.wait(&events) {
@@ -128,7 +137,12 @@ impl Keeper<'_> {
         if instance.queue.schedules.is_empty() {
             return Ok(Instant::NEVER);
         }
-        instance.queue.store.declare_schedules(connection, &instance.queue.schedules, !*has_declared)?;
+        instance.queue.store.declare_schedules(
+            connection,
+            &instance.id,
+            &instance.queue.schedules,
+            !*has_declared,
+        )?;
         *has_declared = true;
         Ok(Instant::now() + DECLARE_EVERY)
     }

@@ -15,6 +15,7 @@ pub(crate) mod handler;
 mod heartbeat;
 pub(crate) mod instance;
 pub(crate) mod keeper;
+mod leader_check;
 pub(crate) mod listen;
 mod overdue;
 mod poll;

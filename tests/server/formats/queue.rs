@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, unbounded};
-use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
+use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
 use super::fixture::Loaded;
 use super::{CAP, Fixture, HOUR};
@@ -134,7 +134,7 @@ impl Instance {
         let recent = SystemTime::now() - Duration::from_secs(60);
         let report = move |context: &Context, payload: String| {
             // A new hour may begin during the test. Only the run that was missed counts.
-            if payload.ends_with("hourly") && context.due().is_some_and(|due| due > recent) {
+            if context.due().is_some_and(|due| due > recent) {
                 return Ok(());
             }
             let label = payload.replace(group, context.task());
@@ -144,6 +144,9 @@ impl Instance {
         let plain = ["mail", "fax", "letter", "report"].map(Task::new);
         for task in plain.into_iter().chain(["invoice", "refund"].map(unique)) {
             builder = builder.task(task, report.clone());
+        }
+        for name in ["hourly", "paused"] {
+            builder = builder.periodic("mail", &format!("{group} {name}"), Schedule::every(HOUR).name(name));
         }
         Self { runner: builder.start().expect("valid options"), runs }
     }

@@ -1,5 +1,7 @@
 //! The leader's chores are done, or another instance gets to do them.
 
+mod scripts;
+
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::bounded;
@@ -9,6 +11,7 @@ use taskrunner::runner::{ErrorKind, Load, Task};
 
 use super::{Bench, CAP, noting};
 use crate::support::electors::{builder, demotion, follows, leads, next};
+use crate::support::warnings::warnings;
 use crate::support::{eventually, in_own_process};
 
 #[test]
@@ -63,12 +66,15 @@ fn a_capacity_policy_that_hangs_holds_up_no_delayed_task() {
         hanging.recv().expect_err("nothing is sent");
         3
     };
-    let builder = bench.builder().workers(1).max_workers(5).task("note", note).capacity(policy);
+    // The closure for its key must not wait for the policy either.
+    let task = Task::new("note").unique_by(CAP, u32::to_string);
+    let builder = bench.builder().workers(1).max_workers(5).task(task, note).capacity(policy);
     let builder = builder.decide_every(Duration::from_millis(20));
     let runner = builder.start().expect("it starts");
     of_asked.recv_timeout(CAP).expect("the leader asks");
     runner.dispatch_at("note", &1, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
+    assert_eq!(bench.told(ErrorKind::Overrun), [""; 0], "the leader waited for the policy");
     bench.tells(ErrorKind::Overrun, "capacity policy");
     drop(go_on);
     eventually(CAP, || match runner.activity().workers {
@@ -91,8 +97,48 @@ fn a_unique_key_that_hangs_holds_up_only_the_delayed_tasks_that_need_one() {
     runner.dispatch_at("unique", &1, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     runner.dispatch_at("note", &2, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((2, 1)));
+    assert_eq!(bench.told(ErrorKind::Overrun), [""; 0], "the leader waited for the key");
     bench.tells(ErrorKind::Overrun, "unique key");
     assert!(noted_unique.is_empty(), "its key is not known");
     drop(go_on);
     assert_eq!(noted_unique.recv_timeout(CAP), Ok((1, 1)));
+}
+
+#[test]
+fn a_backlog_with_slow_unique_keys_is_moved_exactly_once() {
+    const TASKS: u32 = 800;
+    let bench = Bench::new("slow-keys");
+    let script = r#"for i = 1, ARGV[1] do redis.call('ZADD', KEYS[1], i, '{"task":"note","payload":' .. i .. '}') end"#;
+    let delayed = format!("taskrunner:{}:delayed_tasks", bench.group);
+    bench.server.command(&["EVAL", script, "1", &delayed, &TASKS.to_string()]);
+    let task = Task::new("note").unique_by(CAP, |number: &u32| {
+        std::thread::sleep(Duration::from_micros(200));
+        number.to_string()
+    });
+    let (note, noted) = noting::<u32>();
+    let _runner =
+        bench.builder().queue(bench.queue().reclaim_delay(CAP)).task(task, note).start().expect("it starts");
+    let mut found: Vec<_> = (0..TASKS).map(|_| noted.recv_timeout(CAP).expect("a run").0).collect();
+    found.sort_unstable();
+    assert!(found.into_iter().eq(1..=TASKS));
+    assert_eq!(bench.told(ErrorKind::Duplicate), [""; 0]);
+}
+
+#[test]
+fn a_runner_warns_if_a_plain_elector_leads_its_group_but_not_if_a_runner_does() {
+    in_own_process(|| {
+        let (warnings, healthy, taken) = (warnings(), Bench::new("healthy"), Bench::new("taken"));
+        let leader = healthy.builder().start().expect("it starts");
+        leads(leader.elector());
+        let follower = healthy.builder().start().expect("it starts");
+        follows(follower.elector());
+        let plain = builder(&taken.server.url(), &taken.group).start().expect("it starts");
+        leads(&plain);
+        let _runner = taken.builder().start().expect("it starts");
+        let first = eventually(CAP, || {
+            let found = warnings.lock().expect("no panic").clone();
+            found.iter().find(|line| line.contains("plain elector")).cloned().ok_or(found)
+        });
+        assert!(first.contains(&taken.group) && first.contains("periodic tasks are not running"), "{first}");
+    });
 }

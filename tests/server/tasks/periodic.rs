@@ -1,5 +1,7 @@
 //! Periodic tasks: each time runs once in the group, whoever leads, and people can look and step in.
 
+mod deploys;
+
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -36,7 +38,7 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
     // It leads, and knows the task but not the schedule.
     let leader = builder.start().expect("it starts");
     leader.elector().wait_for_leadership(CAP).expect("nobody else is there");
-    let others: Vec<_> = (0..2)
+    let mut others: Vec<_> = (0..2)
         .map(|_| {
             let builder = bench.builder().declare("tick").periodic("tick", &(), Schedule::every(TICK));
             builder.start().expect("it starts")
@@ -44,13 +46,16 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
         .collect();
     let next = || dues.recv_timeout(CAP).expect("a run").expect("a time");
     let mut found: Vec<_> = (0..20).map(|_| next()).collect();
-    // They are gone, and their schedule stays.
-    drop(others);
+    // One instance that declares it is enough.
+    drop(others.pop());
     found.extend((0..20).map(|_| next()));
+    drop(others);
     // What the others fetched and returned comes a little later.
+    bench.is_emptied();
+    found.extend(dues.try_iter().flatten());
     found.sort_unstable();
     let interval = u64::try_from(TICK.as_millis()).expect("ms");
-    assert!(found[..30].windows(2).all(|pair| pair[1] - pair[0] == interval), "{found:?}");
+    assert!(found.windows(2).all(|pair| pair[1] - pair[0] == interval), "{found:?}");
 }
 
 #[test]
@@ -186,5 +191,16 @@ fn under_a_go_leader_a_warning_says_that_no_periodic_task_runs() {
         });
         assert!(dues.is_empty());
         runner.stop(CAP).expect("it stops");
+    });
+}
+
+#[test]
+fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
+    in_own_process(|| {
+        let (warnings, bench) = (warnings(), Bench::new("dialect"));
+        let builder = noting_due(&bench).0.periodic("tick", &(), Schedule::cron("0 3 */1 * MON", "UTC"));
+        let _runner = builder.start().expect("it starts");
+        let found = warnings.lock().expect("no panic").join("\n");
+        assert!(found.contains("schedule \"tick\"") && found.contains("\"+MON\""), "{found}");
     });
 }

@@ -85,6 +85,15 @@ impl Migration<'_> {
         self.read(connection, &self.own.stream, &MAY_ACCESS.eval_with(&[&self.own.stream], &keys))
     }
 
+    /// Whether a single command shows that no legacy key exists. On a cluster, only a survey can tell.
+    pub(crate) fn is_absent(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let mut exists = cmd("EXISTS");
+        for part in [&self.tasks, &self.retries, &self.dead_letters] {
+            exists.arg(&part.source).arg(&part.outbox);
+        }
+        Ok(!self.is_cluster && self.read::<u64>(connection, &self.tasks.source, &exists)? == 0)
+    }
+
     pub(crate) fn survey(&self, connection: &mut BoundedConnection) -> Result<Survey, Error> {
         type Tasks = (bool, u64, u64, u64, u64, Vec<String>, Vec<String>);
         let (Self { tasks, retries, dead_letters, .. }, group) = (self, &self.own.group);

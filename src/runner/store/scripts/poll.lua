@@ -2,7 +2,7 @@
 -- chore reports the error.
 -- KEYS: instances, the record for Go, stream, retries, delayed tasks, capacity, schedules.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
--- follower), whether to check the schedules (1 or 0).
+-- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity
 -- and of the schedules; and the stream's other groups.
 record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
@@ -27,6 +27,8 @@ if ARGV[7] == '1' then
     local seen = tonumber(string.match(instances[i + 1], '^%d+') or 0)
     if math.abs(now - seen) <= tonumber(ARGV[4]) then all[#all + 1] = instances[i] end
   end
+  -- The leader sleeps by its own clock, so it has to look again if the server's jumps.
+  if #all > 0 then all[#all + 1] = math.floor((now - ARGV[8]) / 10000) end
   schedules = digest(all)
 end
 return {

@@ -6,6 +6,7 @@ if not leads() then return redis.status_reply('NOTLEADER') end
 local ids = {}
 -- If the server refuses any, it refuses the first one, and nothing has been added.
 for i = 3, #ARGV, 2 do
-  ids[#ids + 1] = redis.call('XADD', KEYS[3], '*', 'payload', ARGV[i], 'retry', ARGV[i + 1])
+  ids[#ids + 1] = append_task(KEYS[3], {'payload', ARGV[i]}, ARGV[i + 1])
+  if type(ids[#ids]) == 'table' then return ids[#ids] end
 end
 return ids

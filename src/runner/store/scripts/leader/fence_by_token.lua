@@ -3,10 +3,10 @@
 -- KEYS: that key, twice.
 -- ARGV: id, token. The script behind it has its own keys and arguments from KEYS[3] and ARGV[3] on.
 local function leads()
-  -- No key has this name. After a script's first write, a server that is out of memory lets it finish.
-  redis.call('DEL', KEYS[1] .. ':none')
   local mark = redis.call('GET', KEYS[1])
   if mark and tonumber(mark) > tonumber(ARGV[2]) then return false end
-  if mark ~= ARGV[2] then redis.call('SET', KEYS[1], ARGV[2]) end
+  -- A server that is out of memory accepts DEL, and after a script's first write it lets the script finish.
+  redis.call('DEL', KEYS[1])
+  redis.call('SET', KEYS[1], ARGV[2])
   return true
 end

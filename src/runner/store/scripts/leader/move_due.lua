@@ -1,6 +1,6 @@
 -- Moves delayed tasks that are still there to a stream.
--- KEYS[3..]: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), then the lock of each
--- unique task.
+-- KEYS[3..]: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), then both keys of
+-- the lock of each unique task.
 -- ARGV[3..], six for each task: 'plain', 'unique' or 'dead'; the entry; its message, or what is wrong with it; the field
 -- `retry`, which has its id; the value of its lock, and for how many ms it lasts.
 -- Returns for each task 'moved'; 'held' if another task holds the lock, in which case the entry is dropped; 'gone' if
@@ -21,21 +21,25 @@ redis.call('ZREM', KEYS[3], none)
 
 local function add(kind, member, message, retry)
   if kind == 'dead' then return redis.pcall('XADD', KEYS[4], '*', 'delayed', member, 'format', 2, 'error', message) end
-  return redis.pcall('XADD', KEYS[4], '*', 'payload', message, 'retry', retry)
+  return append_task(KEYS[4], {'payload', message}, retry)
 end
 
 local outcomes, next_lock = {}, 5
 for i = 3, #ARGV, 6 do
-  local kind, member, lock = ARGV[i], ARGV[i + 1], nil
-  if kind == 'unique' then lock, next_lock = KEYS[next_lock], next_lock + 1 end
+  local kind, member, message, lock, is_own = ARGV[i], ARGV[i + 1], ARGV[i + 2], nil, false
+  if kind == 'unique' then
+    lock, is_own = choose_lock(KEYS[next_lock], KEYS[next_lock + 1], ARGV[i + 4])
+    if lock == KEYS[next_lock + 1] then message = with_lock(message, lock) end
+    next_lock = next_lock + 2
+  end
   local outcome = 'gone'
   if redis.call('ZSCORE', KEYS[3], member) then
-    if lock and redis.call('TYPE', lock).ok ~= 'none' then
+    if kind == 'unique' and (is_own or not lock) then
       outcome = 'held'
     else
       -- Sets nothing, since there is no such lock. It only shows whether the server would refuse it.
       local added = lock and redis.pcall('SET', lock, ARGV[i + 4], 'XX', 'PX', ARGV[i + 5])
-      if type(added) ~= 'table' then added = add(kind, member, ARGV[i + 2], ARGV[i + 3]) end
+      if type(added) ~= 'table' then added = add(kind, member, message, ARGV[i + 3]) end
       if type(added) == 'table' then
         outcome = added
       else

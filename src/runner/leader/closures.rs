@@ -1,0 +1,106 @@
+//! Runs the user's closures on threads of their own, so that a slow one delays no chore.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
+
+use crate::clock::Instant;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::threads::StopSignal;
+
+/// How long a chore waits for new calls. Most closures return well within it, which keeps delayed tasks in order.
+const FIRST_WAIT: Duration = Duration::from_millis(10);
+/// How often a chore checks for results after that.
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// How long a call can take before it is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A handle to one such thread.
+pub(crate) struct ClosureThread {
+    jobs: Sender<Job>,
+    pub(super) first_wait: Duration,
+}
+
+impl ClosureThread {
+    /// Also returns the thread's body, which runs until the signal is set or the handle is dropped.
+    pub(crate) fn new() -> (Self, impl FnOnce(&StopSignal) + Send) {
+        let (jobs, received) = bounded::<Job>(1);
+        let body = move |ending: &StopSignal| loop {
+            select! {
+                recv(received) -> job => match job {
+                    Ok(job) => job(),
+                    Err(_) => return,
+                },
+                recv(ending.receiver()) -> _ => return,
+            }
+        };
+        (Self { jobs, first_wait: FIRST_WAIT }, body)
+    }
+
+    /// Evaluates a lazy iterator on the thread. It must catch the panics of user code.
+    pub(super) fn start<T: Send + 'static>(
+        &self,
+        mut calls: impl ExactSizeIterator<Item = T> + Send + 'static,
+    ) -> PendingCalls<T> {
+        let ((sender, results), left, now) = (unbounded(), calls.len(), Instant::now());
+        let job: Job = Box::new(move || _ = calls.try_for_each(|result| sender.send(result)));
+        PendingCalls {
+            unsent: Some((self.jobs.clone(), job)),
+            results,
+            left,
+            wait_until: now + self.first_wait,
+            report_at: now + REPORT_AFTER,
+        }
+    }
+}
+
+/// Calls whose results a chore is waiting for. Dropping it cancels those after the current one.
+pub(super) struct PendingCalls<T> {
+    /// The job, until the thread has room for it: a closure from an earlier term may still be running.
+    unsent: Option<(Sender<Job>, Job)>,
+    results: Receiver<T>,
+    left: usize,
+    wait_until: Instant,
+    report_at: Instant,
+}
+
+impl<T> PendingCalls<T> {
+    /// Takes the results that have arrived, in order. It blocks only briefly after the start.
+    pub(super) fn take(&mut self) -> Vec<T> {
+        if let Some((jobs, job)) = self.unsent.take() {
+            self.unsent = jobs.try_send(job).err().map(|refused| (jobs, refused.into_inner()));
+        }
+        let mut results = Vec::new();
+        while self.left > 0 {
+            match self.results.recv_timeout(self.wait_until.saturating_duration_since(Instant::now())) {
+                Ok(result) => {
+                    results.push(result);
+                    self.left -= 1;
+                    self.report_at = Instant::now() + REPORT_AFTER;
+                }
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => self.left = 0,
+            }
+        }
+        results
+    }
+
+    /// How many results have not been taken.
+    pub(super) fn left(&self) -> usize {
+        self.left
+    }
+
+    /// An error to report, once a minute, if the current call is taking too long.
+    pub(super) fn overrun(&mut self, closure: &str, consequence: &str) -> Option<Error> {
+        let now = Instant::now();
+        (self.report_at <= now).then(|| {
+            self.report_at = now + REPORT_EVERY;
+            let what =
+                format!("{closure} has not returned within {REPORT_AFTER:?}; until it does, {consequence}");
+            Error::new(ErrorKind::Overrun, what)
+        })
+    }
+}

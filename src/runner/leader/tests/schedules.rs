@@ -1,0 +1,229 @@
+//! Declaring and running schedules.
+
+use super::*;
+
+const SCHEDULES: &str = "tests:queue:schedules:group";
+const DECLARATIONS: &str = "tests:queue:declarations:group";
+const INSTANCES: &str = "taskrunner:group:instances";
+
+/// The server's time, in Unix ms.
+fn server_ms(server: &Server) -> u64 {
+    let time = server.command(&["TIME"]);
+    let [seconds, micros] = [0, 1].map(|at| time.list()[at].text().parse::<u64>().expect("a number"));
+    seconds * 1000 + micros / 1000
+}
+
+/// Declares a schedule of this task, as a live instance named after the task does when it starts, or later.
+fn declare(server: &Server, timing: &str, task: &str, is_start: bool) {
+    declare_in(server, false, timing, task, is_start);
+}
+
+fn declare_in(server: &Server, is_cluster: bool, timing: &str, task: &str, is_start: bool) {
+    let message = format!(r#"{{"task_name":"{task}","payload":1}}"#);
+    let schedule = DeclaredSchedule {
+        name: "name".into(),
+        timing: timing.into(),
+        missed: "all",
+        message,
+        warning: None,
+    };
+    let store = open(&server.url()).with_cluster_rules(is_cluster);
+    let mut connection = store.connection(&Arc::default(), CAP);
+    record(server, task, server_ms(server));
+    // Starts are ordered by the millisecond.
+    thread::sleep(Duration::from_millis(2));
+    store.declare_schedules(&mut connection, task, &[schedule], is_start).expect("an answer");
+}
+
+fn record(server: &Server, id: &str, at: u64) {
+    server.command(&["HSET", INSTANCES, id, &format!("{at} 1 host\t{STREAM}")]);
+}
+
+/// Makes it look as if the instance had been killed this long ago.
+fn kill(server: &Server, id: &str, ago: Duration) {
+    let (field, at) = (format!("instance:{id}"), server_ms(server) - millis(ago));
+    let declaration = server.command(&["HGET", DECLARATIONS, &field]);
+    let parts: Vec<_> = declaration.text().split(' ').collect();
+    server.command(&["HSET", DECLARATIONS, &field, &format!("{} {at} {}", parts[0], parts[2])]);
+    record(server, id, at);
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_later() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    let mut timing = || {
+        let (_, schedules) =
+            leader.with(|term, connection| term.fenced.current_schedules(connection)).expect("an answer");
+        assert!(!schedules[0].is_retired);
+        schedules[0].timing.clone()
+    };
+    declare(&server, "every 10s", "stable", true);
+    let fields = server.command(&["HLEN", DECLARATIONS]);
+    declare(&server, "every 1d", "canary", true);
+    kill(&server, "canary", Duration::from_secs(16));
+    assert_eq!(timing(), "every 10s");
+    record(&server, "canary", server_ms(&server));
+    assert_eq!(timing(), "every 1d", "it was only cut off");
+    kill(&server, "canary", Duration::from_secs(11 * 60));
+    assert_eq!(timing(), "every 10s");
+    assert_eq!(server.command(&["HLEN", DECLARATIONS]), fields);
+    kill(&server, "stable", Duration::from_secs(30));
+    server.command(&["SET", INSTANCES, "of the wrong type"]);
+    assert_eq!(timing(), "every 10s", "without records, a recent declaration counts");
+}
+
+fn field_of_schedule(server: &Server, field: &str) -> String {
+    server.command(&["HGET", SCHEDULES, &format!("{field}:name")]).text().to_owned()
+}
+
+/// The times of the periodic tasks in the stream, in the order in which they were added.
+fn dues(server: &Server) -> Vec<u64> {
+    let entries = server.command(&["XRANGE", STREAM, "-", "+"]);
+    let due = |entry: &Reply| {
+        let fields = entry.list()[1].list();
+        assert_eq!(fields[2].text(), "due");
+        fields[3].text().parse().expect("a number")
+    };
+    entries.list().iter().map(due).collect()
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn thousands_of_missed_times_are_each_added_once_though_two_instances_believe_that_they_lead() {
+    let server = Server::start();
+    for is_cluster in [false, true] {
+        // The key of a cluster has other braces.
+        let key = if is_cluster { "{tests:queue}:schedules:group" } else { SCHEDULES };
+        let done = server_ms(&server) / 10_000 * 10_000 - 20_000_000;
+        server.command(&["DEL", STREAM, SCHEDULES]);
+        declare_in(&server, is_cluster, "every 10s", "plain", true);
+        server.command(&["HSET", key, "done:name", &done.to_string()]);
+        let mut leaders = [Leader::new(&server).holds(&server), Leader::new(&server).holds(&server)];
+        let mut schedulers = [PeriodicScheduler::default(), PeriodicScheduler::default()];
+        let (mut refused, mut calls) = (0, 0);
+        // Each adds at most 100 in a call, so that it never keeps the server busy for long.
+        while server.command(&["XLEN", STREAM]).int() < 2000 {
+            for (leader, scheduler) in leaders.iter_mut().zip(&mut schedulers) {
+                let before = server.command(&["XLEN", STREAM]).int();
+                let outcome =
+                    leader.with_term(is_cluster, |term, connection| scheduler.run(term, connection));
+                let added = server.command(&["XLEN", STREAM]).int() - before;
+                assert!(added <= 100, "{added}");
+                refused += i32::from(answered(outcome).expect("an answer").is_none());
+                calls += 1;
+            }
+            assert!(calls < 100, "{calls} calls");
+        }
+        assert!(refused > 0, "only one of them leads");
+        let expected: Vec<_> = (1..=2000).map(|number| done + number * 10_000).collect();
+        assert_eq!(dues(&server)[..2000], expected);
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    declare(&server, "every 10s", "plain", true);
+    let done = server_ms(&server) - 20_000;
+    server.command(&["HSET", SCHEDULES, "done:name", &done.to_string()]);
+    let (_, schedules) = leader.chores.store.read_schedules(&mut leader.connection).expect("an answer");
+    for _ in 0..2 {
+        // The same, with what was read before the first call.
+        let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
+            PeriodicScheduler::default().run_schedule(term, connection, &schedules[0], 0, done + 20_000)
+        };
+        leader.with(run).expect("an answer");
+        assert_eq!(dues(&server).len(), 2);
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn during_a_deploy_the_schedule_of_the_instance_that_started_last_counts() {
+    let server = Server::start();
+    let timing = || field_of_schedule(&server, "timing");
+    declare(&server, "every 10s", "old", true);
+    server.command(&["HSET", SCHEDULES, "done:name", "1000"]);
+    // A restart, and another payload, do not change what was missed.
+    declare(&server, "every 10s", "newer", true);
+    assert_eq!(field_of_schedule(&server, "done"), "1000");
+    assert!(field_of_schedule(&server, "message").contains("newer"));
+    declare(&server, "0 3 * * * UTC", "newer", true);
+    assert_ne!(field_of_schedule(&server, "done"), "1000", "another timing begins now");
+    server.command(&["HSET", SCHEDULES, "declared:name", "1000"]);
+    declare(&server, "every 10s", "old", false);
+    assert_eq!(timing(), "0 3 * * * UTC", "an old instance that still runs has undone it");
+    assert_ne!(field_of_schedule(&server, "declared"), "1000");
+    // But if Redis has lost the schedule, it is there again.
+    server.command(&["DEL", SCHEDULES, DECLARATIONS]);
+    declare(&server, "every 10s", "old", false);
+    assert_eq!(timing(), "every 10s");
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    let now = server_ms(&server);
+    let mut run = |leads_for| {
+        let mut scheduler = PeriodicScheduler { leads_since: Some(now - leads_for), ..Default::default() };
+        leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
+        (server.command(&["HLEN", SCHEDULES]).int() > 0, server.command(&["XLEN", STREAM]).int())
+    };
+    declare(&server, "every 10s", "plain", true);
+    kill(&server, "plain", CAP);
+    server.command(&["HSET", SCHEDULES, "done:name", "1000"]);
+    assert_eq!(run(0), (true, 0));
+    let retire = |ago: Duration| {
+        server.command(&["HSET", SCHEDULES, "retired:name", &(now - millis(ago)).to_string()])
+    };
+    retire(periodic::KEPT_FOR - CAP);
+    assert_eq!(run(periodic::REMOVES_NONE_FOR + 1), (true, 0));
+    retire(periodic::KEPT_FOR + CAP);
+    assert_eq!(run(0), (true, 0), "its instance may just be starting, too");
+    assert_eq!(run(periodic::REMOVES_NONE_FOR + 1), (false, 0));
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_is_told() {
+    let server = Server::start();
+    for is_cluster in [false, true] {
+        let key = if is_cluster { "{tests:queue}:schedules:group" } else { SCHEDULES };
+        server.command(&["FLUSHALL"]);
+        let mut leader = Leader::new(&server).holds(&server);
+        let message =
+            r#"{"unique":true,"unique_for":60,"unique_key":"unique:a","task_name":"unique","payload":"a"}"#;
+        let now = server_ms(&server).to_string();
+        server.command(&["HSET", INSTANCES, "released", &format!("{now} 1 host")]);
+        let fields =
+            ["timing:name", "every 10s", "message:name", message, "declared:name", &now, "done:name"];
+        let mut run = || {
+            server.command(&[&["HSET", key], &fields[..], &["1000"]].concat());
+            let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
+                PeriodicScheduler::default().run(term, connection)
+            };
+            leader.with_term(is_cluster, run).expect("it leads");
+            let told = leader.events.try_iter().map(|event| match event {
+                CallbackEvent::Error(error) => error.kind(),
+                other => panic!("{other:?}"),
+            });
+            (server.command(&["XLEN", STREAM]).int(), told.collect::<Vec<_>>())
+        };
+        assert_eq!(run(), (1, vec![]));
+        let lock = server.command(&["GET", "taskrunner:unique:unique:a"]).text().to_owned();
+        let entry =
+            server.command(&["XRANGE", STREAM, "-", "+"]).list()[0].list()[1].list()[1].text().to_owned();
+        assert!(!lock.is_empty() && entry.contains(&format!(r#""unique_lock_value":"{lock}""#)), "{entry}");
+        // Another run, whose time is later than that of the first.
+        server.command(&["SET", "taskrunner:unique:unique:a", "of another"]);
+        assert_eq!(run(), (1, vec![ErrorKind::Duplicate]));
+        server.command(&["DEL", "taskrunner:unique:unique:a"]);
+        assert_eq!(run(), (2, vec![]));
+    }
+}

@@ -1,0 +1,151 @@
+//! Some hosted servers refuse keys that a script has not declared, and commands with thousands of arguments.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use std::{fs, io, iter, thread};
+
+use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
+
+use crate::support::cluster::join;
+use crate::support::{Reply, Server, eventually};
+use crate::tasks::{CAP, RECLAIM};
+
+const END: &str = "the workload has ended";
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+#[test]
+fn on_a_server_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
+    let server = Server::start();
+    check_commands(&server, &server.url());
+}
+
+#[test]
+fn on_a_cluster_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
+    let server = Server::with(&["--cluster-enabled", "yes"]);
+    join(&[(&server, server.port())]);
+    check_commands(&server, &format!("redis-cluster://{}", server.address()));
+}
+
+/// This covers the scripts and branches that the workload does not reach.
+#[test]
+fn no_script_builds_a_key_or_takes_one_from_its_arguments() {
+    const KEYLESS: [&str; 5] = ["'TIME'", "'PUBLISH'", "'INFO'", "'SCAN'", "'CLUSTER'"];
+    let is_built = |text: &str| text.contains("..") || text.starts_with("ARGV") || text.starts_with('\'');
+    let mut checked = 0;
+    for path in lua_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+        let source = fs::read_to_string(&path).expect("a script").replace("redis.pcall(", "redis.call(");
+        let assignments =
+            source.lines().filter_map(|line| line.trim().strip_prefix("local ")?.split_once(" = "));
+        let variables = assignments.flat_map(|(names, values)| names.split(", ").zip(values.split(", ")));
+        let built: Vec<_> = variables.filter(|(_, value)| is_built(value)).map(|(name, _)| name).collect();
+        for call in source.split("redis.call(").skip(1) {
+            let mut arguments = call.split([',', ')']).map(str::trim);
+            let command = arguments.next().expect("a command");
+            if command.starts_with('\'') && !KEYLESS.contains(&command) {
+                let key =
+                    arguments.nth(usize::from(["'XINFO'", "'XGROUP'"].contains(&command))).expect("a key");
+                assert!(!is_built(key) && !built.contains(&key), "{}: {command} uses {key}", path.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 100, "only {checked} calls were found");
+}
+
+fn lua_files(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| lua_files(&entry.expect("an entry").path())).collect(),
+        Err(_) if path.extension().is_some_and(|extension| extension == "lua") => vec![path.to_owned()],
+        Err(_) => Vec::new(),
+    }
+}
+
+fn check_commands(server: &Server, url: &str) {
+    let mut monitor = server.admin_within(CAP);
+    monitor.command(&["MONITOR"]);
+    let lines: Vec<_> = thread::scope(|scope| {
+        let lines = iter::repeat_with(move || monitor.read().expect("a line").text().to_owned());
+        let reader = scope.spawn(|| lines.take_while(|line| !line.contains(END)).collect());
+        run_workload(server, url);
+        server.command(&["ECHO", END]);
+        reader.join().expect("no panic")
+    });
+    let (mut admin, mut declared, mut scripts) = (server.admin(), BTreeSet::new(), BTreeSet::new());
+    let mut script = "";
+    for line in &lines {
+        // `time [database client] "command" "argument" ...`, with the quotes in arguments escaped.
+        let (client, command) = line.split_once("] \"").expect("a command");
+        let command: Vec<_> = command[..command.len() - 1].split("\" \"").collect();
+        assert!(command.len() < 3000, "{} arguments: {:?}", command.len(), &command[..2]);
+        if command[0] == "EVAL" {
+            script = command[1];
+            scripts.insert(script);
+            declared = command[3..][..command[2].parse().expect("a number")].iter().copied().collect();
+        } else if client.ends_with(" lua")
+            && let Reply::List(keys) = admin.command(&[&["COMMAND", "GETKEYS"], &command[..]].concat())
+        {
+            assert!(keys.iter().all(|key| declared.contains(key.text())), "{command:?} in {script}");
+        }
+    }
+    assert!(scripts.len() >= 25, "the workload ran only {} scripts", scripts.len());
+}
+
+/// Uses every feature of the queue, with enough tasks and schedules to exceed the limit on arguments.
+fn run_workload(server: &Server, url: &str) {
+    // What earlier releases and leaders have left behind.
+    server.command(&["XADD", "default:queue", "*", "payload", r#"{"task_name":"slow"}"#]);
+    server.command(&["XGROUP", "CREATE", "default:queue", "shop", "0"]);
+    server.command(&["HSET", "{taskrunner:shop:metrics}:7", "slow_sum", "1", "slow_count", "1"]);
+    server.command(&["SADD", "{taskrunner:shop:metrics}:taken", "7"]);
+    let names: Vec<_> = (0..760).map(|number| format!("task {number}")).collect();
+    let delayed: Vec<_> = names.iter().map(|name| format!(r#"{{"id":"1","task":"{name}"}}"#)).collect();
+    let mut add = vec!["ZADD", "taskrunner:shop:delayed_tasks", "2", "unreadable"];
+    add.extend(delayed.iter().flat_map(|member| ["1", member]));
+    server.command(&add);
+
+    let succeed = |_: &Context, (): ()| Ok::<(), io::Error>(());
+    let fail = |_: &Context, (): ()| Err(io::Error::other("as planned"));
+    let mut builder = TaskRunner::builder(url, "shop")
+        .measure_every(RECLAIM)
+        .on_measured(|_| ())
+        .capacity(|_| 5)
+        .task(Task::new("slow").reservation_timeout(RECLAIM / 2), |context: &Context, (): ()| {
+            context.sleep(RECLAIM)
+        })
+        .task(Task::new("fails").unique(HOUR).retries(1).backoff(|_| HOUR), fail)
+        .task(Task::new("tick").unique(HOUR), succeed)
+        .periodic("tick", &(), Schedule::every(Duration::from_secs(1)));
+    for name in &names {
+        builder = builder.task(Task::new(name).unique(HOUR), succeed);
+        builder = builder.periodic(name.as_str(), &(), Schedule::every(365 * 24 * HOUR));
+    }
+    let runner = builder.start().expect("it starts");
+    let client = runner.client();
+    let wait_for = |expected| {
+        eventually(CAP, || {
+            let stats = client.stats().expect("statistics");
+            let found = (stats.length + stats.delayed, stats.failing, stats.dead_letters);
+            (found == expected).then_some(()).ok_or(found)
+        });
+    };
+    let id = client.dispatch("fails", &()).expect("a dispatch");
+    client.dispatch_at("slow", &(), SystemTime::now()).expect("a dispatch");
+    let later = client.dispatch_after("slow", &(), HOUR).expect("a dispatch");
+    client.delayed(1).expect("a list");
+    client.cancel_delayed(&later).expect("a cancellation");
+    wait_for((0, 1, 1));
+    client.failing(1).expect("a list");
+    client.retry_now(None).expect("a retry");
+    wait_for((0, 0, 2));
+    client.requeue(&DeadLetterFilter::all().task("fails")).expect("a requeue");
+    wait_for((0, 1, 1));
+    client.cancel(&id).expect("a cancellation");
+    eventually(CAP, || client.schedules().expect("a list").pop().and_then(|tick| tick.last).ok_or("no tick"));
+    client.pause_schedule("tick").expect("a pause");
+    eventually(CAP, || match server.command(&["EXISTS", "{taskrunner:shop:metrics}:7"]).int() {
+        0 => Ok(()),
+        _ => Err("the earlier leader's timings are left"),
+    });
+    runner.stop(CAP).expect("it stops");
+}

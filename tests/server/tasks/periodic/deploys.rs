@@ -1,0 +1,252 @@
+//! The schedules follow the instances that are alive, through deploys, crashes and rollbacks.
+
+use std::io;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
+
+use super::TICK;
+use crate::support::cluster::join;
+use crate::support::electors::key_of;
+use crate::support::{Reply, Server, eventually};
+use crate::tasks::{CAP, QUIET};
+
+const INSTANCES: &str = "taskrunner:shop:instances";
+const OFTEN: &str = "every 50ms";
+const YEARLY: &str = "@yearly UTC";
+
+/// A payload, and when its task was due in Unix ms.
+type Run = (String, u128);
+
+struct Group {
+    server: Server,
+    url: String,
+    schedules: &'static str,
+    runs: (Sender<Run>, Receiver<Run>),
+}
+
+fn ms(time: SystemTime) -> u128 {
+    time.duration_since(UNIX_EPOCH).expect("after 1970").as_millis()
+}
+
+fn now() -> u128 {
+    ms(SystemTime::now())
+}
+
+fn often() -> Schedule {
+    Schedule::every(TICK)
+}
+
+fn yearly() -> Schedule {
+    Schedule::cron("@yearly", "UTC")
+}
+
+impl Group {
+    fn on_server() -> Self {
+        let server = Server::start();
+        Self { url: server.url(), server, schedules: "tests:queue:schedules:shop", runs: unbounded() }
+    }
+
+    fn on_cluster() -> Self {
+        let server = Server::with(&["--cluster-enabled", "yes"]);
+        join(&[(&server, server.port())]);
+        let url = format!("redis-cluster://{}", server.address());
+        Self { url, server, schedules: "{tests:queue}:schedules:shop", runs: unbounded() }
+    }
+
+    fn builder(&self) -> Builder {
+        let runs = self.runs.0.clone();
+        let note = move |context: &Context, payload| runs.send((payload, ms(context.due().expect("a time"))));
+        TaskRunner::builder(&self.url, "shop")
+            .queue(Queue::new("tests", "queue"))
+            .workers(1)
+            .task("tick", note)
+    }
+
+    /// Starts an instance, and waits until its definition applies.
+    fn start(&self, name: &str, payload: &str, schedule: Schedule) -> TaskRunner {
+        let runner =
+            self.builder().periodic("tick", payload, schedule.name(name)).start().expect("it starts");
+        eventually(CAP, || {
+            self.get(&format!("message:{name}")).filter(|it| it.contains(payload)).ok_or(name)
+        });
+        runner
+    }
+
+    /// Starts a leader whose own schedule, `clock`, shows that time passes.
+    fn start_leader(&self) -> TaskRunner {
+        let leader = self.start("clock", "clock", often());
+        self.runs_again("clock");
+        leader
+    }
+
+    fn get(&self, field: &str) -> Option<String> {
+        match self.server.command(&["HGET", self.schedules, field]) {
+            Reply::Nil => None,
+            value => Some(value.text().to_owned()),
+        }
+    }
+
+    fn set(&self, field: &str, value: impl ToString) {
+        self.server.command(&["HSET", self.schedules, field, &value.to_string()]);
+    }
+
+    /// Writes what an instance of 4f39bc6 does when it starts with a schedule `job`.
+    fn start_released(&self, payload: &str, timing: &str) {
+        let (now, message) = (now().to_string(), format!(r#"{{"task_name":"tick","payload":"{payload}"}}"#));
+        self.server.command(&["HSET", INSTANCES, "released", &format!("{now} 10 host")]);
+        let mut set = vec!["HSET", self.schedules, "timing:job", timing, "missed:job", "once"];
+        set.extend(["message:job", &message, "declared:job", &now]);
+        if self.get("timing:job").as_deref() != Some(timing) {
+            set.extend(["done:job", &now]);
+        }
+        self.server.command(&set);
+    }
+
+    /// Waits for a run that is due from now on. Returns the other such runs that came first.
+    #[track_caller]
+    fn runs_again(&self, payload: &str) -> Vec<String> {
+        let (from, mut others) = (now(), Vec::new());
+        loop {
+            let (ran, due) = self.runs.1.recv_timeout(CAP).expect("a run");
+            assert!(due < from + CAP.as_millis(), "{payload} does not run");
+            if due > from + 2 * TICK.as_millis() && ran == payload {
+                return others;
+            }
+            others.extend((due > from && ran != payload).then_some(ran));
+        }
+    }
+
+    #[track_caller]
+    fn retires(&self, name: &str) {
+        eventually(CAP, || self.get(&format!("retired:{name}")).ok_or(name));
+    }
+}
+
+#[test]
+fn a_canarys_definition_applies_only_while_it_runs() {
+    for group in [Group::on_server(), Group::on_cluster()] {
+        let _stable = group.start("job", "stable", often());
+        group.runs_again("stable");
+        let canary = group.start("job", "canary", yearly());
+        assert_eq!(group.get("timing:job").as_deref(), Some(YEARLY));
+        canary.stop(CAP).expect("it stops");
+        assert_eq!(group.get("timing:job").as_deref(), Some(OFTEN));
+        group.runs_again("stable");
+    }
+}
+
+#[test]
+fn a_renamed_schedule_runs_only_under_its_new_name() {
+    let group = Group::on_server();
+    let before = group.start("tick", "before", often());
+    group.runs_again("before");
+    before.stop(CAP).expect("it stops");
+    let after = group.start("named", "after", often());
+    assert_eq!(group.runs_again("after"), [""; 0]);
+    let listed = after.client().schedules().expect("a list");
+    let listed: Vec<_> =
+        listed.iter().map(|it| (it.name.as_str(), it.next.is_some(), it.last.is_some())).collect();
+    assert_eq!(listed, [("named", true, true), ("tick", false, true)]);
+}
+
+#[test]
+fn a_removed_schedule_stops_and_a_rollback_makes_up_for_it_once() {
+    let group = Group::on_server();
+    let _leader = group.start_leader();
+    group.start("job", "before", often()).stop(CAP).expect("it stops");
+    let done: u128 = group.get("done:job").and_then(|done| done.parse().ok()).expect("its state is kept");
+    assert_eq!(group.runs_again("clock"), [""; 0]);
+
+    let restarted = now();
+    let _back = group.start("job", "back", often());
+    let mut missed = Vec::new();
+    eventually(CAP, || {
+        missed.extend(group.runs.1.try_iter().filter(|(ran, _)| ran == "back").map(|(_, due)| due));
+        (missed.len() > 3 && missed.iter().any(|due| *due < restarted)).then_some(()).ok_or(missed.clone())
+    });
+    missed.retain(|due| *due < restarted);
+    assert_eq!(missed, [(done + 1).next_multiple_of(TICK.as_millis())]);
+}
+
+#[test]
+fn a_released_instances_schedule_runs_while_such_an_instance_lives_and_its_stamp_is_recent() {
+    for group in [Group::on_server(), Group::on_cluster()] {
+        let _leader = group.start_leader();
+        group.start_released("released", OFTEN);
+        group.runs_again("released");
+        group.set("declared:job", now() - 80_000);
+        group.retires("job");
+        group.set("declared:job", now());
+        group.runs_again("released");
+        group.server.command(&["HDEL", INSTANCES, "released"]);
+        group.retires("job");
+        assert_eq!(group.runs_again("clock"), [""; 0]);
+    }
+}
+
+#[test]
+fn a_canary_of_the_released_build_is_undone_too() {
+    let group = Group::on_server();
+    let (_leader, _stable) = (group.start_leader(), group.start("job", "stable", often()));
+    group.runs_again("stable");
+    group.start_released("canary", OFTEN);
+    group.runs_again("canary");
+    group.server.command(&["HDEL", INSTANCES, "released"]);
+    group.runs_again("stable");
+}
+
+#[test]
+fn a_rollback_leaves_a_released_leader_only_its_own_definitions() {
+    let group = Group::on_server();
+    group.server.command(&["SET", &key_of("shop"), "released", "PX", "60000"]);
+    group.start_released("released", OFTEN);
+    let canaries = [group.start("job", "canary", yearly()), group.start("added", "canary", often())];
+    // Its declaration of every minute.
+    group.set("declared:job", now());
+    for canary in canaries {
+        canary.stop(CAP).expect("it stops");
+    }
+    assert_eq!(group.get("timing:job").as_deref(), Some(OFTEN));
+    assert!(group.get("message:job").is_some_and(|message| message.contains("released")));
+    // That release runs exactly the schedules that have this field.
+    assert_eq!(["declared:job", "declared:added"].map(|field| group.get(field).is_some()), [true, false]);
+}
+
+#[test]
+fn a_unique_task_runs_every_missed_occurrence_in_turn_and_still_skips_overlapping_ones() {
+    const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+    for group in [Group::on_server(), Group::on_cluster()] {
+        let ((began, dues), (finish, finished), (report, errors)) = (unbounded(), unbounded(), unbounded());
+        let start = |interval| {
+            let (began, finished, report) = (began.clone(), finished.clone(), report.clone());
+            let work = move |context: &Context, (): ()| {
+                began.send(context.due().map(ms)).ok();
+                finished.recv_timeout(CAP).map_err(io::Error::other)
+            };
+            let builder = group.builder().workers(2).task(Task::new("one").unique(3 * CAP), work);
+            let builder = builder.on_error(move |error| _ = report.send(error.kind()));
+            builder
+                .periodic("one", &(), Schedule::every(interval).missed(Missed::All))
+                .start()
+                .expect("it starts")
+        };
+        let year = YEAR.as_millis();
+        let done = (now() / year - 8) * year;
+        group.set("timing:one", "every 365d");
+        group.set("done:one", done);
+        let runner = start(YEAR);
+        for number in 1..=8 {
+            assert_eq!(dues.recv_timeout(CAP), Ok(Some(done + number * year)));
+            assert!(number > 1 || dues.recv_timeout(QUIET).is_err(), "two run at once");
+            finish.send(()).expect("it is open");
+        }
+        assert_eq!(errors.try_recv().ok(), None);
+
+        let frequent = start(TICK);
+        dues.recv_timeout(CAP).expect("a run");
+        assert_eq!(errors.recv_timeout(CAP), Ok(ErrorKind::Duplicate));
+        drop((finish, frequent, runner));
+    }
+}
