@@ -30,9 +30,8 @@ const STREAM: &str = "bench:queue";
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 /// What the ratio to the ceiling must not be below, with the default batch.
 const LEAST_RATIO: f64 = 0.7;
-/// What part of the rate of no-op tasks the retries of failed ones must reach. Usually it is 0.17 to 0.3: the rate of no-op
-/// tasks depends much more on the machine.
-const LEAST_RETRY_RATIO: f64 = 0.15;
+/// What part of the rate of no-op tasks the retries of failed ones must reach.
+const LEAST_RETRY_RATIO: f64 = 0.2;
 /// What part of the rate of a loop that sends the same bytes the dispatch in bulk must reach.
 const LEAST_BULK_RATIO: f64 = 0.8;
 /// How many tasks are dispatched in bulk.

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Builds a program against an earlier release from the git history, and prints the path of the executable.
 #
-#   tests/release.sh COMMIT PROGRAM.rs
+#   tests/release.sh COMMIT PROGRAM.rs [release]
 #
-# The program is built as an example of that release, so it can use the release's dependencies.
+# The program is built as an example of that release, so it can use the release's dependencies. With `release`
+# it is optimized.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -13,7 +14,7 @@ fail() {
     exit 2
 }
 
-[ "$#" -eq 2 ] && [ -f "$2" ] || fail "expected a commit and a source file; see the head of this file"
+[ "$#" -ge 2 ] && [ -f "$2" ] || fail "expected a commit and a source file; see the head of this file"
 commit=$(git rev-parse --quiet --verify --short "$1^{commit}") ||
     fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
 name=$(basename "$2" .rs)-$commit
@@ -34,5 +35,5 @@ path = '$(realpath "$2")'
 [workspace]
 TOML
 
-cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target" --features cli --example "$name" >&2
-realpath "$target/debug/examples/$name"
+cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target" --features cli --example "$name" ${3:+--release} >&2
+realpath "$target/${3:-debug}/examples/$name"

@@ -10,16 +10,19 @@ use super::process::{self, Process, Work};
 use crate::support::{Reply, Server, eventually, rounds, unique_group};
 
 /// Until the first looks of everything are over.
-const WARMING_UP: Duration = Duration::from_secs(2);
+const WARMING_UP: Duration = Duration::from_secs(3);
 /// How many ticks a second the CPU time is counted in, on all Linux systems.
 const TICKS: f64 = 100.0;
 
 #[test]
-fn an_idle_instance_takes_less_than_a_hundredth_of_a_core_and_2_commands_a_second() {
+fn an_idle_instance_takes_less_than_a_hundredth_of_a_core_6_connections_and_72_commands_a_minute() {
     let (server, group) = (Server::start(), unique_group("idle"));
     let leader = Process::start(&server, &group, Work::Idle, 1);
     eventually(CAP, || (process::leader(&server, &group) == Some(1)).then_some(()).ok_or("nobody leads"));
     let alone = measure(&server, &[&leader]);
+    let connections = server.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count();
+    eprintln!("idle: the leader has {connections} connections");
+    assert!(connections <= 6);
     let follower = Process::start(&server, &group, Work::Idle, 2);
     let instances = format!("taskrunner:{group}:instances");
     eventually(CAP, || match server.command(&["HLEN", &instances]) {
@@ -33,8 +36,9 @@ fn an_idle_instance_takes_less_than_a_hundredth_of_a_core_and_2_commands_a_secon
         "idle: {:.2} commands /s by the leader and {:.2} by a follower, {:.2} % and {:.2} % of a core",
         commands[0], commands[1], shares[0], shares[1]
     );
+    // A short measurement can see one more of each kind of command.
     assert!(
-        commands.iter().all(|commands| *commands < 2.0),
+        commands.iter().all(|commands| *commands <= rounds(1.2, 1.5)),
         "{commands:?} /s: {:#?} {:#?}",
         alone.counts,
         both.counts
@@ -56,7 +60,7 @@ struct Cost {
 
 fn measure(server: &Server, processes: &[&Process]) -> Cost {
     const END: &str = "the end of the measurement";
-    let lasts = Duration::from_secs(rounds(12, 5));
+    let lasts = Duration::from_secs(rounds(120, 10));
     thread::sleep(WARMING_UP);
     let mut monitor = server.admin_within(2 * lasts);
     assert_eq!(monitor.command(&["MONITOR"]), Reply::Text("OK".to_owned()));

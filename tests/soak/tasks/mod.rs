@@ -11,6 +11,7 @@ mod kills;
 mod neighbours;
 mod periodic;
 mod process;
+mod restarts;
 mod retries;
 
 use std::time::Duration;

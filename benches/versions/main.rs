@@ -1,0 +1,101 @@
+//! This build's queue against an earlier commit's, and against itself with a larger backlog.
+//!
+//! `cargo bench --bench versions -- COMMIT` prints a table of src/guide/performance.md, and fails if a ratio is out of
+//! bounds. It needs the git history.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
+
+#[path = "../support/report.rs"]
+mod report;
+#[path = "../../tests/support/server.rs"]
+mod server;
+mod trial;
+
+use std::env;
+use std::ops::RangeBounds;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+use report::{median, number, percentile};
+use server::Server;
+
+const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
+const PAIRS: usize = 15;
+
+/// A program, the kind of its trial, and the number of tasks.
+type Trial<'a> = (&'a Path, &'a str, u32);
+/// A trial's result, the process's peak memory in kB, and the server's bytes per waiting task.
+type Figures = [f64; 3];
+
+fn main() -> ExitCode {
+    let commit = env::args().skip(1).find(|arg| arg != "--bench").unwrap_or("4f39bc6".to_owned());
+    if commit == "trial" {
+        trial::main();
+        return ExitCode::SUCCESS;
+    }
+    let old = PathBuf::from(output(Command::new("tests/release.sh").args([
+        &commit,
+        "benches/versions/trial.rs",
+        "release",
+    ])));
+    let (new, server) = (env::current_exe().expect("its own path"), Server::start());
+    report::setup(&server);
+    report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
+    let drain = pairs(&server, PAIRS, [(&old, "drain", 200_000), (&new, "drain", 200_000)]);
+    let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
+    let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
+    let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
+    let results = [
+        row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..),
+        row("peak memory meanwhile, kB", &drain, 1, ..=1.1),
+        row("pickup, µs", &pickup, 0, ..=1.1),
+        row(&format!("retries/s, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
+        row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
+        row("peak memory meanwhile, kB", &backlog, 1, ..=1.5),
+        row("Redis memory per waiting task, bytes", &backlog, 2, ..=1.5),
+    ];
+    if results.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Runs the baseline and the candidate, each going first in turn.
+fn pairs(server: &Server, count: usize, trials: [Trial<'_>; 2]) -> Vec<[Figures; 2]> {
+    let pair = |round: usize| {
+        let mut pair = [round % 2, 1 - round % 2].map(|index| run(server, trials[index]));
+        pair.rotate_left(round % 2);
+        pair
+    };
+    (0..count).map(pair).collect()
+}
+
+fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
+    server.command(&["FLUSHALL"]);
+    let used = || -> f64 {
+        let info = server.command(&["INFO", "memory"]);
+        report::field(info.text(), "used_memory").and_then(|bytes| bytes.parse().ok()).expect("INFO has it")
+    };
+    let (empty, add) =
+        (used(), "for i = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'payload', ARGV[1]) end");
+    if kind != "pickup" {
+        (0..tasks / 5000).for_each(|_| _ = server.command(&["EVAL", add, "1", "bench:queue", MESSAGE]));
+    }
+    let per_task = (used() - empty) / f64::from(tasks);
+    let printed = output(Command::new(program).args(["trial", kind, &server.url(), &tasks.to_string()]));
+    let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
+    [figures[0], figures[1], per_task]
+}
+
+fn output(command: &mut Command) -> String {
+    let output = command.stderr(Stdio::inherit()).output().expect("it starts");
+    assert!(output.status.success(), "{command:?} has failed");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Prints one figure of the pairs. Returns whether its median ratio is within the bounds.
+fn row(label: &str, pairs: &[[Figures; 2]], figure: usize, bounds: impl RangeBounds<f64>) -> bool {
+    let of = |side: usize| number(median(&Vec::from_iter(pairs.iter().map(|pair| pair[side][figure]))));
+    let ratios = Vec::from_iter(pairs.iter().map(|[baseline, new]| new[figure] / baseline[figure]));
+    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(&ratios, percent));
+    let verdict = if bounds.contains(&ratio) { "" } else { ", out of bounds" };
+    report::row(label, [of(0), of(1), format!("{ratio:.2} ({lowest:.2} to {highest:.2}){verdict}")]);
+    verdict.is_empty()
+}

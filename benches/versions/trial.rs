@@ -1,0 +1,64 @@
+//! One measurement in a process of its own: `trial KIND URL TASKS`. It prints its result and its peak memory in kB.
+//!
+//! It is also built against earlier commits, so it may use only what the last release offers.
+
+use std::time::{Duration, Instant};
+use std::{env, fs, io, thread};
+
+use serde::de::IgnoredAny;
+use taskrunner::runner::{Builder, Context, Task, TaskRunner};
+
+const RETRIES: u32 = 10;
+const LIMIT: Duration = Duration::from_secs(300);
+
+pub(crate) fn main() {
+    let args: Vec<String> = env::args().skip(2).collect();
+    let [kind, url, tasks] = &args[..] else { panic!("expected: trial KIND URL TASKS") };
+    let (builder, tasks) = (TaskRunner::builder(url, "bench"), tasks.parse().expect("a number"));
+    let result = match kind.as_str() {
+        "drain" => drain(builder, tasks, 0),
+        "retries" => drain(builder, tasks, RETRIES) * f64::from(RETRIES),
+        "pickup" => pickup(builder, tasks),
+        _ => panic!("unknown kind {kind:?}"),
+    };
+    let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let kb = |name: &str| status.split(name).nth(1)?.split_whitespace().next()?.parse::<f64>().ok();
+    println!("{result} {}", kb("VmHWM:").expect("a peak"));
+}
+
+/// Tasks a second, from the start until all are acknowledged. Each first fails this often.
+fn drain(builder: Builder, tasks: u64, failures: u32) -> f64 {
+    let run = move |context: &Context, _: IgnoredAny| match failures > 0 && context.attempt() <= failures {
+        true => Err(io::Error::other("no luck")),
+        false => Ok(()),
+    };
+    let from = Instant::now();
+    let runner = builder
+        .task(Task::new("nop").retries(RETRIES).backoff(|_| Duration::ZERO), run)
+        .start()
+        .expect("it starts");
+    while runner.activity().done < tasks {
+        assert!(from.elapsed() < LIMIT, "{:?}", runner.activity());
+        thread::sleep(Duration::from_millis(2));
+    }
+    runner.stop(LIMIT).expect("it stops");
+    assert_eq!((runner.activity().done, runner.activity().failed), (tasks, tasks * u64::from(failures)));
+    tasks as f64 / from.elapsed().as_secs_f64()
+}
+
+/// The median time from a dispatch to the task's start, in µs.
+fn pickup(builder: Builder, tasks: u64) -> f64 {
+    let (began, starts) = crossbeam_channel::unbounded();
+    let runner = builder
+        .task("nop", move |_: &Context, _: u64| began.send(Instant::now()))
+        .start()
+        .expect("it starts");
+    let mut times = Vec::from_iter((0..tasks).map(|number| {
+        thread::sleep(Duration::from_millis(1));
+        let from = Instant::now();
+        runner.dispatch("nop", &number).expect("it is dispatched");
+        starts.recv_timeout(LIMIT).expect("it starts") - from
+    }));
+    times.sort();
+    times[times.len() / 2].as_secs_f64() * 1e6
+}
