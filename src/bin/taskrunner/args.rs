@@ -12,9 +12,10 @@ pub(crate) use self::lease::LeaseOptions;
 use self::queue::QueueCommand;
 pub(crate) use self::resign::ResignOptions;
 pub(crate) use self::run::{ExecOptions, KeeperOptions, OnFailure, RunOptions};
+pub(crate) use self::shards::ShardsOptions;
 pub(crate) use self::status::{GroupsOptions, HistoryOptions, StatusOptions};
 use self::values::duration;
-use crate::output::CliError;
+use crate::output::usage;
 
 mod campaign;
 mod check;
@@ -28,6 +29,7 @@ pub(crate) mod queue;
 mod resign;
 mod run;
 mod schedule;
+mod shards;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -79,6 +81,9 @@ pub(crate) enum CliCommand {
     /// Scans the database. The Redis user needs +scan, and in a cluster +cluster|slots.
     Groups(GroupsOptions),
 
+    /// Show which instance holds each shard of a group
+    Shards(ShardsOptions),
+
     /// Ask a group's leader to step down
     #[command(after_long_help = resign::NOTES)]
     Resign(ResignOptions),
@@ -97,8 +102,4 @@ pub(crate) enum CliCommand {
     /// Print a shell completion script
     #[command(after_long_help = completions::NOTES)]
     Completions(CompletionsOptions),
-}
-
-fn usage(message: impl ToString) -> CliError {
-    CliError::Usage(message.to_string())
 }

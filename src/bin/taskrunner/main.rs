@@ -18,6 +18,7 @@ mod resign;
 mod run;
 mod sample;
 mod secrets;
+mod shards;
 mod status;
 mod writer;
 
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
         CliCommand::Status(options) => status::run(options, &mut out),
         CliCommand::History(options) => history::run(options, &mut out),
         CliCommand::Groups(options) => groups::run(options, &mut out),
+        CliCommand::Shards(options) => shards::run(options, &mut out),
         CliCommand::Resign(options) => resign::run(options, &mut out),
         CliCommand::Check(options) => check::run(options, &mut out),
         CliCommand::Completions(options) => completions::run(options, &mut out),

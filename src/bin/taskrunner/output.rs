@@ -39,6 +39,10 @@ pub(crate) fn election_error(error: &Error) -> CliError {
     }
 }
 
+pub(crate) fn usage(message: impl ToString) -> CliError {
+    CliError::Usage(message.to_string())
+}
+
 pub(crate) fn io_error(action: &str, error: &io::Error) -> CliError {
     CliError::Runtime(format!("{action}: {error}"))
 }

@@ -69,3 +69,13 @@ fn the_wait_of_once_per_for_redis_is_bounded_and_can_be_interrupted() {
     run.signal(Signal::TERM);
     assert_eq!(run.end().0, 128 + 15);
 }
+
+#[test]
+fn with_try_a_machine_does_not_wait_again_after_resigning() {
+    let scene = Scene::new();
+    let run = scene.start(&["--try", "--ttl", "2s"], SERVE);
+    scene.wait_for("leads");
+    scene.resign();
+    run.ends_with(76, "asked to resign");
+    assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
+}

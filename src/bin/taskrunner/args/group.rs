@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use taskrunner::election::{RedisStore, Tls};
 
-use super::usage;
 use super::values::pem_file;
-use crate::output::CliError;
+use crate::output::{CliError, usage};
 
 // Without `Debug`, because the URL can contain a password.
 /// A group, and the Redis that it is on.

@@ -5,9 +5,8 @@ use std::time::{Duration, SystemTime};
 use clap::{ArgGroup, ValueEnum};
 use taskrunner::runner::{Missed, Schedule};
 
-use super::usage;
 use super::values::{duration, shell_mistake, with_hint};
-use crate::output::CliError;
+use crate::output::{CliError, usage};
 use crate::secrets::is_secret;
 
 #[derive(clap::Args)]
