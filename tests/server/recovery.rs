@@ -266,7 +266,7 @@ fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
         let line = monitor.read().expect("a renewal comes").text().to_owned();
         let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"').to_owned()).collect();
         match (line.contains("] \"EVAL\""), words.len()) {
-            (true, 9) => sent.push(format!("attempt {}", words[8])),
+            (true, 11) => sent.push(format!("attempt {}", words[8])),
             (true, 8) if words[6] == token => break,
             (true, _) => sent.push(words[5..].join(" ")),
             _ => {}

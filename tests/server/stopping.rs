@@ -333,7 +333,8 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
         for key in keys.list() {
             let key = key.text();
             assert!(key.starts_with("{taskrunner:leader:") && key.ends_with("}:term"), "{key}");
-            assert_eq!(admin.command(&["HLEN", key]).int(), 5, "{key}");
+            let terms: i64 = admin.command(&["HGET", key, "terms"]).text().parse().expect("a number");
+            assert_eq!(admin.command(&["HLEN", key]).int(), 8 + terms.min(50), "{key}");
         }
         sizes.push(keys.list().len());
     }

@@ -79,6 +79,7 @@ proptest! {
             server: &endpoint.server,
             servers_login: None,
             is_cluster: false,
+            may_be_proxy: false,
             rights: USAGE.rights,
             has_warned_of_role: &AtomicBool::new(false),
         };

@@ -2,6 +2,7 @@
 
 mod bulk;
 mod election;
+mod fenced_writes;
 mod limits;
 mod periodic;
 mod retries;
@@ -87,6 +88,7 @@ fn run_one() -> Result<(), Box<dyn Error>> {
     match env::var(VARIABLE).as_deref() {
         Ok("bulk") => bulk::main(),
         Ok("election") => election::main(),
+        Ok("fenced_writes") => fenced_writes::main(),
         Ok("limits") => limits::main(),
         Ok("periodic") => periodic::main(),
         Ok("retries") => retries::main(),
@@ -139,6 +141,14 @@ fn of_three_election_programs_one_leads_and_another_follows_a_killed_and_a_termi
     let last = next_leader();
     last.signal(Signal::INT);
     last.end();
+}
+
+#[test]
+fn the_fenced_program_writes_while_it_leads() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
+    let printed = Program::start("fenced_writes", &server.url(), &dir, 0).end();
+    assert!(printed.contains("issued invoice 1\n") && printed.contains("has ended"), "{printed}");
+    assert_eq!(server.command(&["GET", "invoices:number"]).text(), "1");
 }
 
 #[test]
