@@ -53,14 +53,14 @@ fn observe(kind: Kind, followers: usize, window: Duration) -> [f64; 4] {
 }
 
 /// The CPU time of the live threads. The 10 ms ticks of `/proc/PID/stat` are too coarse for an idle process.
-fn cpu_us(pid: u32) -> f64 {
+pub(crate) fn cpu_us(pid: u32) -> f64 {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
     let stats = threads.map(|thread| fs::read_to_string(thread?.path().join("schedstat")));
     stats.map(|stat| first_number(&stat.expect("the kernel has scheduler statistics")) / 1e3).sum()
 }
 
 /// Heap, stacks and written data, without the code that all processes share.
-fn memory_kb(pid: u32) -> f64 {
+pub(crate) fn memory_kb(pid: u32) -> f64 {
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the process runs");
     first_number(field(&rollup, "Anonymous").expect("the kernel reports it"))
 }

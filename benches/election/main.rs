@@ -1,7 +1,8 @@
 //! What an election costs and how fast it replaces a leader, beside a plain `SET NX PX` polling loop.
 //!
 //! `cargo bench --bench election` prints the election tables of src/guide/performance.md, which describes the method.
-//! `-- --quick` takes only a few samples. Needs Linux, and Redis 7.0 or later.
+//! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, and
+//! Redis 7.0 or later.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -17,25 +18,50 @@ mod leader_change;
 mod report;
 #[path = "../../tests/support/server.rs"]
 mod server;
+mod shards;
 
-use std::env;
+use std::{env, process};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use server::{Admin, Reply, Server};
 
+type Measure = fn(quick: bool);
+
+const PARTS: [(&str, Measure); 4] = [
+    ("is_leader", is_leader::measure),
+    ("leader_change", leader_change::measure),
+    ("at_rest", at_rest::measure),
+    ("shards", shards::measure),
+];
+
 fn main() {
-    if let [_, flag, kind, port, group] = &Vec::from_iter(env::args())[..]
-        && flag == candidate::FLAG
-    {
-        return candidate::run(kind, port.parse().expect("a port"), group);
+    let args: Vec<_> = env::args().skip(1).collect();
+    let mut args: Vec<_> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        [candidate::FLAG, kind, port, group] => {
+            return candidate::run(kind, port.parse().expect("a port"), group);
+        }
+        [shards::FLAG, mode, url, count] => {
+            return shards::run_instance(mode, url, count.parse().expect("a count"));
+        }
+        _ => {}
     }
-    let quick = report::is_quick();
+    let quick = args.contains(&"--quick");
+    // `cargo bench` passes `--bench`.
+    args.retain(|arg| !["--quick", "--bench"].contains(arg));
+    let names = PARTS.map(|(name, _)| name);
+    if let Some(unknown) = args.iter().find(|arg| !names.contains(arg)) {
+        eprintln!("unknown argument {unknown:?}; use --quick, or any of {}", names.join(", "));
+        process::exit(2);
+    }
     // One pipe per candidate exceeds the usual soft limit of 1,024 open files.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can be raised");
 
     report::setup(&Server::start());
-    is_leader::measure(quick);
-    leader_change::measure(quick);
-    at_rest::measure(quick);
+    for (name, measure) in PARTS {
+        if args.is_empty() || args.contains(&name) {
+            measure(quick);
+        }
+    }
 }

@@ -1,1 +1,68 @@
-//! Following the leader, and draining an instance.
+//! Metadata, observers and draining, on the embedded store.
+
+use crossbeam_channel::unbounded;
+use taskrunner::election::{Builder, Elector, ErrorKind, MemoryStore, inspect};
+
+use crate::support::electors::{CAP, LONG, MS, follows, leads};
+use crate::support::eventually;
+
+fn api(store: &MemoryStore) -> Builder {
+    Elector::builder(store.clone(), "api").ttl(LONG).wait(LONG)
+}
+
+#[test]
+fn leaders_followers_and_observers_hear_of_each_leader_once() {
+    let store = MemoryStore::new();
+    let mut heard = Vec::new();
+    let mut listening = || {
+        let (sender, leaders) = unbounded();
+        heard.push(leaders);
+        api(&store).on_new_leader(move |leader| _ = sender.send((leader.id, leader.metadata)))
+    };
+    let observer = listening().observe().expect("valid options");
+    let one = listening().metadata("one:80").start().expect("valid options");
+    leads(&one);
+    let two = listening().start().expect("valid options");
+    for (leader, metadata) in [(&one, Some("one:80".to_owned())), (&two, None)] {
+        for leaders in &heard {
+            assert_eq!(leaders.recv_timeout(CAP), Ok((leader.id().to_owned(), metadata.clone())));
+        }
+        leader.set_candidate(false).expect("drained");
+    }
+    eventually(CAP, || observer.leader().map_or(Ok(()), Err));
+    assert_eq!(observer.status().counters.attempts, 0);
+    drop((observer, one, two));
+    assert!(heard.iter().all(|leaders| leaders.is_empty()));
+}
+
+#[test]
+fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
+    let store = MemoryStore::new();
+    let ((sender, held_to_the_end), leases) = (unbounded(), store.clone());
+    let builder = api(&store).wait(10 * MS).lead(move |leadership| {
+        leadership.lost().recv().ok();
+        Ok(sender.send(inspect(&leases, "api")?.leader.is_some())?)
+    });
+    let one = builder.start().expect("valid options");
+    leads(&one);
+    one.set_candidate(false).expect("drained");
+    assert_eq!(held_to_the_end.try_recv(), Ok(true));
+    assert_eq!(inspect(&store, "api").expect("it answers").leader, None);
+
+    let two = api(&store).start().expect("valid options");
+    assert_eq!(follows(&one), two.id());
+    two.stop().expect("a clean stop");
+    eventually(CAP, || one.status().leader.map_or(Ok(()), Err));
+    assert_eq!(one.status().counters.attempts, 1);
+    one.set_candidate(true).expect("it runs");
+    leads(&one);
+    one.stop().expect("a clean stop");
+    assert_eq!(one.set_candidate(true).expect_err("stopped").kind(), ErrorKind::Stopped);
+}
+
+#[test]
+fn metadata_above_the_limit_is_refused() {
+    let start = |length| api(&MemoryStore::new()).metadata("x".repeat(length)).start();
+    start(1024).expect("at the limit");
+    assert!(start(1025).expect_err("too long").to_string().contains("1025 bytes"));
+}

@@ -1,1 +1,245 @@
-//! Shards on the in-memory store.
+//! Shards on the embedded store. Unless a test sets a ttl, no lease expires and no periodic heartbeat is due.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, bounded, unbounded};
+use taskrunner::election::{ErrorKind, MemoryStore, Shards, ShardsBuilder, inspect_shards};
+
+use crate::support::electors::{CAP, MS};
+use crate::support::process::{expect_no_threads_of_ours, our_threads};
+use crate::support::warnings::warnings;
+use crate::support::{eventually, in_own_process};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn feeds(store: &MemoryStore, count: usize) -> ShardsBuilder {
+    Shards::builder(store.clone(), "feeds", (0..count).map(|it| it.to_string())).ttl(HOUR).wait(HOUR)
+}
+
+fn start(builder: ShardsBuilder) -> Shards {
+    builder.start().expect("valid options")
+}
+
+#[track_caller]
+fn holds(shards: &Shards, count: usize) {
+    eventually(CAP, || Some(shards.held()).filter(|held| held.len() != count).map_or(Ok(()), Err));
+}
+
+#[track_caller]
+fn reports(shards: &Shards, metric: &str, value: usize) {
+    let line = format!("leader_election_{metric}{{name=\"feeds\"}} {value}\n");
+    eventually(CAP, || Some(shards.metrics()).filter(|text| !text.contains(&line)).map_or(Ok(()), Err));
+}
+
+#[track_caller]
+fn next<T>(events: &Receiver<T>) -> T {
+    events.recv_timeout(CAP).expect("an event")
+}
+
+#[test]
+fn instances_even_out_and_take_over_from_one_that_is_cut_off() {
+    let store = MemoryStore::new();
+    let (cuttable, switch) = store.with_switch();
+    let all = [&cuttable, &store, &store].map(|store| start(feeds(store, 12).ttl(500 * MS).wait(100 * MS)));
+    all.iter().for_each(|it| holds(it, 4));
+    switch.cut();
+    all.iter().zip([0, 6, 6]).for_each(|(it, count)| holds(it, count));
+    all[0].health().expect("an outage is not a failure");
+    switch.mend();
+    all.iter().for_each(|it| holds(it, 4));
+}
+
+#[test]
+fn a_drain_releases_each_shard_only_after_its_work_and_can_be_undone() {
+    let store = MemoryStore::new();
+    let (finish, finished) = bounded::<()>(0);
+    let one = start(feeds(&store, 2).lead(move |shard, leadership| {
+        leadership.lost().recv().ok();
+        if shard == "0" {
+            finished.recv_timeout(2 * CAP).ok();
+        }
+        Ok(())
+    }));
+    holds(&one, 2);
+    let (before, two) = (one.held(), start(feeds(&store, 2)));
+    std::thread::scope(|scope| {
+        let drain = scope.spawn(|| one.set_candidate(false));
+        eventually(CAP, || two.leadership("1").ok_or(()));
+        let found = inspect_shards(&store, "feeds").expect("it answers");
+        assert_eq!(found.shards[0].leader.as_ref().map(|it| &*it.id), Some(one.id()));
+        assert!(one.held().is_empty() && !drain.is_finished());
+        drop(finish);
+        drain.join().expect("no panic").expect("drained");
+    });
+    holds(&two, 2);
+    assert!(two.held().iter().all(|(name, term)| term.token() > before[name].token()));
+    two.stop().expect("a clean stop");
+    reports(&one, "shards_unheld", 2);
+    one.set_candidate(true).expect("it runs");
+    holds(&one, 2);
+}
+
+#[test]
+fn a_shard_runs_only_where_its_name_is_known() {
+    let store = MemoryStore::new();
+    let (errors, reported) = unbounded();
+    let one = start(feeds(&store, 0).on_error(move |_, error| _ = errors.send(error)));
+    let two = start(feeds(&store, 0));
+    let name = "grüße {a} b";
+    for terms in 1..=3 {
+        assert!(one.add(name).expect("valid") && !one.add(name).expect("valid"));
+        holds(&one, 1);
+        assert_eq!((one.names(), two.held().len()), (vec![name.to_owned()], 0));
+        if terms == 3 {
+            two.add(name).expect("valid");
+        }
+        assert!(one.remove(name).expect("it runs") && !one.remove(name).expect("it runs"));
+        reports(&one, "shards_known", 0);
+        reports(&one, "terms_total", terms);
+    }
+    holds(&two, 1);
+    one.stop().expect("a clean stop");
+    assert!(reported.is_empty(), "{:?}", reported.recv());
+    assert_eq!(one.add(name).expect_err("stopped").kind(), ErrorKind::Stopped);
+}
+
+#[test]
+fn with_one_shard_per_instance_the_others_stand_by() {
+    let store = MemoryStore::new();
+    let running = [(); 2].map(|()| {
+        let instance = start(feeds(&store, 2).max_per_instance(1));
+        holds(&instance, 1);
+        instance
+    });
+    let standby = start(feeds(&store, 2).max_per_instance(1));
+    reports(&standby, "shard_members", 3);
+    assert!(standby.held().is_empty());
+    running[0].stop().expect("a clean stop");
+    holds(&standby, 1);
+    reports(&running[1], "terms_total", 1);
+}
+
+#[test]
+fn failed_work_moves_only_its_shard_and_the_callbacks_name_it() {
+    let store = MemoryStore::new();
+    let (sender, calls) = unbounded();
+    let [promoted, worked, demoted, failed] = [(); 4].map(|()| sender.clone());
+    let one = start(
+        feeds(&store, 1)
+            .on_promote(move |shard, _| _ = promoted.send(format!("promoted {shard}")))
+            .on_demote(move |shard, it| _ = demoted.send(format!("demoted {shard} {:?}", it.reason)))
+            .on_error(move |shard, error| _ = failed.send(format!("{:?} {shard:?}", error.kind())))
+            .lead(move |shard, _| {
+                worked.send(format!("work {shard}"))?;
+                if shard == "1" { Err("as planned".into()) } else { Ok(()) }
+            }),
+    );
+    assert_eq!([(); 2].map(|()| next(&calls)), ["promoted 0", "work 0"]);
+    one.add("1").expect("valid");
+    assert_eq!(
+        [(); 4].map(|()| next(&calls)),
+        ["promoted 1", "work 1", "Failed Some(\"1\")", "demoted 1 WorkFailed"]
+    );
+    let two = start(feeds(&store, 2));
+    eventually(CAP, || two.leadership("1").ok_or(()));
+    one.stop().expect("a clean stop");
+    assert_eq!(Vec::from_iter(calls.try_iter()), ["demoted 0 Stopped"]);
+}
+
+#[test]
+fn a_blocked_callback_delays_nothing_and_catches_up_with_the_present_state() {
+    let (unblock, blocked) = bounded::<()>(0);
+    let [promotions, demotions] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+    let (promoted, demoted) = (Arc::clone(&promotions), Arc::clone(&demotions));
+    let shards = start(
+        feeds(&MemoryStore::new(), 300)
+            .on_promote(move |_, _| {
+                blocked.recv_timeout(2 * CAP).ok();
+                promoted.fetch_add(1, Ordering::SeqCst);
+            })
+            .on_demote(move |_, _| _ = demoted.fetch_add(1, Ordering::SeqCst)),
+    );
+    for _ in 0..3 {
+        holds(&shards, 300);
+        shards.set_candidate(false).expect("drained");
+        shards.set_candidate(true).expect("it runs");
+    }
+    holds(&shards, 300);
+    drop(unblock);
+    let counts = || [&promotions, &demotions].map(|count| count.load(Ordering::SeqCst));
+    eventually(CAP, || Some(counts()).filter(|[up, down]| *up != down + 300).map_or(Ok(()), Err));
+    shards.stop().expect("a clean stop");
+    let [up, down] = counts();
+    assert!(up == down && up < 600, "{up} promotions, {down} demotions");
+}
+
+#[test]
+fn a_callback_can_panic_or_stop_its_instance() {
+    let cell: Arc<OnceLock<Weak<Shards>>> = Arc::default();
+    let ((sender, outcome), own) = (unbounded(), Arc::clone(&cell));
+    let builder =
+        feeds(&MemoryStore::new(), 1).on_promote(|_, _| panic!("as planned")).on_error(move |_, error| {
+            sender.send((error.kind(), own.wait().upgrade().map(|it| it.stop().is_ok()))).ok();
+        });
+    let shards = Arc::new(start(builder));
+    cell.set(Arc::downgrade(&shards)).expect("set once");
+    assert_eq!(next(&outcome), (ErrorKind::Panicked, Some(true)));
+    assert!(shards.held().is_empty());
+}
+
+#[test]
+fn work_that_never_returns_fails_the_drain_the_health_check_and_the_stop() {
+    let (_finish, finished) = bounded::<()>(0);
+    let builder = feeds(&MemoryStore::new(), 1).ttl(400 * MS).grace_period(10 * MS);
+    let shards = start(builder.lead(move |_, _| Ok(finished.recv()?)));
+    reports(&shards, "terms_total", 1);
+    assert_eq!(shards.set_candidate(false).expect_err("the work runs").kind(), ErrorKind::Timeout);
+    let error =
+        eventually(CAP, || shards.health().err().filter(|it| it.kind() == ErrorKind::Overrun).ok_or(()));
+    assert!(error.to_string().contains("shard \"0\""), "{error}");
+    assert_eq!(shards.stop().expect_err("the work runs").kind(), ErrorKind::Overrun);
+}
+
+#[test]
+fn only_leader_work_adds_threads_and_a_stop_ends_them_all() {
+    in_own_process(|| {
+        let builder = feeds(&MemoryStore::new(), 1000).on_demote(|_, _| {}).max_per_instance(3);
+        let shards = start(builder.lead(|_, leadership| Ok(leadership.sleep(HOUR)?)));
+        let expected = ["callbacks", "driver", "io", "lead", "lead", "lead", "releases", "shards"]
+            .map(|it| format!("tr-{it}"));
+        eventually(CAP, || Some(our_threads()).filter(|it| *it != expected).map_or(Ok(()), Err));
+        shards.stop().expect("a clean stop");
+        expect_no_threads_of_ours();
+    });
+}
+
+#[test]
+fn an_outage_is_logged_once_and_not_for_every_shard() {
+    in_own_process(|| {
+        let (logged, (store, switch)) = (warnings(), MemoryStore::new().with_switch());
+        let shards = start(feeds(&store, 200).ttl(600 * MS).wait(100 * MS));
+        holds(&shards, 200);
+        switch.cut();
+        holds(&shards, 0);
+        drop(shards);
+        let logged = logged.lock().expect("no panic");
+        assert!((1..10).contains(&logged.len()), "{logged:#?}");
+    });
+}
+
+#[test]
+fn invalid_names_and_limits_are_refused() {
+    let store = MemoryStore::new();
+    let running = start(feeds(&store, 0));
+    for name in ["", "a\nb", &"x".repeat(257)] {
+        for error in [Shards::builder(store.clone(), "feeds", [name]).start().err(), running.add(name).err()]
+        {
+            assert!(error.expect("invalid").to_string().contains("1 to 256 bytes"));
+        }
+    }
+    assert!(running.names().is_empty());
+    let error = feeds(&store, 1).max_per_instance(0).start().expect_err("invalid");
+    assert!(error.to_string().contains("at least 1"), "{error}");
+}

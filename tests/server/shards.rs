@@ -1,1 +1,158 @@
 //! Shards on real servers.
+
+use crossbeam_channel::unbounded;
+use serde_json::{Value, json};
+use taskrunner::election::{ErrorKind, Fence, Operation, Shards, ShardsBuilder, Strict};
+
+use crate::following::{RELEASED, login};
+use crate::support::command_line::taskrunner;
+use crate::support::electors::{CAP, LONG, MS, key_of, leads, long_lease};
+use crate::support::{Cluster, Proxy, Sentinels, Server, eventually};
+
+/// No periodic heartbeat is due within a test, so every move needs a notification.
+fn feeds(url: &str, count: usize) -> ShardsBuilder {
+    Shards::builder(url, "feeds", (0..count).map(|it| format!("feed {{{it}}}"))).ttl(10 * LONG)
+}
+
+fn start(builder: ShardsBuilder) -> Shards {
+    builder.start().expect("valid options")
+}
+
+fn membership_key() -> String {
+    format!("{{{}}}:shards", key_of("feeds"))
+}
+
+#[track_caller]
+fn hold(instances: &[&Shards], each: usize) {
+    eventually(CAP, || {
+        let shares: Vec<_> = instances.iter().map(|it| it.held().len()).collect();
+        if shares.iter().all(|share| *share == each) { Ok(()) } else { Err(shares) }
+    });
+}
+
+/// Two instances share the shards before a fault, and the record and the leases work again after it.
+fn share_across(builder: impl Fn() -> ShardsBuilder, fault: impl FnOnce()) {
+    let [one, two] = [(); 2].map(|()| start(builder().ttl(800 * MS).wait(100 * MS)));
+    hold(&[&one, &two], 5);
+    fault();
+    for name in ["new", "newer"] {
+        assert!(one.add(name).expect("valid") && two.add(name).expect("valid"));
+    }
+    hold(&[&one, &two], 6);
+}
+
+#[test]
+fn shards_survive_a_failover_of_a_cluster() {
+    let mut cluster = Cluster::start();
+    let url = cluster.url();
+    share_across(|| feeds(&url, 10), || cluster.kill(cluster.master_of(cluster.slot(&membership_key()))));
+}
+
+#[test]
+fn shards_survive_a_failover_by_sentinels() {
+    let mut sentinels = Sentinels::start();
+    let url = sentinels.url();
+    share_across(|| feeds(&url, 10), || sentinels.kill(sentinels.master()));
+}
+
+#[test]
+fn strict_shards_survive_a_restart_without_data() {
+    let mut server = Server::start();
+    let url = server.url();
+    share_across(|| feeds(&url, 10).strict(Strict::replicas(0)), || server.restart());
+}
+
+#[test]
+fn shards_are_shared_without_permission_for_notifications() {
+    let server = Server::start();
+    let url = login(&server, "quiet", &format!("{RELEASED} -publish -subscribe"));
+    share_across(|| feeds(&url, 10), || _ = server.command(&["DEL", &membership_key()]));
+}
+
+#[test]
+fn many_shards_move_over_three_connections_under_the_released_acl_beside_an_election() {
+    let server = Server::start();
+    let (proxy, url) = (Proxy::to(&server), login(&server, "leases", RELEASED));
+    let elector = long_lease(&url, "feeds").start().expect("valid options");
+    let leadership = leads(&elector);
+    let one = start(feeds(&url, 600));
+    hold(&[&one], 600);
+    let two = start(feeds(&url.replace(&server.address().to_string(), &proxy.address().to_string()), 600));
+    eventually(CAP, || two.metrics().contains("shard_members{name=\"feeds\"} 2").then_some(()).ok_or(()));
+    one.stop().expect("a clean stop");
+    hold(&[&two], 600);
+    eventually(CAP, || Some(proxy.traffic().open).filter(|open| *open != 3).map_or(Ok(()), Err));
+    assert_eq!(server.command(&["HLEN", &membership_key()]).int(), 4, "outdated texts are deleted");
+    two.stop().expect("a clean stop");
+    assert_eq!(server.command(&["EXISTS", &membership_key()]).int(), 0);
+    assert!(leadership.is_valid());
+}
+
+#[test]
+fn each_shard_fences_its_own_writes() {
+    let server = Server::start();
+    let shards = start(feeds(&server.url(), 2));
+    hold(&[&shards], 2);
+    let held = shards.held();
+    shards.remove("feed {0}").expect("it runs");
+    hold(&[&shards], 1);
+    let mut connection =
+        redis::Client::open(server.url()).and_then(|it| it.get_connection()).expect("it connects");
+    let written = held
+        .values()
+        .map(|term| Fence::by_lease(term).exec(&mut connection, &["n"], redis::pipe().incr("n", 1)));
+    assert_eq!(
+        Vec::from_iter(written.map(|it| it.map_err(|error| error.kind()))),
+        [Err(ErrorKind::NotLeading), Ok(())]
+    );
+}
+
+#[test]
+fn a_membership_key_of_the_wrong_type_is_reported_and_left_alone() {
+    let (server, key) = (Server::start(), membership_key());
+    server.command(&["SET", &key, "other"]);
+    let (sender, errors) = unbounded();
+    let shards = start(
+        feeds(&server.url(), 1).on_error(move |shard, error| _ = sender.send((shard.is_some(), error))),
+    );
+    let (names_shard, error) = errors.recv_timeout(CAP).expect("an error");
+    assert_eq!(
+        (names_shard, error.kind(), error.operation()),
+        (false, ErrorKind::Permanent, Some(Operation::Register))
+    );
+    assert!(error.to_string().contains(&key), "{error}");
+    assert_eq!(server.command(&["GETDEL", &key]).text(), "other");
+    hold(&[&shards], 1);
+}
+
+#[test]
+fn the_command_shows_who_holds_what_to_a_read_only_user() {
+    let server = Server::start();
+    let url = login(&server, "reader", "+eval +get +pttl +hmget +time");
+    let show = |flag| {
+        let output =
+            taskrunner(&["shards", "--redis", &url, "--group", "feeds", flag]).output().expect("it runs");
+        (output.status.code(), String::from_utf8(output.stdout).expect("text"))
+    };
+    assert_eq!(show("--check"), (Some(3), "no instance is sharing shards in group \"feeds\"\n".to_owned()));
+    let one = start(feeds(&server.url(), 2).name("web 1").metadata("one:80").max_per_instance(1));
+    hold(&[&one], 1);
+    let found = eventually(CAP, || {
+        let found: Value = serde_json::from_str(&show("--format=json").1).expect("JSON");
+        let members = json!([{"id": one.id(), "candidate": true, "known": 2, "held": 1}]);
+        if found["members"] == members { Ok(found) } else { Err(found) }
+    });
+    let shard =
+        |at: usize| json!(["name", "holder", "token", "metadata"].map(|field| &found["shards"][at][field]));
+    assert_eq!(shard(0), json!(["feed {0}", one.id(), one.held()["feed {0}"].token(), "one:80"]));
+    assert_eq!(shard(1), json!(["feed {1}", null, null, null]));
+    let (status, text) = show("--check");
+    assert_eq!(status, Some(3));
+    assert!(
+        text.contains(&format!("feed {{0}}  {}", one.id())) && text.contains("feed {1}  nobody"),
+        "{text}"
+    );
+    let two = start(feeds(&server.url(), 2));
+    hold(&[&two], 1);
+    assert_eq!(show("--check").0, Some(0));
+}

@@ -63,6 +63,7 @@ fn a_shard_that_its_assignee_cannot_acquire_opens_to_the_others_after_a_ttl() {
     let mut fleet = Fleet::new(3);
     let stuck = fleet.start(0..1, None);
     fleet.instances[stuck].leases_cut_until = Duration::MAX;
+    fleet.run(50 * MS);
     let healthy = fleet.start(0..1, None);
     fleet.run(TTL);
     assert_eq!(fleet.held(healthy), 0);
@@ -79,7 +80,8 @@ fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others
         fleet.run(3 * TTL);
         fleet.start(0..22 + seed, None);
         fleet.run(5 * TTL);
-        assert!(fleet.shares()[0] >= 5, "{:?}", fleet.shares());
+        // The failing shard can be one of the five.
+        assert!(fleet.shares()[0] >= 4, "{:?}", fleet.shares());
         let terms = fleet.terms;
         fleet.run(10 * TTL);
         assert_eq!(fleet.terms, terms, "seed {seed}");

@@ -1,1 +1,208 @@
-//! Shards under kills, stops and cuts.
+//! Shards in separate processes that join, stop, freeze, die and lose their connections.
+//!
+//! Everything is judged from a file that the leader work appends to.
+
+#![allow(clippy::print_stdout, reason = "the figures are part of the result")]
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Write};
+use std::process::{self, Command, Stdio};
+use std::time::Duration;
+use std::{env, thread};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use taskrunner::election::Shards;
+use tempfile::NamedTempFile;
+
+use crate::support::command_line::Process;
+use crate::support::electors::{CAP, MS};
+use crate::support::process::{freeze, thaw};
+use crate::support::stalls::{now_us, us};
+use crate::support::{Proxy, Server, Stalls, eventually, rounds};
+
+const SHARDS: usize = 100;
+const TTL: Duration = Duration::from_secs(1);
+/// How often the work writes.
+const STEP: Duration = Duration::from_millis(20);
+/// Makes a test act as one instance: the URL, a space and the ledger's path.
+const INSTANCE: &str = "TASKRUNNER_TEST_SHARDS";
+
+#[test]
+fn only_the_surplus_moves_and_a_killed_instance_is_replaced_within_the_ttl() {
+    let mut fleet = Fleet::start(true);
+    let stalls = Stalls::watch();
+    for _ in 0..rounds(10, 1) {
+        assert_eq!(fleet.balanced(), [20; 5]);
+        let from = now_us();
+        for tenths in rounds(&[1, 3, 5, 7, 8][..], &[3, 7]) {
+            let _crashing = fleet.instance();
+            thread::sleep(TTL / 10 * *tenths);
+        }
+        fleet.balanced();
+        let crash_loop_moves = fleet.moves_since(from).0;
+
+        let joined_at = now_us();
+        fleet.instances.push(fleet.instance());
+        assert_eq!(fleet.balanced(), [16, 16, 17, 17, 17, 17]);
+        let (moves, last) = fleet.moves_since(joined_at);
+        let join = stalls.time_without(joined_at, last);
+
+        thread::sleep(TTL.mul_f64(rand::random::<f64>() / 2.0));
+        fleet.instances.remove(0);
+        let killed_at = now_us();
+        assert_eq!(fleet.balanced(), [20; 5]);
+        let (taken, last) = fleet.moves_since(killed_at);
+        let takeover = stalls.time_without(killed_at, last);
+        println!(
+            "crash loop: {crash_loop_moves} moves; join: {moves} in {join:.0?}; kill: {taken} in {takeover:.0?}"
+        );
+        assert!(join <= 2 * TTL && takeover <= TTL + 250 * MS);
+        // A machine that stalls for long loses leases.
+        assert!(crash_loop_moves == 0 && moves <= 17 && taken <= 17 || stalls.since(from) > TTL / 4);
+    }
+    fleet.judge();
+}
+
+#[test]
+fn no_shard_is_held_twice_through_kills_stops_freezes_and_cuts() {
+    let mut fleet = Fleet::start(false);
+    let seed = env::var("CHAOS_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("a number"));
+    println!("CHAOS_SEED={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    fleet.balanced();
+    for round in 0..rounds(90, 5) {
+        let (who, lasts) = (random.random_range(0..5), TTL.mul_f64(random.random_range(0.4..1.6)));
+        let (process, proxy) = &mut fleet.instances[who];
+        match round % 5 {
+            0 => freeze(process.0.id()),
+            1 => proxy.hold(),
+            2 => proxy.hold_replies(),
+            3 => process.0.kill().expect("it runs"),
+            _ => drop(process.0.stdin.take()),
+        }
+        thread::sleep(lasts);
+        match round % 5 {
+            0 => thaw(process.0.id()),
+            1 | 2 => proxy.pass(),
+            _ => fleet.instances[who] = fleet.instance(),
+        }
+    }
+    assert_eq!(fleet.balanced(), [20; 5]);
+    fleet.judge();
+}
+
+/// Runs until the input closes. Work that `lingers` writes once more after its term, within the grace period.
+fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
+    let ledger = File::options().append(true).open(ledger).expect("the ledger exists");
+    let builder = Shards::builder(url, "feeds", (0..SHARDS).map(|it| it.to_string())).ttl(TTL).wait(TTL / 4);
+    let builder = builder.lead(move |shard, leadership| {
+        let write = |at| {
+            (&ledger).write_all(format!("{shard} {} {} {at}\n", leadership.token(), process::id()).as_bytes())
+        };
+        let mut deadline = 0;
+        // The term is valid after the clock was read, so it was valid then.
+        while let (at, left @ 1..) = (now_us(), us(leadership.remaining())) {
+            write(at)?;
+            deadline = at + left;
+            leadership.sleep(STEP).ok();
+        }
+        if lingers {
+            thread::sleep(3 * STEP);
+            Some(now_us()).filter(|at| *at < deadline).map(write).transpose()?;
+        }
+        Ok(())
+    });
+    let shards = builder.start().expect("valid options");
+    io::copy(&mut io::stdin(), &mut io::sink()).expect("the input is readable");
+    process::exit(shards.stop().is_err().into())
+}
+
+struct Fleet {
+    instances: Vec<(Process, Proxy)>,
+    server: Server,
+    ledger: BufReader<NamedTempFile>,
+    /// A line that is still being written.
+    line: String,
+    /// By shard and token.
+    terms: BTreeMap<(u64, u64), Work>,
+}
+
+#[derive(Debug)]
+struct Work {
+    pid: u64,
+    first: u64,
+    last: u64,
+}
+
+impl Fleet {
+    /// Starts five instances. Each runs the calling test, up to this call.
+    fn start(lingers: bool) -> Self {
+        if let Some((url, ledger)) = env::var(INSTANCE).unwrap_or_default().split_once(' ') {
+            run_instance(url, ledger, lingers);
+        }
+        let ledger = BufReader::new(NamedTempFile::new().expect("a temporary file"));
+        let (instances, line, terms) = Default::default();
+        let mut fleet = Self { instances, server: Server::start(), ledger, line, terms };
+        fleet.instances = (0..5).map(|_| fleet.instance()).collect();
+        fleet
+    }
+
+    fn instance(&self) -> (Process, Proxy) {
+        let proxy = Proxy::to(&self.server);
+        let child = Command::new(env::current_exe().expect("a running test has a file"))
+            .args(["--exact", thread::current().name().expect("a test's thread has its name"), "--nocapture"])
+            .env(INSTANCE, format!("{} {}", proxy.url(), self.ledger.get_ref().path().display()))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn();
+        (Process(child.expect("the test can be started again")), proxy)
+    }
+
+    fn read(&mut self) {
+        while self.ledger.read_line(&mut self.line).expect("readable") > 0 && self.line.ends_with('\n') {
+            let numbers = self.line.split_whitespace().map(|word| word.parse().expect("a number"));
+            let [shard, token, pid, at] = Vec::<u64>::from_iter(numbers).try_into().expect("four numbers");
+            let work = self.terms.entry((shard, token)).or_insert(Work { pid, first: at, last: at });
+            assert_eq!(work.pid, pid, "two processes had token {token} of shard {shard}");
+            work.last = at;
+            self.line.clear();
+        }
+    }
+
+    /// Waits until all shards have been running on even shares for a while, and returns the shares, sorted.
+    fn balanced(&mut self) -> Vec<usize> {
+        eventually(CAP, || {
+            let from = now_us();
+            thread::sleep(10 * STEP);
+            self.read();
+            let running =
+                || self.terms.values().filter(|it| it.first < from && it.last > from + us(5 * STEP));
+            let pids = self.instances.iter().map(|(process, _)| u64::from(process.0.id()));
+            let mut shares: Vec<_> = pids.map(|pid| running().filter(|it| it.pid == pid).count()).collect();
+            shares.sort_unstable();
+            let is_even = shares.iter().sum::<usize>() == SHARDS && shares[shares.len() - 1] <= shares[0] + 1;
+            if is_even { Ok(shares) } else { Err(shares) }
+        })
+    }
+
+    /// How many terms have begun since then, and when the last one did.
+    fn moves_since(&self, from: u64) -> (usize, u64) {
+        let starts = self.terms.values().map(|it| it.first).filter(|first| *first >= from);
+        (starts.clone().count(), starts.max().unwrap_or(from))
+    }
+
+    fn judge(mut self) {
+        self.instances.clear();
+        self.read();
+        for (earlier, later) in self.terms.iter().zip(self.terms.iter().skip(1)) {
+            assert!(
+                earlier.0.0 != later.0.0 || earlier.1.last < later.1.first,
+                "{earlier:?} overlaps {later:?}"
+            );
+        }
+        assert!(self.terms.len() > SHARDS, "no shard has moved");
+        println!("{} terms, none overlapping", self.terms.len());
+    }
+}

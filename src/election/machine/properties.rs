@@ -123,6 +123,7 @@ fn answer() -> impl Strategy<Value = Result<Answer, CallError>> {
 fn step() -> impl Strategy<Value = Step> {
     let input = prop_oneof![
         4 => Just(Input::Tick),
+        1 => any::<bool>().prop_map(Input::SetCandidate),
         2 => token().prop_map(|token| Input::ReleaseNotified { token }),
         1 => Just(Input::NotificationsLost),
         1 => Just(Input::NotificationsRestored),

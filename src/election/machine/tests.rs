@@ -219,6 +219,7 @@ fn following(timing: Timing) -> Scene {
     scene
 }
 
+mod candidacy;
 mod crowd;
 
 mod resigning {

@@ -127,7 +127,7 @@ impl Coordinator {
             Report::Activity(name, activity) => self.balancer.observe(&name, activity),
             Report::Notification(Ok(())) => self.balancer.notify(),
             Report::Notification(Err(error)) => {
-                self.report(Error::store(Operation::Subscribe, self.group.name(), error))
+                self.report(Error::store(Operation::Subscribe, self.group.name(), error));
             }
         }
     }
@@ -178,7 +178,7 @@ impl Coordinator {
                 _ if self.is_stopping() => {}
                 ShardOrder::Start => self.start_election(name),
                 ShardOrder::SetCandidate(is_candidate) => {
-                    self.send(&name, Command::SetCandidate { is_candidate, done: None })
+                    self.send(&name, Command::SetCandidate { is_candidate, done: None });
                 }
                 ShardOrder::Stop => {
                     self.send(&name, Command::Stop);

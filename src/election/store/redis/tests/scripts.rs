@@ -43,15 +43,15 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
     let strictness = strict(ACQUIRES).strict.expect("it is strict");
     let confirm = ScriptCall::ConfirmParked { data_set: "abc".into(), strict: strictness };
     for ((call, operation), script, arguments) in [
-        (call(operation(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7"][..]),
+        (call(operation(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "example", "election"][..]),
         (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
-        (call(operation(RELEASES)), RELEASE, &["me", "42", "1"]),
+        (call(operation(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
         (call(operation(Action::Look)), LOOK, &[]),
-        (call(strict(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "7000", "3"]),
+        (call(strict(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "7000", "3", "example", "election"]),
         (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
-        (call(strict(RELEASES)), RELEASE, &["me", "42", "1"]),
+        (call(strict(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
         ((renew_acknowledged, strict(RENEWS)), RENEW, &["me", "42", "5000", "3", "abc"]),
-        ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0"]),
+        ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0", UNUSED]),
         ((confirm, strict(ACQUIRES)), CONFIRM_PARKED, &["me", "abc", "7000", "3"]),
     ] {
         let packed = command(&operation, &call).get_packed_command();

@@ -1,0 +1,26 @@
+//! Switching contention off and on.
+
+use super::*;
+
+#[test]
+fn a_win_that_arrives_after_a_drain_is_released_without_a_promotion() {
+    for (answer, expected) in
+        [(won(7), &["release 7 by 502"][..]), (unknown(), &["failed acquire: oh", "release 0 by 502"])]
+    {
+        Scene::new(TIMING)
+            .wakes(0, &["acquire attempt 1 floor 0 by 500"])
+            .at(1, Input::SetCandidate(false), &["shorten to 501"])
+            .answer(2, answer, expected);
+    }
+}
+
+#[test]
+fn a_non_candidate_looks_less_and_less_often_and_contends_as_soon_as_it_may() {
+    let mut scene = Scene::new(TIMING);
+    scene.machine.start_as_candidate(false);
+    for at in [0, 25, 75, 175, 375, 775, 1275] {
+        scene.looks(at);
+    }
+    scene.wakes(1775, &["look"]).at(1776, Input::SetCandidate(true), &[]);
+    scene.answer(1777, Ok(Answer::Vacant), &["acquire attempt 1 floor 0 by 2277"]);
+}
