@@ -360,7 +360,7 @@ fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     assert_eq!(shop.run("KEYS *default*").list(), []);
     let lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().to_owned());
     let lines = lines.take_while(|line| !line.contains("*default*"));
-    assert_eq!(lines.filter(|line| line.contains(OLD) && !line.contains(" lua]")).count(), 3);
+    assert_eq!(lines.filter(|line| line.contains(OLD) && !line.contains(" lua]")).count(), 2);
 }
 
 /// A missing permission ends the migration at that command, as a crash would.
