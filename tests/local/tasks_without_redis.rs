@@ -5,7 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use taskrunner::runner::{Cancellation, Client, Context, Error, ErrorKind, Retry, Task, TestClient};
+
+use crate::support::{eventually, in_own_process};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -215,4 +218,75 @@ fn a_task_with_bad_options_is_refused_whenever_it_is_dispatched() {
         }
     }
     assert!(client.dispatched::<u32>("brief").is_empty());
+}
+
+#[test]
+fn a_unique_lock_expires_unless_its_task_waits_for_a_retry() {
+    let (client, second) = (TestClient::new(), Duration::from_secs(1));
+    let [failing, waiting] = ["failing", "waiting"].map(|name| Task::<()>::new(name).unique(second));
+    failing.dispatch(&client, &()).expect("it is the first");
+    client.run(&failing, |_, ()| Err(Retry::after(HOUR, "later"))).expect_err("it fails");
+    waiting.dispatch(&client, &()).expect("it is the first");
+    eventually(20 * second, || waiting.dispatch(&client, &()));
+    assert_eq!(failing.dispatch(&client, &()).expect_err("it is locked").kind(), ErrorKind::Duplicate);
+}
+
+#[test]
+fn a_delayed_unique_task_is_dropped_if_its_lock_is_held_when_it_is_due() {
+    let (client, task) = (TestClient::new(), Task::<u32>::new("report").unique(HOUR));
+    task.dispatch(&client, &1).expect("it is the first");
+    task.dispatch_at(&client, &2, UNIX_EPOCH).expect("it takes no lock yet");
+    let only_first = |_: &Context, number| if number == 1 { Ok(()) } else { Err("the duplicate ran") };
+    assert_eq!([(); 2].map(|()| client.run(&task, only_first).expect("it succeeds")), [1, 0]);
+}
+
+#[test]
+fn an_assertion_compares_every_digit_and_ignores_the_order_of_keys() {
+    let client = TestClient::new();
+    client.dispatch("big", &[u128::MAX]).expect("it is dispatched");
+    client.assert_dispatched("big", &[u128::MAX]);
+    assert!(catch_unwind(AssertUnwindSafe(|| client.assert_dispatched("big", &[u128::MAX - 1]))).is_err());
+    mail().dispatch(&client, &mail_to("ada")).expect("it is dispatched");
+    client.assert_dispatched(mail(), &json!({"text": "welcome", "to": "ada"}));
+}
+
+/// Checks that every way to dispatch refuses the payload for this reason.
+fn assert_refused(payload: &impl Serialize, reason: &str) {
+    fn unique<P: Serialize>(client: &Client, payload: &P) -> Result<String, Error> {
+        Task::<P>::new("task").unique(HOUR).dispatch(client, payload)
+    }
+    let client = TestClient::new();
+    for error in [
+        client.dispatch("task", payload).err(),
+        client.dispatch_many("task", [payload]).remove(0).err(),
+        client.dispatch_after("task", payload, HOUR).err(),
+        unique(&client, payload).err(),
+    ] {
+        let error = error.expect("it is refused");
+        assert!(error.kind() == ErrorKind::Payload && error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_payload_is_refused_from_the_depth_at_which_it_cannot_be_read() {
+    let wrap =
+        |inner, level| if level % 2 == 0 { json!([inner, "[{"]) } else { json!({"a": {}, "b": inner}) };
+    let [deepest, too_deep] = [127, 128].map(|depth| (0..depth).fold(Value::Null, wrap));
+    let client = TestClient::new();
+    client.dispatch("task", &deepest).expect("it is dispatched");
+    assert_eq!(client.dispatched::<Value>("task"), [deepest]);
+    serde_json::from_str::<Value>(&too_deep.to_string()).expect_err("no worker could read it");
+    assert_refused(&too_deep, "127 levels");
+}
+
+#[test]
+fn a_payload_of_600_mb_is_refused_before_it_is_in_memory() {
+    in_own_process(|| {
+        let megabyte = serde_json::value::to_raw_value(&"x".repeat(1 << 20)).expect("JSON");
+        assert_refused(&vec![&megabyte; 600], "67108864 bytes");
+        let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+        let peak_kb: u32 = peak.expect("the peak memory").parse().expect("a number");
+        assert!(peak_kb < 300_000, "{peak_kb} kB");
+    });
 }

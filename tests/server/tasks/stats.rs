@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
-use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
+use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hostile::limit_replies;
 use super::{Bench, CAP, DEAD, STREAM};
-use crate::support::{Cluster, eventually, unique_group};
+use crate::support::{Cluster, Reply, Server, eventually, unique_group};
 
 #[test]
 fn a_queue_that_is_not_there_is_empty() {
@@ -195,4 +195,58 @@ fn on_a_cluster_the_same_is_told_of_keys_on_different_nodes() {
     assert_eq!((found.length, found.delayed, found.workers), (0, 1, 4));
     assert_eq!(found.next_due, Some(later.due()));
     runner.stop(CAP).expect("it stops");
+}
+
+/// Runs commands on the stream `S`, which has the entries 1 to 10 and the group `shop`.
+fn with_ten_entries(server: &Server, commands: &str) {
+    let entries: String = (1..=10).map(|id| format!("XADD S {id} payload x; ")).collect();
+    for command in format!("DEL S; {entries}XGROUP CREATE S shop 0; {commands}").split("; ") {
+        let words: Vec<_> = command.split(' ').map(|word| if word == "S" { STREAM } else { word }).collect();
+        assert!(!matches!(server.command(&words), Reply::Error(_)), "{command}");
+    }
+}
+
+fn length_and_pending(server: &Server, delete_on_ack: bool) -> (u64, u64) {
+    let queue = Queue::new("tests", "queue").delete_on_ack(delete_on_ack);
+    let client = Client::builder(server.url(), "shop").queue(queue).call_limit(CAP).connect();
+    let stats = client.expect("valid options").stats().expect("it is answered");
+    assert!(!stats.length_is_estimate);
+    (stats.length, stats.pending)
+}
+
+const FETCH_TWO: &str = "XREADGROUP GROUP shop c COUNT 2 STREAMS S >";
+
+#[test]
+fn the_length_is_right_after_a_trim_or_a_deletion() {
+    let server = Server::start();
+    for (delete_on_ack, then, expected) in [
+        (false, "XACK S shop 1 2; XTRIM S MAXLEN 3", (3, 0)),
+        (false, &format!("XACK S shop 1 2; XTRIM S MAXLEN 3; {FETCH_TWO}; XACK S shop 8"), (2, 1)),
+        (false, &format!("XACK S shop 1 2; XDEL S 3; {FETCH_TWO}; XACK S shop 4 5"), (5, 0)),
+        (false, "XTRIM S MAXLEN 0", (2, 2)),
+        (true, "XTRIM S MAXLEN 0", (2, 2)),
+    ] {
+        with_ten_entries(&server, &format!("{FETCH_TWO}; {then}"));
+        assert_eq!(length_and_pending(&server, delete_on_ack), expected, "{then}");
+    }
+}
+
+#[test]
+fn the_length_is_right_after_a_failover() {
+    let (primary, replica) = (Server::with(&["--repl-diskless-sync", "no"]), Server::start());
+    let replicates = |expected| {
+        eventually(CAP, || match replica.command(&["XPENDING", STREAM, "shop"]) {
+            Reply::List(summary) if summary[0].int() == expected => Ok(()),
+            other => Err(other),
+        });
+    };
+    // The replica gets the group's read counter with the snapshot, and some versions never update it.
+    with_ten_entries(&primary, FETCH_TWO);
+    replica.command(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]);
+    replicates(2);
+    primary.command(&["XREADGROUP", "GROUP", "shop", "c", "COUNT", "4", "STREAMS", STREAM, ">"]);
+    primary.command(&["XACK", STREAM, "shop", "1", "2", "3", "4", "5"]);
+    replicates(1);
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    assert_eq!(length_and_pending(&replica, false), (5, 1));
 }
