@@ -1,1 +1,90 @@
-//! Random sequences of operations, checked against the rules of the queue.
+//! Random sequences of operations on two groups that share one server, compared with a model after every step.
+//!
+//! Instances are real processes. Their tasks report that they have started and then wait for the test's verdict, and
+//! every delay is so long that it ends only when [`clock`] skips it. So each operation leads to one predictable state,
+//! however slow the machine is. The one free choice is which instance gets a task, and the model is told that.
+//!
+//! To add an operation: declare and draw it in [`operation`], predict it in [`expected`], and perform it in [`group`].
+//!
+//! `QUEUE_MODEL_SEED` sets the first seed, and `QUEUE_MODEL_SEQUENCES` how many consecutive seeds are run.
+
+mod app;
+mod clock;
+mod expected;
+mod group;
+mod operation;
+mod process;
+mod test_client;
+
+use std::env;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use self::group::Group;
+use self::operation::Operation;
+use super::CAP;
+use crate::support::{Server, eventually};
+
+const STEPS: usize = 150;
+const GROUPS: [[&str; 2]; 3] =
+    [["staging", "prod"], ["a {b} \"*\"", "a {b} \"*\":queue"], ["Jörg's 100%", "Jörg"]];
+
+/// Runs a sequence for each seed. If one fails, this prints its seed and the operations that it has logged.
+fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
+    let setting = |name, default: u64| env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let first = setting("QUEUE_MODEL_SEED", 1);
+    for seed in first..first + setting("QUEUE_MODEL_SEQUENCES", 3) {
+        let mut log = Vec::new();
+        let result = catch_unwind(AssertUnwindSafe(|| sequence(&mut StdRng::seed_from_u64(seed), &mut log)));
+        assert!(
+            result.is_ok(),
+            "{}\nrepeat with QUEUE_MODEL_SEED={seed} QUEUE_MODEL_SEQUENCES=1",
+            log.join("\n")
+        );
+    }
+}
+
+#[test]
+fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
+    for_each_seed(|random, log| {
+        let server = Server::start();
+        let mut groups = GROUPS[random.random_range(0..GROUPS.len())].map(|name| Group::new(&server, name));
+        let mut step = |groups: &mut [Group<'_>], index: usize, operation: Operation| {
+            log.push(format!("group {index}: {operation:?}"));
+            groups[index].perform(&operation);
+            // The other group must not have changed.
+            groups.iter_mut().for_each(Group::settle);
+            let expected: usize = groups.iter().map(|group| group.model.locks()).sum();
+            eventually(CAP, || match server.command(&["KEYS", "taskrunner:unique:*"]) {
+                locks if locks.list().len() == expected => Ok(()),
+                locks => Err(format!("expected {expected} locks, found {locks:?}")),
+            });
+        };
+        for _ in 0..STEPS {
+            let index = random.random_range(0..groups.len());
+            for operation in operation::draw(&groups[index].model, random.random()) {
+                step(&mut groups, index, operation);
+            }
+        }
+        for index in 0..groups.len() {
+            while let Some(operation) = operation::wind_down(&groups[index].model) {
+                step(&mut groups, index, operation);
+            }
+        }
+        assert_nothing_is_left(&server);
+    });
+}
+
+/// Once all tasks have ended, there are only empty streams and the keys that belong to a group as a whole.
+fn assert_nothing_is_left(server: &Server) {
+    let of_group =
+        [":leader:", ":replication:", ":metrics", ":capacity", ":schedules:", ":declarations:", ":reclaim:"];
+    for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
+        match server.command(&["TYPE", key]).text() {
+            "stream" => assert_eq!(server.command(&["XLEN", key]).int(), 0, "{key}"),
+            _ => assert!(of_group.iter().any(|part| key.contains(part)), "{key} is left behind"),
+        }
+    }
+}

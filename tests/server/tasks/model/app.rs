@@ -1,0 +1,149 @@
+//! The application under test, in two versions: its tasks, payloads and schedules.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use serde::{Deserialize, Serialize};
+use taskrunner::runner::{Queue, Retry, Task};
+
+/// Longer than any sequence.
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
+/// The interval of every schedule.
+pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub(super) fn queue() -> Queue {
+    Queue::default().reclaim_delay(HOUR)
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Version {
+    Old,
+    New,
+}
+
+impl Version {
+    /// The new version renames one schedule. Each has its name and the version as its payload.
+    pub(super) fn schedules(self) -> [&'static str; 2] {
+        ["done:both", if self == Self::Old { "nightly" } else { "nightly \"ü\"" }]
+    }
+
+    pub(super) fn runs(self, kind: Kind) -> bool {
+        self == Self::New || !matches!(kind, Kind::Added | Kind::Changed)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Kind {
+    Plain,
+    NoRetries,
+    UniqueByKey,
+    /// Its name is that of `UniqueByKey`, joined with one of the keys.
+    UniqueByName,
+    /// Every attempt runs into its timeout.
+    TimesOut,
+    /// The old version does not know it.
+    Added,
+    /// The old version cannot read its payload.
+    Changed,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 7] = [
+        Self::Plain,
+        Self::NoRetries,
+        Self::UniqueByKey,
+        Self::UniqueByName,
+        Self::TimesOut,
+        Self::Added,
+        Self::Changed,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Plain => r#"say "hi" \ <b>"#,
+            Self::NoRetries => "say ",
+            Self::UniqueByKey => "report",
+            Self::UniqueByName => "report:a",
+            Self::TimesOut => "медленно_sum",
+            Self::Added => "[%a*] {new}",
+            Self::Changed => "retry",
+        }
+    }
+
+    pub(super) fn retries(self) -> u32 {
+        match self {
+            Self::NoRetries | Self::Changed => 0,
+            Self::Plain => 2,
+            _ => 1,
+        }
+    }
+
+    pub(super) fn task(self) -> Task<Job> {
+        let task = Task::<Job>::new(self.name()).retries(self.retries()).backoff(|_| HOUR);
+        match self {
+            Self::UniqueByKey => task.unique_by(HOUR, |job| job.key.clone()),
+            Self::UniqueByName => task.unique(HOUR),
+            Self::TimesOut => task.timeout(Duration::from_millis(10)),
+            _ => task,
+        }
+    }
+}
+
+/// A payload.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct Job {
+    /// Counts the jobs of a group, from 0.
+    pub(super) number: usize,
+    pub(super) kind: Kind,
+    key: String,
+    wide: u128,
+    float: f64,
+}
+
+impl Job {
+    pub(super) fn draw(number: usize, random: &mut StdRng) -> Self {
+        let keys = ["a", "a", "}\0\n\u{1b}\u{85}😀\",\"payload\":"];
+        // Unique tasks are more frequent, so that they meet.
+        let kinds = [&Kind::ALL[..], &[Kind::UniqueByKey; 2]].concat();
+        Self {
+            number,
+            kind: kinds[random.random_range(0..kinds.len())],
+            key: keys[random.random_range(0..keys.len())].to_owned(),
+            wide: random.random(),
+            float: random.random::<f64>() * 100.0,
+        }
+    }
+
+    /// Jobs of one group exclude each other if this is the same.
+    pub(super) fn lock(&self) -> Option<(Kind, &str)> {
+        match self.kind {
+            Kind::UniqueByKey => Some((self.kind, &self.key)),
+            Kind::UniqueByName => Some((self.kind, "")),
+            _ => None,
+        }
+    }
+}
+
+/// How a run ends.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Verdict {
+    Succeed,
+    Fail,
+    GiveUp,
+    Panic,
+}
+
+pub(super) type RunResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+impl Verdict {
+    pub(super) fn result(self) -> RunResult {
+        match self {
+            Self::Succeed => Ok(()),
+            Self::Fail => Err("no\nluck".into()),
+            Self::GiveUp => Err(Retry::never("hopeless").into()),
+            // Unlike `panic!`, this prints nothing.
+            Self::Panic => std::panic::resume_unwind(Box::new("on purpose")),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Skips waits by moving a group's stored times into the past, and waking whoever would have had a timer for them.
+
+use super::app::{HOUR, YEAR};
+use crate::support::{Reply, Server};
+
+pub(super) struct Clock<'a> {
+    pub(super) server: &'a Server,
+    pub(super) group: &'a str,
+}
+
+impl Clock<'_> {
+    pub(super) fn make_due(&self, entry: &str) {
+        self.run(&["ZADD", &self.of_group("delayed_tasks"), "XX", "1", entry]);
+        self.wake("delayed_tasks");
+    }
+
+    pub(super) fn make_schedules_due(&self) {
+        let script = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do
+            if string.find(field, '^done:') then redis.call('HSET', KEYS[1], field, (redis.call('TIME')[1] - ARGV[1]) .. '000') end
+        end";
+        self.run(&["EVAL", script, "1", &self.of_stream("schedules"), &YEAR.as_secs().to_string()]);
+        self.wake("schedules");
+    }
+
+    /// Lets everything expire that a killed instance held: its lease, its search, its records and its entries.
+    pub(super) fn outlive(&self, host: &str, lease: &str) {
+        let script = "local lease, search, instances, declarations, stream = unpack(KEYS)
+            local function is_its(text) return text and string.find(text, ARGV[1], 1, true) end
+            for _, key in ipairs({lease, search}) do
+                if is_its(redis.call('GET', key)) then redis.call('DEL', key) end
+            end
+            for _, id in ipairs(redis.call('HKEYS', instances)) do
+                if is_its(id) then
+                    redis.call('HDEL', instances, id)
+                    local since, seen, set = string.match(redis.call('HGET', declarations, 'instance:' .. id), '(%d+) (%d+) (.*)')
+                    redis.call('HSET', declarations, 'instance:' .. id, string.format('%s %.0f %s', since, seen - 20000, set))
+                end
+            end
+            for _, entry in ipairs(redis.pcall('XPENDING', stream, ARGV[2], '-', '+', 1000)) do
+                if is_its(entry[2]) then redis.call('XCLAIM', stream, ARGV[2], entry[2], 0, entry[1], 'IDLE', ARGV[3], 'JUSTID') end
+            end";
+        // After this round trip the server has read the instance's last commands.
+        self.run(&["PING"]);
+        let keys = [
+            lease,
+            &self.of_stream("reclaim"),
+            &self.of_group("instances"),
+            &self.of_stream("declarations"),
+            &self.stream(),
+        ];
+        self.run(
+            &[&["EVAL", script, "5"], &keys[..], &[host, self.group, &HOUR.as_millis().to_string()]].concat(),
+        );
+        self.wake("returned");
+        self.wake("schedules");
+    }
+
+    pub(super) fn stream(&self) -> String {
+        format!("{}:queue", self.group)
+    }
+
+    pub(super) fn of_stream(&self, name: &str) -> String {
+        format!("{}:{name}:{}", self.stream(), self.group)
+    }
+
+    fn of_group(&self, name: &str) -> String {
+        format!("taskrunner:{}:{name}", self.group)
+    }
+
+    fn wake(&self, topic: &str) {
+        self.run(&["PUBLISH", &format!("{}:wake", self.of_group(topic)), "1"]);
+    }
+
+    fn run(&self, command: &[&str]) {
+        let reply = self.server.command(command);
+        assert!(!matches!(reply, Reply::Error(_)), "{command:?}: {reply:?}");
+    }
+}

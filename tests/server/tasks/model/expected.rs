@@ -1,0 +1,293 @@
+//! The model of one group: what each operation returns, what runs because of it, and what is stored afterward.
+//!
+//! It does no I/O, and knows nothing of the other group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use taskrunner::runner::Cancellation;
+
+use super::app::{Job, Kind, Verdict, Version};
+use super::operation::Operation;
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    pub(super) tasks: Vec<ModelTask>,
+    /// The live instances, numbered in the order in which they started.
+    pub(super) instances: BTreeMap<usize, Version>,
+    pub(super) started_instances: usize,
+    /// The events that have yet to happen, in any order.
+    pub(super) awaited: Vec<Event>,
+    /// Every schedule that was ever declared, and whether it is due.
+    schedules: BTreeMap<&'static str, bool>,
+}
+
+#[derive(Debug)]
+pub(super) struct ModelTask {
+    pub(super) job: Job,
+    pub(super) state: State,
+    /// How many instances were killed while it was in the queue.
+    pub(super) kills: u32,
+    /// Its failures, and its runs that were lost to a kill.
+    attempts: u32,
+    /// How many kills may have caught it in an instance that was only passing it on.
+    possible_attempts: u32,
+    failures: u32,
+    /// Where it last started.
+    instance: usize,
+    is_cancelled: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum State {
+    /// Its dispatch failed.
+    Refused,
+    Delayed,
+    Waiting,
+    /// Its instance has stopped or died.
+    Orphaned,
+    Running,
+    Failing,
+    Dead,
+    Ended,
+}
+
+/// What an operation returns.
+#[derive(Debug, PartialEq)]
+pub(super) enum Outcome {
+    Done,
+    Duplicate,
+    Cancelled(Cancellation),
+    Count(u64),
+}
+
+/// What the application's code sees.
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Event {
+    Started(Job),
+    SawCancellation(usize),
+    Fired(String, Version),
+}
+
+/// What is stored. Tasks are listed by number.
+#[derive(Debug, PartialEq)]
+pub(super) struct Snapshot {
+    /// In the stream, or waiting for a retry.
+    pub(super) unfinished: usize,
+    pub(super) delayed: BTreeSet<usize>,
+    /// With their attempts.
+    pub(super) failing: Vec<(usize, u32)>,
+    pub(super) dead: Vec<(usize, u32)>,
+    pub(super) cancellations: usize,
+    pub(super) instances: usize,
+    /// Empty while there is no instance.
+    pub(super) schedules: BTreeMap<String, Version>,
+}
+
+impl ModelTask {
+    fn new(job: Job, state: State) -> Self {
+        Self {
+            job,
+            state,
+            kills: 0,
+            attempts: 0,
+            possible_attempts: 0,
+            failures: 0,
+            instance: 0,
+            is_cancelled: false,
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_unfinished() || self.state == State::Delayed
+    }
+
+    pub(super) fn is_in_queue(&self) -> bool {
+        self.waits() || self.state == State::Running
+    }
+
+    pub(super) fn is_passed_on(&self) -> bool {
+        self.waits() && !Version::Old.runs(self.job.kind)
+    }
+
+    fn is_unfinished(&self) -> bool {
+        self.is_in_queue() || self.state == State::Failing
+    }
+
+    fn waits(&self) -> bool {
+        matches!(self.state, State::Waiting | State::Orphaned)
+    }
+
+    fn runs_on(&self, instance: usize) -> bool {
+        self.state == State::Running && self.instance == instance
+    }
+
+    fn finish(&mut self, verdict: Verdict) {
+        if self.is_cancelled || verdict == Verdict::Succeed {
+            self.state = State::Ended;
+            return;
+        }
+        // Only its own failures use up its retries.
+        (self.attempts, self.failures) = (self.attempts + 1, self.failures + 1);
+        let is_given_up = verdict == Verdict::GiveUp || self.failures > self.job.kind.retries();
+        self.state = if is_given_up { State::Dead } else { State::Failing };
+    }
+}
+
+impl Model {
+    pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
+        let outcome = self.change(operation);
+        self.run_what_can_run();
+        outcome
+    }
+
+    fn change(&mut self, operation: &Operation) -> Outcome {
+        match *operation {
+            Operation::Dispatch(ref job) if self.is_locked(job) => {
+                self.tasks.push(ModelTask::new(job.clone(), State::Refused));
+                return Outcome::Duplicate;
+            }
+            Operation::Dispatch(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Waiting)),
+            Operation::Delay(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Delayed)),
+            Operation::MakeDue(task) if self.is_locked(&self.tasks[task].job) => {
+                self.tasks[task].state = State::Ended
+            }
+            Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
+            Operation::Finish(task, verdict) => self.tasks[task].finish(verdict),
+            Operation::RetryNow(kind) => {
+                let mut count = 0;
+                for task in
+                    self.tasks.iter_mut().filter(|task| (task.state, task.job.kind) == (State::Failing, kind))
+                {
+                    (task.state, count) = (State::Waiting, count + 1);
+                }
+                return Outcome::Count(count);
+            }
+            Operation::Cancel(task) => return Outcome::Cancelled(self.cancel(task)),
+            Operation::Requeue(task) if self.is_locked(&self.tasks[task].job) => return Outcome::Duplicate,
+            Operation::Requeue(task) => {
+                self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
+                return Outcome::Count(1);
+            }
+            Operation::DeleteDeadLetter(task) => {
+                self.tasks[task].state = State::Ended;
+                return Outcome::Count(1);
+            }
+            Operation::Tick => self.schedules.values_mut().for_each(|is_due| *is_due = true),
+            Operation::Start(version) => {
+                self.started_instances += 1;
+                self.instances.insert(self.started_instances, version);
+            }
+            Operation::Stop(instance) => {
+                self.instances.remove(&instance);
+                for task in self.tasks.iter_mut().filter(|task| task.runs_on(instance)) {
+                    task.state = if task.is_cancelled { State::Ended } else { State::Orphaned };
+                }
+            }
+            Operation::Kill(instance) => {
+                self.instances.remove(&instance);
+                for task in self.tasks.iter_mut().filter(|task| task.is_in_queue()) {
+                    task.kills += 1;
+                    task.possible_attempts += u32::from(task.is_passed_on());
+                    if task.runs_on(instance) {
+                        (task.state, task.attempts) = (State::Orphaned, task.attempts + 1);
+                    }
+                }
+            }
+        }
+        Outcome::Done
+    }
+
+    fn cancel(&mut self, number: usize) -> Cancellation {
+        let task = &mut self.tasks[number];
+        match task.state {
+            State::Refused | State::Dead | State::Ended => Cancellation::NotFound,
+            State::Delayed | State::Waiting | State::Failing => {
+                task.state = State::Ended;
+                Cancellation::Removed
+            }
+            State::Running | State::Orphaned => {
+                if task.state == State::Running && !task.is_cancelled {
+                    self.awaited.push(Event::SawCancellation(number));
+                }
+                task.is_cancelled = true;
+                Cancellation::Requested
+            }
+        }
+    }
+
+    fn run_what_can_run(&mut self) {
+        for task in self.tasks.iter_mut().filter(|task| task.waits()) {
+            if task.is_cancelled && !self.instances.is_empty() {
+                task.state = State::Ended;
+            } else if self.instances.values().any(|version| version.runs(task.job.kind)) {
+                task.state = State::Running;
+                self.awaited.push(Event::Started(task.job.clone()));
+            }
+        }
+        for (name, version) in self.declared() {
+            if self.schedules.insert(name, false) == Some(true) {
+                self.awaited.push(Event::Fired(name.to_owned(), version));
+            }
+        }
+    }
+
+    /// Checks an event, which happened on this instance at this attempt.
+    pub(super) fn observe(&mut self, event: &Event, instance: usize, attempt: u32) {
+        let Some(index) = self.awaited.iter().position(|awaited| awaited == event) else {
+            panic!("unexpected on instance {instance}: {event:?}; awaited: {:?}", self.awaited);
+        };
+        let Event::Started(job) = self.awaited.swap_remove(index) else { return };
+        let task = &mut self.tasks[job.number];
+        let earlier = task.attempts..=task.attempts + task.possible_attempts;
+        assert!(earlier.contains(&(attempt - 1)), "unexpected attempt {attempt} of {task:?}");
+        assert!(self.instances.contains_key(&instance), "{task:?} started on an instance that was stopping");
+        (task.instance, task.attempts, task.possible_attempts) = (instance, attempt - 1, 0);
+        if job.kind == Kind::TimesOut {
+            task.finish(Verdict::Fail);
+        }
+    }
+
+    pub(super) fn instance_of(&self, task: usize) -> usize {
+        self.tasks[task].instance
+    }
+
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let all = |state| self.tasks.iter().filter(move |task| task.state == state);
+        let with_attempts = |state| all(state).map(|task| (task.job.number, task.attempts)).collect();
+        Snapshot {
+            unfinished: self.unfinished().count(),
+            delayed: all(State::Delayed).map(|task| task.job.number).collect(),
+            failing: with_attempts(State::Failing),
+            dead: with_attempts(State::Dead),
+            cancellations: self.unfinished().filter(|task| task.is_cancelled).count(),
+            instances: self.instances.len(),
+            schedules: self
+                .declared()
+                .into_iter()
+                .map(|(name, version)| (name.to_owned(), version))
+                .collect(),
+        }
+    }
+
+    pub(super) fn locks(&self) -> usize {
+        self.unfinished().filter_map(|task| task.job.lock()).count()
+    }
+
+    fn is_locked(&self, job: &Job) -> bool {
+        job.lock().is_some() && self.unfinished().any(|task| task.job.lock() == job.lock())
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = &ModelTask> {
+        self.tasks.iter().filter(|task| task.is_unfinished())
+    }
+
+    /// The schedules of the live instances. The one that started last wins.
+    fn declared(&self) -> BTreeMap<&'static str, Version> {
+        let mut declared = BTreeMap::new();
+        for version in self.instances.values() {
+            declared.extend(version.schedules().map(|name| (name, *version)));
+        }
+        declared
+    }
+}

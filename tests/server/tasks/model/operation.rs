@@ -1,0 +1,96 @@
+//! The operations, and how the next one is chosen.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::app::{Job, Kind, Verdict, Version};
+use super::expected::{Model, ModelTask, State};
+
+/// Fewer than an instance has workers, so every task that can run must start.
+const MAX_TASKS: usize = 10;
+const MAX_INSTANCES: usize = 3;
+/// How many crashes every task is promised to survive.
+const MAX_KILLS: u32 = 3;
+
+/// Tasks and instances are identified by their numbers within the group.
+#[derive(Clone, Debug)]
+pub(super) enum Operation {
+    Dispatch(Job),
+    Delay(Job),
+    /// A delayed task becomes due.
+    MakeDue(usize),
+    Finish(usize, Verdict),
+    RetryNow(Kind),
+    Cancel(usize),
+    Requeue(usize),
+    DeleteDeadLetter(usize),
+    /// Every schedule becomes due, whether or not it is still declared.
+    Tick,
+    Start(Version),
+    Stop(usize),
+    /// `kill -9`, and the time until the others notice.
+    Kill(usize),
+}
+
+/// Draws an operation that is possible now, or the steps of a deploy or a rollback.
+pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
+    use Operation::*;
+    let random = &mut StdRng::seed_from_u64(seed);
+    let job = Job::draw(model.tasks.len(), random);
+    let verdict = [Verdict::Succeed, Verdict::Fail, Verdict::Fail, Verdict::GiveUp, Verdict::Panic]
+        [random.random_range(0..5)];
+    let version = if random.random() { Version::New } else { Version::Old };
+    let instances: Vec<_> = model.instances.keys().copied().collect();
+    let instance = instances.choose(random).copied();
+    let mut any = |is_fit: fn(&ModelTask) -> bool| {
+        let fit: Vec<_> = model.tasks.iter().filter(|task| is_fit(task)).collect();
+        fit.choose(random).map(|task| task.job.number)
+    };
+    let is_up = instance.is_some();
+    let has_room = model.tasks.iter().filter(|task| task.is_open()).count() < MAX_TASKS;
+    let survives_kill = model.tasks.iter().all(|task| !task.is_in_queue() || task.kills < MAX_KILLS);
+    let choices = [
+        (10, has_room.then(|| Dispatch(job.clone()))),
+        (4, has_room.then_some(Delay(job))),
+        (4, any(|task| task.state == State::Delayed).filter(|_| is_up).map(MakeDue)),
+        (12, any(|task| task.state == State::Running).map(|task| Finish(task, verdict))),
+        (
+            5,
+            any(|task| task.state == State::Failing)
+                .filter(|_| is_up)
+                .map(|task| RetryNow(model.tasks[task].job.kind)),
+        ),
+        // It is chance where a task is that old instances pass on, and so what `cancel` returns for it.
+        (4, any(|task| task.is_open() && !task.is_passed_on()).map(Cancel)),
+        (1, any(|task| matches!(task.state, State::Dead | State::Ended)).map(Cancel)),
+        (4, any(|task| task.state == State::Dead).filter(|_| has_room).map(Requeue)),
+        (1, any(|task| task.state == State::Dead).map(DeleteDeadLetter)),
+        (3, is_up.then_some(Tick)),
+        (5, (instances.len() < MAX_INSTANCES).then_some(Start(version))),
+        (2, instance.map(Stop)),
+        (2, instance.filter(|_| survives_kill).map(Kill)),
+    ];
+    let mut choices: Vec<_> =
+        choices.into_iter().filter_map(|(weight, choice)| Some((weight, vec![choice?]))).collect();
+    // A rolling deploy or, with the old version, a rollback.
+    choices.push((2, instances.iter().flat_map(|old| [Start(version), Stop(*old)]).collect()));
+    choices.choose_weighted(random, |(weight, _)| *weight).expect("there is a choice").1.clone()
+}
+
+/// The next step toward a group in which all tasks have ended and all instances have stopped.
+pub(super) fn wind_down(model: &Model) -> Option<Operation> {
+    let of_task = |task: &ModelTask| match task.state {
+        State::Refused | State::Ended => None,
+        State::Dead => Some(Operation::DeleteDeadLetter(task.job.number)),
+        State::Running => Some(Operation::Finish(task.job.number, Verdict::Succeed)),
+        State::Delayed if !model.instances.is_empty() => Some(Operation::MakeDue(task.job.number)),
+        State::Failing if !model.instances.is_empty() => Some(Operation::RetryNow(task.job.kind)),
+        _ => Some(Operation::Start(Version::New)),
+    };
+    model
+        .tasks
+        .iter()
+        .find_map(of_task)
+        .or_else(|| model.instances.keys().next().copied().map(Operation::Stop))
+}

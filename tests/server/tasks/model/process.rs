@@ -1,0 +1,144 @@
+//! An instance in a process of its own: this test binary again. It reads verdicts, writes reports, and stops gracefully
+//! when its input ends.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::io::{self, BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded, select};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use taskrunner::runner::{Context, ErrorKind, Schedule, TaskRunner};
+
+use super::app::{HOUR, Job, Kind, RunResult, Verdict, Version, YEAR, queue};
+use super::expected::Event;
+use crate::support::command_line::Process;
+use crate::tasks::CAP;
+
+const ENTRY_POINT: &str = "tasks::model::process::serves_as_an_instance_if_asked_to";
+const VARIABLE: &str = "TASKRUNNER_TEST_MODEL_INSTANCE";
+/// Sets the reports apart from what the test harness prints.
+const MARKER: &str = "report: ";
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Report {
+    pub(super) event: Event,
+    pub(super) id: String,
+    pub(super) attempt: u32,
+}
+
+pub(super) struct Instance {
+    process: Process,
+    reader: JoinHandle<()>,
+}
+
+/// An instance's host name, which is also the beginning of its id.
+pub(super) fn host(number: usize) -> String {
+    format!("host-{number}-x")
+}
+
+impl Instance {
+    pub(super) fn start(
+        url: &str,
+        group: &str,
+        number: usize,
+        version: Version,
+        reports: Sender<(usize, Report)>,
+    ) -> Self {
+        let mut command = Command::new(env::current_exe().expect("a running test has a file"));
+        command.args(["--exact", ENTRY_POINT, "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.env(VARIABLE, json!([url, group, number, version]).to_string());
+        let mut process = Process(command.spawn().expect("it starts"));
+        let output = BufReader::new(process.0.stdout.take().expect("a pipe"));
+        let reader = thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                if let Some((_, report)) = line.split_once(MARKER) {
+                    // The test may have failed already.
+                    reports.send((number, serde_json::from_str(report).expect("a report"))).ok();
+                }
+            }
+        });
+        Self { process, reader }
+    }
+
+    pub(super) fn finish(&self, task: usize, verdict: Verdict) {
+        writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{}", json!([task, verdict]))
+            .expect("it reads");
+    }
+
+    pub(super) fn stop(mut self) {
+        drop(self.process.0.stdin.take());
+        assert!(self.process.wait().success(), "the stop failed");
+        self.reader.join().expect("all reports are valid");
+    }
+
+    pub(super) fn kill(self) {
+        drop(self.process);
+        self.reader.join().expect("all reports are valid");
+    }
+}
+
+/// Where the running tasks of this process get their verdicts.
+static RUNNING: Mutex<BTreeMap<usize, Sender<Verdict>>> = Mutex::new(BTreeMap::new());
+
+/// The `main` of such a process. In an ordinary test run it does nothing.
+#[test]
+fn serves_as_an_instance_if_asked_to() {
+    let Ok(arguments) = env::var(VARIABLE) else { return };
+    let (url, group, number, version): (String, String, usize, Version) =
+        serde_json::from_str(&arguments).expect("JSON");
+    let mut builder = TaskRunner::builder(url, group)
+        .queue(queue())
+        .host(host(number))
+        .workers(16)
+        .call_limit(CAP)
+        .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(50)))
+        .task("tick", |context: &Context, (name, version)| report(context, Event::Fired(name, version)));
+    let (input_open, input_closed) = bounded::<()>(0);
+    for kind in Kind::ALL.into_iter().filter(|kind| version.runs(*kind)) {
+        let input_closed = input_closed.clone();
+        builder = builder.task(kind.task(), move |context: &Context, job| run(context, job, &input_closed));
+    }
+    if version == Version::Old {
+        builder = builder.task(Kind::Changed.name(), |_: &Context, _: u32| Verdict::GiveUp.result());
+    }
+    for name in version.schedules() {
+        builder = builder.periodic("tick", &(name, version), Schedule::every(YEAR).name(name));
+    }
+    let runner = builder.start().expect("it starts");
+    for line in io::stdin().lines() {
+        let (task, verdict) = serde_json::from_str(&line.expect("text")).expect("a verdict");
+        RUNNING.lock().expect("no panic")[&task].send(verdict).expect("the task is running");
+    }
+    drop(input_open);
+    runner.stop(CAP).expect("it stops");
+}
+
+fn run(context: &Context, job: Job, input_closed: &Receiver<()>) -> RunResult {
+    let (number, (sender, verdicts)) = (job.number, bounded(1));
+    RUNNING.lock().expect("no panic").insert(number, sender);
+    report(context, Event::Started(job))?;
+    select! {
+        recv(verdicts) -> verdict => return verdict?.result(),
+        recv(context.cancelled()) -> _ => {}
+    }
+    let error = context.sleep(HOUR).expect_err("it should end");
+    if error.kind() == ErrorKind::Cancelled {
+        // It keeps running, so that other operations meet a cancelled task that has not ended.
+        report(context, Event::SawCancellation(number))?;
+        select! {
+            recv(verdicts) -> verdict => return verdict?.result(),
+            recv(input_closed) -> _ => {}
+        }
+    }
+    Err(error.into())
+}
+
+fn report(context: &Context, event: Event) -> io::Result<()> {
+    let report = Report { event, id: context.id().to_owned(), attempt: context.attempt() };
+    writeln!(io::stdout(), "{MARKER}{}", serde_json::to_string(&report)?)
+}
