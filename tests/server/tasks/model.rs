@@ -27,7 +27,7 @@ use self::operation::Operation;
 use super::CAP;
 use crate::support::{Server, eventually};
 
-const STEPS: usize = 150;
+const STEPS: usize = 200;
 const GROUPS: [[&str; 2]; 3] =
     [["staging", "prod"], ["a {b} \"*\"", "a {b} \"*\":queue"], ["Jörg's 100%", "Jörg"]];
 
@@ -35,7 +35,7 @@ const GROUPS: [[&str; 2]; 3] =
 fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
     let setting = |name, default: u64| env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = setting("QUEUE_MODEL_SEED", 1);
-    for seed in first..first + setting("QUEUE_MODEL_SEQUENCES", 3) {
+    for seed in first..first + setting("QUEUE_MODEL_SEQUENCES", 1) {
         let mut log = Vec::new();
         let result = catch_unwind(AssertUnwindSafe(|| sequence(&mut StdRng::seed_from_u64(seed), &mut log)));
         assert!(

@@ -84,7 +84,7 @@ impl Kind {
         match self {
             Self::UniqueByKey => task.unique_by(HOUR, |job| job.key.clone()),
             Self::UniqueByName => task.unique(HOUR),
-            Self::TimesOut => task.timeout(Duration::from_millis(10)),
+            Self::TimesOut => task.timeout(Duration::from_millis(50)),
             _ => task,
         }
     }
