@@ -18,7 +18,6 @@ macro_rules! script {
 }
 
 // Clients
-pub(crate) const DISPATCH_UNIQUE: Script = script!("dispatch_unique");
 pub(crate) const DISPATCH_DELAYED: Script = script!("dispatch_delayed");
 pub(crate) const DISPATCH_AT: Script = script!("dispatch_at");
 pub(crate) const LIST_DELAYED: Script = script!("list_delayed");
@@ -36,12 +35,8 @@ pub(crate) const READ_SCHEDULES: Script = Script(&[
     "return {time[1] * 1000 + math.floor(time[2] / 1000), redis.call('HGETALL', KEYS[1])}",
 ]);
 pub(crate) const PAUSE_SCHEDULE: Script = script!("pause_schedule");
-/// Only if all keys are on one server.
-pub(crate) const REQUEUE: Script = script!("requeue");
 pub(crate) const CANCEL: Script = script!("cancel");
 pub(crate) const BACKLOG: Script = script!("backlog");
-/// Only in a cluster. On one server `DISPATCH_UNIQUE` takes the lock.
-pub(crate) const LOCK: Script = script!("lock");
 pub(crate) const UNLOCK: Script = script!("unlock");
 /// When the first delayed task is due, without the task itself, which may be large.
 pub(crate) const NEXT_DUE: Script = Script(&["return redis.call('ZRANGE', KEYS[1], 0, 0, 'WITHSCORES')[2]"]);
