@@ -22,6 +22,8 @@ const LONGEST_PAUSE_WITHOUT: Duration = Duration::from_secs(60);
 const MARGIN: Duration = Duration::from_millis(1);
 /// How soon the leader tries a schedule again that the server has refused.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The shortest time between two checks of the declarations, which cost the server several times as much as a read.
+const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
 /// How many tasks one call adds.
 const MAX_TASKS: usize = 100;
 /// How long a retired schedule keeps its state.
@@ -34,6 +36,8 @@ pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
 pub(super) struct PeriodicScheduler {
     /// The server's time at the leader's first look, in Unix ms. What was due before it was missed.
     pub(super) leads_since: Option<u64>,
+    /// When the declarations were last checked.
+    pub(super) reconciled_at: Option<Instant>,
     /// The unique schedules that are running their missed occurrences one by one, by name.
     pub(super) catching_up: HashMap<String, CatchUp>,
 }
@@ -54,9 +58,16 @@ impl PeriodicScheduler {
         connection: &mut BoundedConnection,
     ) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        let (now, schedules) = term.fenced.current_schedules(connection)?;
+        let reconcile_at = self.reconciled_at.map_or(began, |at| at + RECONCILE_PAUSE);
+        let ((now, schedules), mut next) = if began < reconcile_at {
+            // The end of an instance may have prompted this look, so the check is only put off.
+            (term.chores.store.read_schedules(connection)?, reconcile_at.saturating_duration_since(began))
+        } else {
+            let current = term.fenced.current_schedules(connection)?;
+            self.reconciled_at = Some(Instant::now());
+            (current, Duration::MAX)
+        };
         let leads_since = *self.leads_since.get_or_insert(now);
-        let mut next = Duration::MAX;
         for schedule in &schedules {
             if schedule.is_retired || schedule.is_paused {
                 self.catching_up.remove(&schedule.name);

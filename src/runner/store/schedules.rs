@@ -157,7 +157,7 @@ pub(super) fn parse(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
             name,
             done_until: number(fields.get("done"))?,
             declared_at: number(fields.get("declared").or(fields.get("retired")))?,
-            is_retired: !fields.contains_key("declared"),
+            is_retired: fields.contains_key("retired"),
             revived_at: number(fields.get("revived")).unwrap_or(0),
             missed: missed.unwrap_or_default(),
             is_paused: fields.contains_key("paused"),

@@ -544,7 +544,7 @@ fn failed_tasks_that_are_due_are_moved_in_order_in_calls_of_bounded_size_and_the
     let now = server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds");
     add_failed(&server, &format!("{}", (now + 3) * 1000), "5");
     assert_eq!(run(), Duration::ZERO, "there are more");
-    assert_eq!(payloads(&server), ["1", &second]);
+    assert_eq!(payloads(&server), ["1", &second, &third]);
     let next = run();
     assert_eq!(payloads(&server), ["1", &second, &third, "4"]);
     assert!(next > Duration::ZERO && next <= Duration::from_secs(3), "{next:?}");

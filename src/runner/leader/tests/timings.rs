@@ -176,7 +176,7 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
     }
     let looks = admin.calls("hgetall");
     let mut connection = runner.instance.queue.store.connection(&runner.instance.ending, CAP);
-    for _ in 0..10 {
+    for _ in 0..100 {
         runner
             .instance
             .queue
@@ -184,8 +184,8 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
             .record_instance(&mut connection, &runner.instance.id, "host", 1, true)
             .expect("an answer");
     }
-    // The leader looks for schedules in the same way, but not ten times.
-    assert!(admin.calls("hgetall") < looks + 10);
+    // The leader looks for schedules in the same way, but not a hundred times.
+    assert!(admin.calls("hgetall") < looks + 100);
     assert_eq!(admin.command(&["HLEN", INSTANCES]).int(), 1);
 }
 

@@ -98,8 +98,8 @@ fn run_workload(server: &Server, url: &str) {
     server.command(&["XGROUP", "CREATE", "default:queue", "shop", "0"]);
     server.command(&["HSET", "{taskrunner:shop:metrics}:7", "slow_sum", "1", "slow_count", "1"]);
     server.command(&["SADD", "{taskrunner:shop:metrics}:taken", "7"]);
-    let names: Vec<_> = (0..760).map(|number| format!("task {number}")).collect();
-    let delayed: Vec<_> = names.iter().map(|name| format!(r#"{{"id":"1","task":"{name}"}}"#)).collect();
+    let names: Vec<_> = (0..760).map(|number| format!("number {number}")).collect();
+    let delayed: Vec<_> = names.iter().map(|name| format!(r#"{{"id":"{name}","task":"tick"}}"#)).collect();
     let mut add = vec!["ZADD", "taskrunner:shop:delayed_tasks", "2", "unreadable"];
     add.extend(delayed.iter().flat_map(|member| ["1", member]));
     server.command(&add);
@@ -107,6 +107,7 @@ fn run_workload(server: &Server, url: &str) {
     let succeed = |_: &Context, (): ()| Ok::<(), io::Error>(());
     let fail = |_: &Context, (): ()| Err(io::Error::other("as planned"));
     let mut builder = TaskRunner::builder(url, "shop")
+        .call_limit(CAP)
         .measure_every(RECLAIM)
         .on_measured(|_| ())
         .capacity(|_| 5)
@@ -117,8 +118,7 @@ fn run_workload(server: &Server, url: &str) {
         .task(Task::new("tick").unique(HOUR), succeed)
         .periodic("tick", &(), Schedule::every(Duration::from_secs(1)));
     for name in &names {
-        builder = builder.task(Task::new(name).unique(HOUR), succeed);
-        builder = builder.periodic(name.as_str(), &(), Schedule::every(365 * 24 * HOUR));
+        builder = builder.periodic("tick", &(), Schedule::every(365 * 24 * HOUR).name(name));
     }
     let runner = builder.start().expect("it starts");
     let client = runner.client();
@@ -141,7 +141,10 @@ fn run_workload(server: &Server, url: &str) {
     client.requeue(&DeadLetterFilter::all().task("fails")).expect("a requeue");
     wait_for((0, 1, 1));
     client.cancel(&id).expect("a cancellation");
-    eventually(CAP, || client.schedules().expect("a list").pop().and_then(|tick| tick.last).ok_or("no tick"));
+    eventually(CAP, || {
+        let last = client.schedules().expect("a list").pop().and_then(|tick| tick.last);
+        last.ok_or_else(|| thread::sleep(RECLAIM))
+    });
     client.pause_schedule("tick").expect("a pause");
     eventually(CAP, || match server.command(&["EXISTS", "{taskrunner:shop:metrics}:7"]).int() {
         0 => Ok(()),
