@@ -72,7 +72,8 @@ impl Planner {
 pub(super) fn plan(stream: &str, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
     let mut retry = String::new();
     let target = DelayedMessage::parse(&entry).and_then(|delayed| {
-        retry = Retried { first_id: &delayed.id, attempts: 0, group: "" }.to_field();
+        // Spaces separate the parts of the field, and another producer's id can be any text.
+        retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
         plan_task(stream, tasks, &delayed, &entry).map_err(|error| error.to_string())
     });
     PlannedMove { entry, retry, target: target.unwrap_or_else(MoveTarget::DeadLetters) }

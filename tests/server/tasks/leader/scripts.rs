@@ -98,6 +98,7 @@ fn run_workload(server: &Server, url: &str) {
     server.command(&["XGROUP", "CREATE", "default:queue", "shop", "0"]);
     server.command(&["HSET", "{taskrunner:shop:metrics}:7", "slow_sum", "1", "slow_count", "1"]);
     server.command(&["SADD", "{taskrunner:shop:metrics}:taken", "7"]);
+    // In an id, the number after the space must not be mistaken for a count of attempts.
     let names: Vec<_> = (0..760).map(|number| format!("number {number}")).collect();
     let delayed: Vec<_> = names.iter().map(|name| format!(r#"{{"id":"{name}","task":"tick"}}"#)).collect();
     let mut add = vec!["ZADD", "taskrunner:shop:delayed_tasks", "2", "unreadable"];
