@@ -13,7 +13,7 @@ use crate::secrets::is_secret;
 #[group(conflicts_with_all = ["restart", "once_per", "on_failure", "try_once", "try_for"])]
 #[command(group(ArgGroup::new("timing").args(["cron", "every"])))]
 pub(crate) struct ScheduleOptions {
-    /// Stay up, and run the command on one machine at the times of a cron expression, such as '0 3 * * *'
+    /// Stay up, and run the command on one machine at the times of a cron expression
     #[arg(long, value_name = "EXPRESSION")]
     cron: Option<String>,
 
