@@ -88,7 +88,8 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
             "kill both" => {
                 excused.push(token);
                 signal(elector, Signal::KILL);
-                signal(keeper, Signal::KILL);
+                // It may have stopped the command and exited already.
+                kill_process(Pid::from_raw(keeper.cast_signed()).expect("a process id"), Signal::KILL).ok();
                 // Nobody else can end them. Their numbers are in the journal.
                 thread::sleep(TTL / 2);
                 reader.kill_all_of(token);
@@ -103,8 +104,9 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
                 freeze(elector);
                 freeze(keeper);
                 reader.wait_for_command_after(token);
-                thaw(elector);
+                // In this order, because a resumed elector kills its keeper.
                 thaw(keeper);
+                thaw(elector);
             }
             "stop keeper, end elector" => {
                 freeze(keeper);
