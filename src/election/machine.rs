@@ -361,6 +361,7 @@ impl Machine {
 
     pub(crate) fn activity(&self, now: Instant) -> Activity {
         match &self.phase {
+            Phase::Releasing(term) if term.token == UNKNOWN_TOKEN => Activity::Contending,
             Phase::Releasing(term) if !term.may_hold_lease => Activity::Overrunning,
             Phase::Leading(_) | Phase::Releasing(_) => Activity::Holding,
             Phase::Stopped => Activity::Idle,

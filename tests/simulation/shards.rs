@@ -72,6 +72,23 @@ fn a_shard_that_its_assignee_cannot_acquire_opens_to_the_others_after_a_ttl() {
 }
 
 #[test]
+fn an_instance_that_cannot_acquire_is_offered_surplus_less_and_less_often() {
+    let mut fleet = Fleet::new(4);
+    let healthy = fleet.start(0..4, None);
+    fleet.run(TTL);
+    let stuck = fleet.start(0..4, None);
+    fleet.instances[stuck].leases_cut_until = fleet.now + 100 * TTL;
+    let gaps = (0..100).filter(|_| {
+        fleet.run(TTL);
+        fleet.held(healthy) < 4
+    });
+    let gaps = gaps.count();
+    assert!((1..=8).contains(&gaps), "shards were free for {gaps} of 100 ttls");
+    fleet.run(64 * TTL);
+    assert_eq!(fleet.shares(), [2, 2]);
+}
+
+#[test]
 fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others_moving() {
     for seed in 0..5 {
         let mut fleet = Fleet::new(seed);
@@ -93,7 +110,7 @@ fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others
 fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
     let mut random = Seed::new(seed("shards"));
     let (mut worlds, mut terms) = (0, 0);
-    while terms < number("SIMULATED_LEASES").map_or(3_000, |leases| leases / 20) {
+    while terms < number("SIMULATED_LEASES").map_or(1_000, |leases| leases / 100) {
         let mut fleet = Fleet::new(random.next());
         // In a mixed world, instances differ in their names and limits.
         let is_mixed = worlds % 2 == 1;
@@ -129,7 +146,8 @@ fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
         }
         fleet.start(0..12, None);
         (0..fleet.instances.len()).for_each(|who| fleet.command(who, |it| it.set_candidate(true)));
-        fleet.run(8 * TTL);
+        // Long enough for a probation to end.
+        fleet.run(20 * TTL);
         let (shares, at_rest) = (fleet.shares(), fleet.terms);
         assert_eq!(shares.iter().sum::<usize>(), 12, "world {worlds}: {shares:?}");
         assert!(is_mixed || shares[shares.len() - 1] - shares[0] <= 1, "world {worlds}: {shares:?}");

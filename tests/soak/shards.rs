@@ -47,18 +47,16 @@ fn only_the_surplus_moves_and_a_killed_instance_is_replaced_within_the_ttl() {
         fleet.instances.push(fleet.instance());
         assert_eq!(fleet.balanced(), [16, 16, 17, 17, 17, 17]);
         let (moves, last) = fleet.moves_since(joined_at);
-        let join = stalls.time_without(joined_at, last);
+        println!("crash loop: {crash_loop_moves} moves; join: {moves} in {} ms", (last - joined_at) / 1000);
+        assert!(stalls.time_without(joined_at, last) <= 2 * TTL);
 
         thread::sleep(TTL.mul_f64(rand::random::<f64>() / 2.0));
         fleet.instances.remove(0);
         let killed_at = now_us();
         assert_eq!(fleet.balanced(), [20; 5]);
         let (taken, last) = fleet.moves_since(killed_at);
-        let takeover = stalls.time_without(killed_at, last);
-        println!(
-            "crash loop: {crash_loop_moves} moves; join: {moves} in {join:.0?}; kill: {taken} in {takeover:.0?}"
-        );
-        assert!(join <= 2 * TTL && takeover <= TTL + 250 * MS);
+        println!("kill: {taken} moves in {} ms", (last - killed_at) / 1000);
+        assert!(stalls.time_without(killed_at, last) <= TTL + 250 * MS);
         // A machine that stalls for long loses leases.
         assert!(crash_loop_moves == 0 && moves <= 17 && taken <= 17 || stalls.since(from) > TTL / 4);
     }

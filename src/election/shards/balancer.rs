@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::assignment::assign;
 use super::member::{KnownShard, Member, UNLIMITED};
+use super::probation::Probation;
 use crate::clock::Instant;
 use crate::election::key::digest;
 use crate::election::machine::Activity;
@@ -63,6 +64,8 @@ pub(crate) struct Balancer {
     texts: Texts,
     /// The first and the latest heartbeat of this instance's unbroken membership.
     registered: Option<(Instant, Instant)>,
+    probation: Probation,
+    /// Whether it has been a member for a ttl, and is not on probation.
     is_established: bool,
     /// Whether something has changed here since the last request.
     has_changed: bool,
@@ -88,6 +91,7 @@ impl Balancer {
             entries: Vec::new(),
             texts: Texts::new(),
             registered: None,
+            probation: Probation::default(),
             is_established: false,
             has_changed: true,
             is_notified: false,
@@ -125,8 +129,10 @@ impl Balancer {
     }
 
     pub(crate) fn observe(&mut self, name: &str, activity: Activity) {
-        if let Some(shard) = self.shards.get_mut(name) {
-            self.has_changed |= mem::replace(&mut shard.activity, activity) != activity;
+        let Some(shard) = self.shards.get_mut(name).filter(|it| it.activity != activity) else { return };
+        (shard.activity, self.has_changed) = (activity, true);
+        if activity == Activity::Holding {
+            self.probation = Probation::default();
         }
     }
 
@@ -164,7 +170,10 @@ impl Balancer {
     pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
         let lifetime = self.lifetime();
         self.registered.take_if(|(_, latest)| now >= *latest + lifetime);
-        let is_established = self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
+        let is_contending =
+            self.shards.values().any(|it| it.is_candidate && it.activity == Activity::Contending);
+        let is_established = !self.probation.update(now, is_contending, self.timing.ttl)
+            && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
         if mem::take(&mut self.has_changed) {
             self.forget_removed();

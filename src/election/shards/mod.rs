@@ -3,8 +3,8 @@
 //! Safety comes only from each shard's own election. This folder decides who *contends*, and never touches a lease: a
 //! wrong decision can delay a shard, but cannot give it two holders.
 //!
-//! `member`, `assignment` and `balancer` are pure. `coordinator` is the thread that connects them to the driver and the
-//! store.
+//! `member`, `assignment`, `probation` and `balancer` are pure. `coordinator` is the thread that connects them to the
+//! driver and the store.
 
 mod assignment;
 pub(super) mod balancer;
@@ -14,6 +14,7 @@ mod coordinator;
 mod handle;
 mod inspection;
 mod member;
+mod probation;
 mod state;
 
 pub use builder::ShardsBuilder;
