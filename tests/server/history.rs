@@ -176,6 +176,35 @@ fn a_write_gives_up_in_an_outage_and_can_be_repeated_afterwards() {
 }
 
 #[test]
+fn the_server_rejects_a_write_that_arrives_after_a_newer_one_or_in_another_term() {
+    const WRITE: &str = concat!(
+        include_str!("../../src/election/store/redis/scripts/prelude.lua"),
+        include_str!("../../src/election/store/redis/scripts/write_record.lua"),
+    );
+    let server = Server::start();
+    let elector = leader(&open(&server.url()), "job");
+    let (token, lease) = (leads(&elector).token(), elector.key());
+    let write = |token: u64, revision| {
+        server
+            .command(&[
+                "EVAL",
+                WRITE,
+                "2",
+                lease,
+                &term_of(lease),
+                &token.to_string(),
+                revision,
+                "revision",
+                "1",
+            ])
+            .int()
+    };
+    assert_eq!([write(token - 1, ""), write(token, ""), write(token, "")], [0, 1, 0]);
+    server.command(&["SET", lease, "GO"]);
+    assert_eq!(write(token, "1"), 0);
+}
+
+#[test]
 fn terms_and_successes_of_an_older_version_appear_between_ours() {
     let server = Server::start();
     let (store, term_key) = (open(&server.url()), term_of(&key_of("job")));

@@ -353,3 +353,25 @@ fn prometheus_reads_the_metrics_and_its_alert_fires_in_an_outage_but_not_in_a_ta
     scene.candidates.clear();
     becomes("firing");
 }
+
+#[test]
+fn prometheus_fires_the_guides_alert_if_a_job_is_late_or_all_its_instances_are_down() {
+    let dir = TempDir::new().expect("a directory");
+    fs::write(dir.path().join("jobs.yml"), of_the_guide("# jobs.yml")).expect("a file can be written");
+    let series = "taskrunner_job_last_success_timestamp_seconds{name=\"backup\"}";
+    // The last success is at hour 10. The samples end at hour 40, or at hour 30.
+    let tests = [(2400, "34h", "36h"), (1800, "29h", "31h")].map(|(minutes, quiet, firing)| {
+        serde_json::json!({
+            "interval": "1m",
+            "input_series": [{"series": series, "values": format!("36000+0x{minutes}")}],
+            "alert_rule_test": [
+                {"alertname": "BackupMissed", "eval_time": quiet, "exp_alerts": []},
+                {"alertname": "BackupMissed", "eval_time": firing, "exp_alerts": [{}]},
+            ],
+        })
+    });
+    let file = serde_json::json!({"rule_files": ["jobs.yml"], "tests": tests});
+    fs::write(dir.path().join("test.yml"), file.to_string()).expect("a file can be written");
+    let status = spawn("promtool", &["test", "rules", "test.yml"], dir.path()).wait();
+    assert!(status.success(), "{:?}", fs::read_to_string(dir.path().join("promtool.log")));
+}
