@@ -229,7 +229,7 @@ fn a_process_warns_once_for_each_server_that_evicts() {
         );
 
         let cache = with("100mb", "allkeys-lru");
-        let _runner = TaskRunner::builder(&cache.url(), "shop").start().expect("good options");
+        let _runner = TaskRunner::builder(cache.url(), "shop").start().expect("good options");
         let found = eventually(CAP, || {
             new_warnings().into_iter().find(|it| it.contains("allkeys-lru")).ok_or("none")
         });

@@ -93,7 +93,7 @@ fn of_five_jobs_one_can_tell_which_failed_never_ran_hangs_or_changed_its_leader(
 #[test]
 fn groups_shows_each_kind_and_escapes_names() {
     let server = Server::start();
-    let _runner = TaskRunner::builder(&server.url(), "shop").start().expect("good options");
+    let _runner = TaskRunner::builder(server.url(), "shop").start().expect("good options");
     let _candidate = spawn(&server, "campaign --group a\n\u{1b}[2J");
     shows(&server, "groups", &["shop", "queue"]);
     shows(&server, "groups", &["a\\n", "election"]);
