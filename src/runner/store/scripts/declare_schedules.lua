@@ -170,8 +170,8 @@ if not live or next(live) then
     put(known, 'written', name, stored.timing[name] and digest_of(name) .. ' ' .. (stored.declared[name] or ''))
   end
 end
--- After a rollback, nothing else would delete it.
-if has_written then redis.call('PEXPIRE', declarations, 86400000) end
+-- After a rollback, nothing else would delete it. The election reports a missing permission for this.
+if has_written then redis.pcall('PEXPIRE', declarations, 86400000) end
 if action == 'read' then return {now, redis.call('HGETALL', schedules)} end
 -- If the user may not publish, the leader finds the change at its next poll.
 if has_changed then redis.pcall('PUBLISH', ARGV[4], 'new') end
