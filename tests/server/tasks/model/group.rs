@@ -59,7 +59,7 @@ impl<'a> Group<'a> {
                 self.clock.make_due(&delayed.expect("it is listed").entry);
             }
             Operation::Finish(task, verdict) => {
-                self.instances[&self.model.instance_of(task)].finish(task, verdict)
+                self.instances[&self.model.instance_of(task)].finish(task, verdict);
             }
             Operation::RetryNow(kind) => return client.retry_now(Some(kind.name())).map(Outcome::Count),
             Operation::Cancel(task) => return client.cancel(&self.ids[&task]).map(Outcome::Cancelled),
