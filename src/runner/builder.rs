@@ -15,19 +15,19 @@ use super::error::{Error, ErrorKind};
 use super::leader::closures::ClosureThread;
 use super::leader::term::{CapacityPolicy, Chores};
 use super::model::{
-    AnyTask, DeclaredSchedule, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task,
-    TasksByName, by_name,
+    AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task, TasksByName,
+    by_name,
 };
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::{CallbackQueue, EventCallbacks};
 use super::shared::context::Context;
 use super::shared::timings::SharedReporter;
-use super::shared::wakeups::Wakeups;
+use super::shared::wakeups::{Wakeup, Wakeups};
 use super::store::{BoundedConnection, QueueStore};
 use super::task_runner::TaskRunner;
 use super::threads::{StopSignal, Threads};
 use super::worker::handler::Handler;
-use super::worker::instance::{Instance, TaskCounters};
+use super::worker::instance::{Instance, QueueSchedules, TaskCounters};
 use super::worker::pool::Pool;
 use super::worker::queue::QueueState;
 use super::worker::{execute, fetch, keeper, listen, reclaim, settle};
@@ -70,9 +70,38 @@ impl Builder {
         }
     }
 
-    /// The queue. Defaults to the group's own, see [`Queue::default`].
+    /// The main queue. It gets the tasks that [name no other](Task::queue), and this instance serves it unless its
+    /// [weight](Queue::weight) is 0.
+    ///
+    /// Defaults to the group's own, see [`Queue::default`].
     pub fn queue(mut self, queue: Queue) -> Self {
         self.settings.queue = queue;
+        self
+    }
+
+    /// Serves another queue, with the same workers. The instances of a group may serve different queues, each up to 100.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Queue, TaskRunner};
+    ///
+    /// let builder = TaskRunner::builder("redis://127.0.0.1/", "shop")
+    ///     .add_queue(Queue::named("urgent").weight(6))
+    ///     .queue(Queue::default().weight(3))
+    ///     .add_queue("bulk");
+    /// ```
+    pub fn add_queue(mut self, queue: impl Into<Queue>) -> Self {
+        self.settings.added_queues.push(queue.into());
+        self
+    }
+
+    /// Takes tasks from a queue only while all those with a higher [weight](Queue::weight) are empty or paused. The
+    /// weights must all differ. Running tasks are not interrupted.
+    ///
+    /// Defaults to sharing by weight, which starves no queue.
+    pub fn strict_priority(mut self) -> Self {
+        self.settings.is_strict = true;
         self
     }
 
@@ -352,19 +381,30 @@ impl Builder {
     /// system refuses a thread or a descriptor.
     pub fn start(self) -> Result<TaskRunner, Error> {
         self.settings.check()?;
-        self.settings.queue.check(&self.group)?;
+        self.settings.check_queues(&self.group)?;
         let redis = self.store?;
         let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);
         let settings = Arc::new(self.settings);
         let declared = self.handlers.iter().map(|handler| handler.task.clone()).chain(self.declared);
         let tasks = Arc::new(by_name(declared)?);
-        let schedules = declare(self.periodic, &tasks, &self.handlers)?;
+        let stores = settings
+            .queues()
+            .map(|queue| store.sibling(queue).map(Arc::new))
+            .collect::<Result<Vec<_>, _>>()?;
+        let schedules = declare(self.periodic, &tasks, &self.handlers, &stores)?;
+        warn_of_unserved_tasks(&self.handlers, &stores)?;
         let handlers = self.handlers.into_iter().map(|handler| (Arc::clone(handler.task.name()), handler));
 
         let (callbacks, events) = CallbackQueue::new();
         let (stopping, ending) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
         let wakeups = Wakeups::default();
-        let (settlements, settlements_received) = bounded(settle::MAX_WAITING);
+        let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
+        let (queues, settlements_received): (Vec<_>, Vec<_>) = served
+            .map(|(index, store)| {
+                let (settlements, received) = bounded(settle::MAX_WAITING);
+                (QueueState::new(index, store, settings.batch, settlements), received)
+            })
+            .unzip();
         let ((key_thread, run_keys), (policy_thread, run_policy)) =
             (ClosureThread::new(), ClosureThread::new());
         let has_policy = self.policy.is_some();
@@ -411,7 +451,10 @@ impl Builder {
         // If anything fails from here on, dropping the task runner ends what has started.
         let runner = TaskRunner::new(
             Instance {
-                queue: QueueState::new(store, settings.batch, schedules, settlements),
+                store,
+                queues,
+                schedules,
+                wake_fetcher: Wakeup::default(),
                 settings,
                 handlers: handlers.collect(),
                 failed_task_callback: self.failed_task_callback,
@@ -443,27 +486,17 @@ impl Builder {
         execute::resize_pool(instance, instance.settings.workers)?;
 
         let keepers = &runner.threads.keepers;
-        spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
-            settle::settle(instance, &settlements_received, connection);
-        })?;
+        for (index, received) in settlements_received.into_iter().enumerate() {
+            spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
+                settle::settle(instance, &instance.queues[index], &received, connection);
+            })?;
+        }
         spawn_connected(instance, keepers, "tr-keeper", true, keeper::keep)?;
-        let mut subscriber = instance.queue.store.subscriber()?;
+        let mut subscriber = instance.store.subscriber(&instance.stores())?;
         spawn(instance, keepers, "tr-listen", false, move |instance| {
             listen::listen(instance, &mut subscriber);
         })?;
-
-        let fetchers = &runner.threads.fetchers;
-        let consumer = instance.queue.store.keys.consumer(&instance.host, RECLAIMING_CONSUMER);
-        spawn_connected(instance, fetchers, "tr-reclaim", false, move |instance, connection| {
-            reclaim::reclaim(instance, &consumer, connection);
-        })?;
-        for number in 1..=instance.settings.fetchers {
-            let consumer = instance.queue.store.keys.consumer(&instance.host, number as usize);
-            let name = format!("tr-fetch-{number}");
-            spawn_connected(instance, fetchers, &name, false, move |instance, connection| {
-                fetch::fetch(instance, &consumer, connection);
-            })?;
-        }
+        spawn_fetchers(instance, &runner.threads.fetchers)?;
         Ok(runner)
     }
 }
@@ -473,8 +506,9 @@ fn declare(
     periodic: Vec<(String, Result<Box<RawValue>, Error>, Schedule)>,
     tasks: &TasksByName<AnyTask>,
     handlers: &[Handler],
-) -> Result<Vec<DeclaredSchedule>, Error> {
-    let mut schedules = Vec::<DeclaredSchedule>::new();
+    stores: &[Arc<QueueStore>],
+) -> Result<Vec<QueueSchedules>, Error> {
+    let mut schedules = Vec::<QueueSchedules>::new();
     for (name, payload, schedule) in periodic {
         let task = tasks.get(name.as_str()).ok_or_else(|| {
             Error::options(format!(
@@ -490,7 +524,7 @@ fn declare(
             })?;
         }
         let schedule = schedule.declare(task, &payload, SystemTime::now())?;
-        if schedules.iter().any(|other| other.name == schedule.name) {
+        if schedules.iter().flat_map(|(_, others)| others).any(|other| other.name == schedule.name) {
             let name = &schedule.name;
             return Err(Error::options(format!(
                 "there are two schedules {name:?}; name one of them with Schedule::name"
@@ -499,13 +533,63 @@ fn declare(
         if let Some(warning) = &schedule.warning {
             crate::log::warn!("schedule {:?}: {warning}", schedule.name);
         }
-        schedules.push(schedule);
+        let store = store_of(task, stores)?;
+        match schedules.iter_mut().find(|(other, _)| other.name == store.name) {
+            Some((_, others)) => others.push(schedule),
+            None => schedules.push((store, vec![schedule])),
+        }
     }
     Ok(schedules)
 }
 
-/// The number of the consumer that reclaims. Those that fetch are numbered from 1.
-const RECLAIMING_CONSUMER: usize = 0;
+/// The store of a task's queue. `stores` has those that are configured here, the main one first.
+fn store_of(task: &AnyTask, stores: &[Arc<QueueStore>]) -> Result<Arc<QueueStore>, Error> {
+    let Some(name) = task.queue() else { return Ok(Arc::clone(&stores[0])) };
+    let store = stores[0].sibling(&name.into())?;
+    Ok(stores.iter().find(|other| other.name == store.name).cloned().unwrap_or_else(|| Arc::new(store)))
+}
+
+/// Warns of handlers whose queue is not configured here, which is usually a typo or a missing `add_queue`.
+fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> Result<(), Error> {
+    for Handler { task, .. } in handlers {
+        let queue = &store_of(task, stores)?.name;
+        if stores.iter().all(|store| store.name != *queue) {
+            crate::log::warn!(
+                "task {:?} goes to queue {queue:?}, which this instance does not serve; add it with add_queue(), with \
+                 weight 0 if only other instances should serve it",
+                task.name(),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Spawns the threads that take entries from the queues.
+fn spawn_fetchers(instance: &Arc<Instance>, threads: &Threads) -> Result<(), Error> {
+    let mut consumers = instance.consumers();
+    let watcher = consumers.pop_if(|_| instance.has_watchers());
+    for index in 0..instance.queues.len() {
+        spawn_connected(instance, threads, "tr-reclaim", false, move |instance, connection| {
+            reclaim::reclaim(instance, &instance.queues[index], connection);
+        })?;
+        if let Some(consumer) = watcher.clone() {
+            spawn_connected(instance, threads, "tr-watch", false, move |instance, connection| {
+                fetch::watch(instance, &instance.queues[index], &consumer, connection);
+            })?;
+        }
+    }
+    consumers.into_iter().enumerate().skip(1).try_for_each(|(number, consumer)| {
+        spawn_connected(
+            instance,
+            threads,
+            &format!("tr-fetch-{number}"),
+            false,
+            move |instance, connection| {
+                fetch::fetch(instance, &consumer, connection);
+            },
+        )
+    })
+}
 
 /// Spawns a thread that calls the server.
 fn spawn_connected(
@@ -516,7 +600,7 @@ fn spawn_connected(
     body: impl FnOnce(&Arc<Instance>, &mut BoundedConnection) + Send + 'static,
 ) -> Result<(), Error> {
     let call_limit = instance.settings.call_limit;
-    let mut connection = instance.queue.store.connection(&instance.ending, call_limit);
+    let mut connection = instance.store.connection(&instance.ending, call_limit);
     spawn(instance, threads, name, is_vital, move |instance| body(instance, &mut connection))
 }
 

@@ -6,7 +6,10 @@ use super::error::Error;
 use super::model::Retention;
 use crate::election::names::warn_if_odd;
 
-/// The stream that has the tasks, and how it is used. All instances of a group need the same.
+/// A queue: the stream that has its tasks, and how it is used. All instances that serve it need the same reclaim delay
+/// and `delete_on_ack`.
+///
+/// Wherever a queue is expected, its [name](Self::named) will do.
 ///
 /// # Examples
 ///
@@ -18,8 +21,10 @@ use crate::election::names::warn_if_odd;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Queue {
-    /// The prefix and the name. Without them it is the group's own.
-    stream: Option<(String, String)>,
+    /// Without one, the group's name is the prefix.
+    prefix: Option<String>,
+    name: String,
+    pub(crate) weight: u32,
     pub(crate) reclaim_delay: Duration,
     pub(crate) delete_on_ack: bool,
 }
@@ -30,17 +35,59 @@ const OWN_QUEUE: &str = "queue";
 impl Default for Queue {
     /// The group's own queue: the stream `GROUP:queue`.
     fn default() -> Self {
-        Self { stream: None, reclaim_delay: Duration::from_secs(30), delete_on_ack: true }
+        Self {
+            prefix: None,
+            name: OWN_QUEUE.to_owned(),
+            weight: 1,
+            reclaim_delay: Duration::from_secs(30),
+            delete_on_ack: true,
+        }
+    }
+}
+
+impl From<&str> for Queue {
+    fn from(name: &str) -> Self {
+        Self::named(name)
     }
 }
 
 impl Queue {
+    /// The group's queue with this name: the stream `GROUP:name`. The default queue is called `queue`.
+    ///
+    /// A name with a colon is the whole key of a stream, so `prefix:name` is the name of `Queue::new(prefix, name)`.
+    #[must_use]
+    pub fn named(name: impl Into<String>) -> Self {
+        let name = name.into();
+        // A colon at either end belongs to the prefix or the name, since neither may be empty.
+        match name
+            .rmatch_indices(':')
+            .find(|(at, _)| at + 1 < name.len())
+            .map(|(at, _)| at)
+            .or(name.find(':'))
+        {
+            Some(at) => Self::new(&name[..at], &name[at + 1..]),
+            None => Self { name, ..Self::default() },
+        }
+    }
+
     /// The stream `prefix:name`, for example one that Go instances use.
     ///
     /// Several groups can each get all of its tasks, if they all turn off [`delete_on_ack`](Self::delete_on_ack).
     #[must_use]
     pub fn new(prefix: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { stream: Some((prefix.into(), name.into())), ..Self::default() }
+        Self { prefix: Some(prefix.into()), name: name.into(), ..Self::default() }
+    }
+
+    /// This queue's share of the tasks that an instance starts while several of its queues have some. With weights of 6,
+    /// 3 and 1, the shares are 60, 30 and 10 %. See also [`Builder::strict_priority`](super::Builder::strict_priority).
+    ///
+    /// An instance does not serve a queue whose weight is 0.
+    ///
+    /// Defaults to 1.
+    #[must_use]
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.weight = weight;
+        self
     }
 
     /// How long a fetched task can go without a heartbeat before another instance takes it over, because its process has
@@ -65,7 +112,17 @@ impl Queue {
 
     /// The prefix and the name of the group's stream.
     pub(crate) fn names<'a>(&'a self, group: &'a str) -> (&'a str, &'a str) {
-        self.stream.as_ref().map_or((group, OWN_QUEUE), |(prefix, name)| (prefix, name))
+        (self.prefix.as_deref().unwrap_or(group), &self.name)
+    }
+
+    /// The shortest name for which [`Queue::named`] is this queue. It identifies the queue within its group.
+    pub(crate) fn name_in(&self, group: &str) -> String {
+        let (prefix, name) = self.names(group);
+        let stream = format!("{prefix}:{name}");
+        match stream.rsplit_once(':') {
+            Some((prefix, name)) if prefix == group => name.to_owned(),
+            _ => stream,
+        }
     }
 
     /// Checks the names of the group and its stream.
@@ -90,20 +147,23 @@ impl Queue {
     }
 
     /// Whether the stream was chosen with [`Queue::new`].
-    pub(crate) fn is_named(&self) -> bool {
-        self.stream.is_some()
+    pub(crate) fn has_prefix(&self) -> bool {
+        self.prefix.is_some()
     }
 
     /// Whether this is the group's own queue, by default or by its name.
     pub(crate) fn is_own(&self, group: &str) -> bool {
-        self.stream.as_ref().is_none_or(|(prefix, name)| prefix == group && name == OWN_QUEUE)
+        self.names(group) == (group, OWN_QUEUE)
     }
 }
 
 /// The options that are plain values. [`Builder`](super::Builder) documents each.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The main queue, which gets the tasks that name none.
     pub(crate) queue: Queue,
+    pub(crate) added_queues: Vec<Queue>,
+    pub(crate) is_strict: bool,
     pub(crate) host: Option<String>,
     pub(crate) workers: u32,
     pub(crate) max_workers: Option<u32>,
@@ -125,6 +185,8 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             queue: Queue::default(),
+            added_queues: Vec::new(),
+            is_strict: false,
             host: None,
             workers: 10,
             max_workers: None,
@@ -146,6 +208,8 @@ impl Default for Settings {
 
 /// The most workers, and the most fetchers, of one instance. Each is a thread.
 const MAX_THREADS: u32 = 10_000;
+/// The most queues of one instance. Each takes two or three threads.
+const MAX_QUEUES: usize = 100;
 /// The most entries that one fetch asks for.
 const MAX_BATCH: u32 = 100_000;
 
@@ -175,13 +239,13 @@ impl Settings {
         let (ms, s) = (Duration::from_millis, Duration::from_secs);
         let day = s(24 * 60 * 60);
         let times = [
-            ("reclaim_delay", self.queue.reclaim_delay, ms(50), day),
             ("block", self.block, ms(10), day),
             ("call_limit", self.call_limit, ms(10), s(60 * 60)),
             ("measure_every", self.measure_every, ms(10), day),
             ("decide_every", self.decide_every, ms(10), day),
         ];
-        for (name, time, min, max) in times {
+        let delays = self.queues().map(|queue| ("reclaim_delay", queue.reclaim_delay, ms(50), day));
+        for (name, time, min, max) in delays.chain(times) {
             if time < min || time > max {
                 return Err(Error::options(format!("{name} ({time:?}) must be from {min:?} to {max:?}")));
             }
@@ -194,6 +258,42 @@ impl Settings {
                 )))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// The main queue, and then the added ones.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &Queue> {
+        std::iter::once(&self.queue).chain(&self.added_queues)
+    }
+
+    /// Checks the queues of a runner.
+    pub(crate) fn check_queues(&self, group: &str) -> Result<(), Error> {
+        let count = self.queues().count();
+        if count > MAX_QUEUES {
+            return Err(Error::options(format!(
+                "there are {count} queues; an instance can have {MAX_QUEUES}"
+            )));
+        }
+        for (index, queue) in self.queues().enumerate() {
+            queue.check(group)?;
+            for earlier in self.queues().take(index) {
+                let (name, other, weight) = (queue.name_in(group), earlier.name_in(group), queue.weight);
+                if name == other {
+                    let what = format!(
+                        "queue {name:?} is given twice; add each once, and set the main one with queue()"
+                    );
+                    return Err(Error::options(what));
+                }
+                if self.is_strict && weight > 0 && weight == earlier.weight {
+                    return Err(Error::options(format!(
+                        "queues {other:?} and {name:?} both have weight {weight}; for strict priority, give the more urgent one a higher weight"
+                    )));
+                }
+            }
+        }
+        match self.queues().any(|queue| queue.weight > 0) {
+            true => Ok(()),
+            false => Err(Error::options("every queue has weight 0; add one to serve, or use a Client")),
         }
     }
 

@@ -16,6 +16,7 @@ use super::model::{Cancellation, Stats};
 use super::store::BoundedConnection;
 use super::threads::{GracePeriod, Threads, run_in_parallel};
 use super::worker::instance::Instance;
+use super::worker::queue::{QueueState, all_of};
 use super::worker::{keeper, returns};
 use crate::clock::Instant;
 use crate::election::{self, Elector, RedisStore};
@@ -306,13 +307,13 @@ impl TaskRunner {
         let Instance { stopping, ending, pool, settings, elector, .. } = &*self.instance;
         let from = Instant::now();
         stopping.set();
-        self.instance.queue.held.withdraw_all();
+        self.instance.queues.iter().for_each(|queue| queue.held.withdraw_all());
         self.instance.close_pool();
         if settings.interrupt_after.is_zero() {
             self.instance.interrupt_tasks();
         }
         let mut errors = Vec::new();
-        let mut connection = self.instance.queue.store.connection(ending, settings.call_limit);
+        let mut connection = self.instance.store.connection(ending, settings.call_limit);
         let mut stop_tasks = || {
             let fetching = self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
             // Before the wait for running tasks, so that other instances can begin these.
@@ -329,9 +330,13 @@ impl TaskRunner {
             errors.extend(overrun(fetching + running, pool.busy(), is_worker, waited));
             // One more attempt, whatever is left of the grace period, which is for running tasks only.
             let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
-            if !self.instance.queue.flush_settlements(deadline) {
-                errors.push(self.not_acknowledged());
-            }
+            errors.extend(
+                self.instance
+                    .queues
+                    .iter()
+                    .filter(|queue| !queue.flush_settlements(deadline))
+                    .map(Self::not_acknowledged),
+            );
             errors.extend(returned.err());
         };
         let stopped = if elector.is_called_within() {
@@ -349,7 +354,7 @@ impl TaskRunner {
         }
         errors.extend(self.leave(&mut connection).err());
         ending.set();
-        self.instance.queue.store.close_connections();
+        self.instance.store.close_connections();
         self.instance.callbacks.close();
         let left = self.threads.keepers.join(&GracePeriod::of(THREAD_END))
             + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
@@ -362,46 +367,47 @@ impl TaskRunner {
     }
 
     /// The error for tasks that have ended and could not be acknowledged.
-    fn not_acknowledged(&self) -> Error {
+    fn not_acknowledged(queue: &QueueState) -> Error {
         let what = format!(
             "stopped, but the end of {} could not be acknowledged in the stream {:?}; what is not acknowledged stays pending \
              there, and will be done again",
-            counted(self.instance.queue.unsettled(), "task"),
-            self.instance.queue.store.keys.stream,
+            counted(queue.unsettled(), "task"),
+            queue.store.keys.stream,
         );
         Error::new(ErrorKind::Transient, what)
     }
 
     fn return_entries(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
-        returns::return_all(&self.instance, connection, &self.consumers())
+        let (instance, consumers) = (&self.instance, self.instance.consumers());
+        all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers))
     }
 
     /// Returns entries that came late, deletes the consumers, and reports for the last time.
     fn leave(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
-        let (instance, consumers) = (&self.instance, self.consumers());
+        let (instance, consumers) = (&self.instance, self.instance.consumers());
         // All of them are tried, even if the first one fails.
         let results = [
-            returns::return_all(instance, connection, &consumers),
-            returns::return_running(instance, connection),
-            returns::delete_consumers(instance, connection, &consumers),
+            all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers)),
+            all_of(&instance.queues, |queue| returns::return_running(instance, queue, connection)),
+            all_of(&instance.queues, |queue| returns::delete_consumers(queue, connection, &consumers)),
             keeper::report_timings(instance, connection),
-            instance.queue.store.record_instance(connection, &instance.id, &instance.host, 0, false),
-            match instance.queue.schedules.is_empty() {
-                true => Ok(()),
-                false => instance.queue.store.withdraw_schedules(connection, &instance.id),
-            },
+            instance.store.record_instance(connection, &instance.id, &instance.host, 0, &[]),
+            all_of(&instance.schedules, |(store, _)| store.withdraw_schedules(connection, &instance.id)),
         ];
         results.into_iter().collect::<Result<(), _>>().inspect(|()| self.warn_of_stranded_retries(connection))
     }
 
     /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
     fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
-        let store = &self.instance.queue.store;
+        let store = &self.instance.store;
         // The stop has succeeded even if these calls fail.
-        if store.options.is_named()
-            && store.has_retries(connection).unwrap_or(false)
+        if self
+            .instance
+            .stores()
+            .iter()
+            .any(|store| store.options.has_prefix() && store.has_retries(connection).unwrap_or(false))
             && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
         {
             log::warn!(
@@ -410,13 +416,6 @@ impl TaskRunner {
                 store.keys.group,
             );
         }
-    }
-
-    /// The consumers of this instance. The first one reclaims, the others fetch.
-    fn consumers(&self) -> Vec<String> {
-        let Instance { host, settings, .. } = &*self.instance;
-        let keys = &self.instance.queue.store.keys;
-        (0..=settings.fetchers as usize).map(|number| keys.consumer(host, number)).collect()
     }
 }
 
@@ -451,7 +450,7 @@ impl Drop for TaskRunner {
 impl fmt::Debug for TaskRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TaskRunner")
-            .field("group", &self.instance.queue.store.keys.group)
+            .field("group", &self.instance.store.keys.group)
             .field("host", &self.instance.host)
             .field("activity", &self.activity())
             .finish_non_exhaustive()

@@ -12,6 +12,7 @@ mod schedule;
 mod stats;
 mod task;
 mod time;
+mod turns;
 
 pub use lifecycle::Cancellation;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
@@ -32,3 +33,4 @@ pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use task::{FailedTaskCallback, NextAttempt, TasksByName, TextError, by_name, default_backoff};
 pub(crate) use time::{due_time, millis};
+pub(crate) use turns::Turns;

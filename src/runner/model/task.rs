@@ -66,6 +66,7 @@ pub struct Task<P> {
 #[derive(Clone)]
 pub struct AnyTask {
     name: Arc<str>,
+    queue: Option<Arc<str>>,
     retries: u32,
     /// How long to wait after a failed attempt. Without it, the default is used.
     backoff: Option<Arc<BackoffFunction>>,
@@ -149,6 +150,16 @@ impl<P> Task<P> {
         self
     }
 
+    /// The [name](crate::runner::Queue::named) of the queue to which this task is dispatched. Some instance has to
+    /// [serve](crate::runner::Builder::add_queue) it.
+    ///
+    /// Defaults to the main queue of the client or runner that dispatches it.
+    #[must_use]
+    pub fn queue(mut self, name: impl Into<String>) -> Self {
+        self.inner.queue = Some(name.into().into());
+        self
+    }
+
     /// How often a running task gets a heartbeat, which keeps other instances from taking it over. Whatever you set, it
     /// is at least 10 ms, and at most 4 s and a third of the queue's reclaim delay.
     ///
@@ -223,6 +234,10 @@ impl AnyTask {
         self.retries
     }
 
+    pub(crate) fn queue(&self) -> Option<&str> {
+        self.queue.as_deref()
+    }
+
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
@@ -293,6 +308,7 @@ impl From<String> for AnyTask {
     fn from(name: String) -> Self {
         Self {
             name: name.into(),
+            queue: None,
             retries: DEFAULT_RETRIES,
             backoff: None,
             timeout: None,

@@ -1,26 +1,53 @@
 //! Passes notifications from the thread that listens to the threads that run chores.
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use crate::runner::store::Topic;
+use crate::runner::threads::StopSignal;
 
-/// One channel for each topic. Each holds at most one message, so a burst wakes its chore once.
+/// Wakes one thread. The channel holds at most one message, so a burst wakes it once.
 #[derive(Clone, Debug)]
-pub(crate) struct Wakeups([(Sender<()>, Receiver<()>); Topic::ALL.len()]);
+pub(crate) struct Wakeup(Sender<()>, Receiver<()>);
 
-impl Default for Wakeups {
+/// One for each topic.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wakeups([Wakeup; Topic::ALL.len()]);
+
+impl Default for Wakeup {
     fn default() -> Self {
-        Self(Topic::ALL.map(|_| bounded(1)))
+        let (sender, receiver) = bounded(1);
+        Self(sender, receiver)
+    }
+}
+
+impl Wakeup {
+    pub(crate) fn wake(&self) {
+        // If the channel is full, the thread is about to wake anyway.
+        self.0.try_send(()).ok();
+    }
+
+    pub(crate) fn receiver(&self) -> &Receiver<()> {
+        &self.1
+    }
+
+    /// Sleeps until it is woken or `stop` is set, at most for `limit`. Returns whether it was woken.
+    pub(crate) fn wait(&self, stop: &StopSignal, limit: Duration) -> bool {
+        select! {
+            recv(self.1) -> _ => true,
+            recv(stop.receiver()) -> _ => false,
+            default(limit) => false,
+        }
     }
 }
 
 impl Wakeups {
     pub(crate) fn wake(&self, topic: Topic) {
-        // If the channel is full, the chore is about to run anyway.
-        self.0[topic as usize].0.try_send(()).ok();
+        self.0[topic as usize].wake();
     }
 
     pub(crate) fn receiver(&self, topic: Topic) -> &Receiver<()> {
-        &self.0[topic as usize].1
+        self.0[topic as usize].receiver()
     }
 }

@@ -8,7 +8,7 @@ use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
 use super::keys::QueueKeys;
 use super::queue::QueueStore;
-use super::reply::{list, malformed, unexpected, unsigned};
+use super::reply::{list, malformed, pairs, text, unexpected, unsigned};
 use super::scripts;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -26,33 +26,6 @@ impl QueueStore {
                 Err(Error::call(format!("create the group {group:?} of the stream {stream:?}"), error))
             }
         }
-    }
-
-    /// Reads up to `count` undelivered entries, waiting up to `block` for the first.
-    pub(crate) fn read_new(
-        &self,
-        connection: &mut BoundedConnection,
-        consumer: &str,
-        count: u32,
-        block: Option<Duration>,
-        stopping: &StopSignal,
-    ) -> Result<Vec<Entry>, CallError> {
-        let keys = &self.keys;
-        let mut read = cmd("XREADGROUP");
-        read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
-        if let Some(block) = block {
-            read.arg("BLOCK").arg(millis(block));
-        }
-        read.arg("STREAMS").arg(&keys.stream).arg(">");
-        // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an
-        // interrupted command after later ones from another connection, such as those that return entries.
-        let reply = match block {
-            Some(block) => {
-                connection.send_until(stopping, block + connection.call_limit(), &keys.stream, &read)
-            }
-            None => connection.send(&keys.stream, &read),
-        };
-        parse_streams(reply?)
     }
 
     /// Deletes a consumer, unless it has pending entries.
@@ -83,15 +56,47 @@ impl FencedStore<'_> {
     }
 }
 
-/// Reads the reply to XREADGROUP for one stream.
-fn parse_streams(reply: Value) -> Result<Vec<Entry>, CallError> {
-    let entries = match reply {
-        Value::Nil => return Ok(Vec::new()),
+/// Reads up to `count` undelivered entries from each of these queues, waiting up to `block` for the first. There must be
+/// at least one queue, and [may be several](QueueStore::reads_queues_together).
+pub(crate) fn read_new(
+    queues: &[&QueueStore],
+    connection: &mut BoundedConnection,
+    consumer: &str,
+    count: u32,
+    block: Option<Duration>,
+    stopping: &StopSignal,
+) -> Result<Vec<Vec<Entry>>, CallError> {
+    let keys = &queues[0].keys;
+    let mut read = cmd("XREADGROUP");
+    read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
+    if let Some(block) = block {
+        read.arg("BLOCK").arg(millis(block));
+    }
+    read.arg("STREAMS");
+    queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
+    queues.iter().for_each(|_| _ = read.arg(">"));
+    // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
+    // command after later ones from another connection, such as those that return entries.
+    let reply = match block {
+        Some(block) => connection.send_until(stopping, block + connection.call_limit(), &keys.stream, &read),
+        None => connection.send(&keys.stream, &read),
+    };
+    let streams = match reply? {
         // RESP3, and RESP2.
-        Value::Map(streams) => streams.into_iter().next().map(|(_, entries)| entries),
-        Value::Array(streams) => streams.into_iter().next().and_then(|stream| list(stream)?.pop()),
+        Value::Map(streams) => Some(streams),
+        Value::Array(streams) => streams.into_iter().map(|stream| pairs(stream)?.pop()).collect(),
+        Value::Nil => Some(Vec::new()),
         other => return Err(unexpected(&other)),
     };
-    let entries = entries.and_then(list).ok_or_else(malformed)?;
-    entries.into_iter().map(|entry| Entry::from_value(entry).ok_or_else(malformed)).collect()
+    streams.and_then(|streams| by_queue(queues, streams)).ok_or_else(malformed)
+}
+
+/// The reply leaves out the streams that have no entries.
+fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
+    let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
+    for (stream, entries) in streams {
+        let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
+        all[index] = list(entries)?.into_iter().map(Entry::from_value).collect::<Option<_>>()?;
+    }
+    Some(all)
 }

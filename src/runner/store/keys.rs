@@ -92,6 +92,11 @@ impl QueueKeys {
         self.beside_stream("cancelled")
     }
 
+    /// The key that exists while the queue is paused. It is in the stream's slot.
+    pub(super) fn paused(&self) -> String {
+        self.beside_stream("paused")
+    }
+
     /// The hash of the schedules of periodic tasks. It is in the stream's slot.
     pub(super) fn schedules(&self) -> String {
         self.beside_stream("schedules")
@@ -166,6 +171,11 @@ impl QueueKeys {
     /// The channel that announces entries which an instance has handed back.
     pub(super) fn returned_channel(&self) -> String {
         format!("taskrunner:{}:returned:wake", self.group)
+    }
+
+    /// The channel that announces that one of the group's queues was paused or resumed.
+    pub(super) fn pause_channel(&self) -> String {
+        format!("taskrunner:{}:paused:wake", self.group)
     }
 
     /// The channel that announces new schedules.

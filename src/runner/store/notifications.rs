@@ -19,16 +19,18 @@ pub(crate) enum Topic {
     TaskCancelled,
     /// An instance has handed entries back to the group.
     EntriesReturned,
+    PauseChanged,
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::DelayedAdded,
         Self::RetryAdded,
         Self::SchedulesChanged,
         Self::CapacityChanged,
         Self::TaskCancelled,
         Self::EntriesReturned,
+        Self::PauseChanged,
     ];
 }
 
@@ -39,19 +41,19 @@ pub(crate) enum Notification {
     Message(Topic),
 }
 
-/// A subscription to every topic of a queue.
+/// A subscription to every topic of an instance's queues.
 pub(crate) struct Subscriber {
     subscription: Subscription,
-    /// In the order of [`Topic::ALL`].
-    channels: [String; Topic::ALL.len()],
+    /// In the order of [`Topic::ALL`], followed by those for the cancellations in other queues.
+    channels: Vec<String>,
 }
 
 /// The longest single wait for a message.
 const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 impl QueueStore {
-    /// A subscription that opens on first use.
-    pub(crate) fn subscriber(&self) -> Result<Subscriber, Error> {
+    /// A subscription for this queue and these others, which opens on first use.
+    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<Subscriber, Error> {
         let subscription = self.redis.endpoint().subscription(&USAGE);
         let subscription =
             subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
@@ -62,7 +64,11 @@ impl QueueStore {
             Topic::CapacityChanged => self.keys.capacity_channel(),
             Topic::TaskCancelled => self.keys.cancel_channel(),
             Topic::EntriesReturned => self.keys.returned_channel(),
+            Topic::PauseChanged => self.keys.pause_channel(),
         });
+        let others =
+            queues.iter().filter(|queue| queue.name != self.name).map(|queue| queue.keys.cancel_channel());
+        let channels = channels.into_iter().chain(others).collect();
         Ok(Subscriber { subscription, channels })
     }
 }
@@ -75,7 +81,9 @@ impl Subscriber {
                 PubSubEvent::Subscribed => return Ok(Some(Notification::Subscribed)),
                 PubSubEvent::Message { channel, .. } => {
                     if let Some(index) = self.channels.iter().position(|name| *name == channel) {
-                        return Ok(Some(Notification::Message(Topic::ALL[index])));
+                        return Ok(Some(Notification::Message(
+                            *Topic::ALL.get(index).unwrap_or(&Topic::TaskCancelled),
+                        )));
                     }
                 }
                 PubSubEvent::Nothing => {}

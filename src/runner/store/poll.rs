@@ -34,7 +34,7 @@ const POLL: Script = Script(&[
 
 /// Go instances do not announce their delayed tasks, so this is how late those can be.
 const LEADER_POLL: Duration = Duration::from_secs(2);
-const FOLLOWER_POLL: Duration = Duration::from_secs(5);
+const FOLLOWER_POLL: Duration = Duration::from_secs(4);
 /// On a cluster a poll only renews the record. The Go version does so at the same interval.
 const CLUSTER_POLL: Duration = Duration::from_secs(10);
 /// How long a chore sleeps if a poll would wake it.
@@ -48,6 +48,7 @@ pub(crate) struct PollRequest<'a> {
     pub(crate) id: &'a str,
     pub(crate) host: &'a str,
     pub(crate) workers: u32,
+    pub(crate) served: &'a [&'a QueueStore],
     pub(crate) is_leader: bool,
     /// Whether to check the schedules, which takes longer than the rest.
     pub(crate) with_schedules: bool,
@@ -60,8 +61,8 @@ pub(crate) struct PollReply {
     pub(crate) due: Vec<Topic>,
     /// Topics whose chores have work if this text differs from the last poll's.
     pub(crate) versions: Vec<(Topic, String)>,
-    /// The stream's other consumer groups.
-    pub(crate) other_groups: Vec<String>,
+    /// The other consumer groups of each queue that is served.
+    pub(crate) other_groups: Vec<Vec<String>>,
 }
 
 impl QueueStore {
@@ -83,52 +84,51 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &PollRequest<'_>,
     ) -> Result<PollReply, Error> {
-        let (keys, &PollRequest { id, host, workers, is_leader, with_schedules }) = (&self.keys, request);
+        let (keys, &PollRequest { id, host, workers, served, is_leader, with_schedules }) =
+            (&self.keys, request);
         if keys.is_cluster {
-            self.record_instance(connection, id, host, workers, true)?;
+            self.record_instance(connection, id, host, workers, served)?;
             // The fetchers report what is wrong with the stream's node.
-            let groups =
-                connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]));
-            return Ok(PollReply {
-                other_groups: groups.map(texts).unwrap_or_default(),
-                ..PollReply::default()
+            let groups = served.iter().map_while(|Self { keys, .. }| {
+                connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
             });
+            return Ok(PollReply { other_groups: groups.map(texts).collect(), ..PollReply::default() });
         }
         let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
-        let mut eval = POLL.eval(&[
-            &keys.instances,
-            &go_record,
-            &keys.stream,
-            &retries,
-            &keys.delayed,
-            &keys.capacity,
-            &schedules,
-        ]);
-        eval.arg(id).arg(format!("{host}\t{}", keys.stream)).arg(workers).arg(millis(INSTANCE_LASTS));
+        let of_served = Vec::from_iter(
+            served.iter().flat_map(|Self { keys, .. }| [keys.stream.clone(), keys.retries(), keys.paused()]),
+        );
+        let all = [&keys.instances, &go_record, &retries, &keys.delayed, &keys.capacity, &schedules];
+        let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
+        eval.arg(id).arg(self.recorded_names(host, served)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
         eval.arg(millis(ORIGIN.elapsed()));
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
         if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
-            self.record_instance(connection, id, host, workers, true)?;
+            self.record_instance(connection, id, host, workers, served)?;
         }
         reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
     }
 }
 
 fn parse(reply: Value) -> Option<PollReply> {
-    let [pending, retries, delayed, capacity, schedules, groups] =
-        <[Value; 6]>::try_from(list(reply)?).ok()?;
+    let [pending, retries, delayed, capacity, schedules, paused, groups] =
+        <[Value; 7]>::try_from(list(reply)?).ok()?;
     let due =
         [(Topic::EntriesReturned, pending), (Topic::RetryAdded, retries), (Topic::DelayedAdded, delayed)];
-    let versions = [(Topic::CapacityChanged, capacity), (Topic::SchedulesChanged, schedules)];
+    let versions = [
+        (Topic::CapacityChanged, capacity),
+        (Topic::SchedulesChanged, schedules),
+        (Topic::PauseChanged, paused),
+    ];
     Some(PollReply {
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
         versions: versions
             .iter()
             .filter_map(|(topic, value)| Some((*topic, text(value)?.to_owned())))
             .collect(),
-        other_groups: texts(groups),
+        other_groups: list(groups)?.into_iter().map(texts).collect(),
     })
 }

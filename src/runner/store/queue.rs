@@ -29,6 +29,8 @@ pub(crate) struct QueueStore {
     /// Other modules use these only to name consumers, and in messages.
     pub(crate) keys: QueueKeys,
     pub(crate) options: Queue,
+    /// See [`Queue::name_in`].
+    pub(crate) name: Arc<str>,
     pool: Arc<ConnectionPool>,
 }
 
@@ -41,7 +43,18 @@ impl QueueStore {
             keys.check_slots()?;
         }
         let pool = Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE));
-        Ok(Self { redis, keys, options: queue.clone(), pool })
+        Ok(Self { redis, keys, options: queue.clone(), name: queue.name_in(group).into(), pool })
+    }
+
+    /// Another queue of the same group. The two share their connections.
+    pub(crate) fn sibling(&self, queue: &Queue) -> Result<Self, Error> {
+        queue.check(&self.keys.group)?;
+        Ok(Self { pool: Arc::clone(&self.pool), ..Self::new(self.redis.clone(), &self.keys.group, queue)? })
+    }
+
+    /// Whether one command can wait for the entries of several queues.
+    pub(crate) fn reads_queues_together(&self) -> bool {
+        !self.keys.is_cluster
     }
 
     /// The connections that a runner's threads share. `stop` interrupts the calls.
@@ -98,6 +111,7 @@ impl QueueStore {
             redis: self.redis.clone(),
             keys: QueueKeys { is_cluster, ..self.keys.clone() },
             options: self.options.clone(),
+            name: Arc::clone(&self.name),
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }

@@ -68,18 +68,28 @@ impl QueueStore {
         Ok(InstanceCount::of(&read_instances(connection, keys)?))
     }
 
-    /// Writes an instance's record, or deletes it if the instance is no longer alive.
+    /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
+    /// the main one, with tabs between them.
+    pub(super) fn recorded_names(&self, host: &str, served: &[&Self]) -> String {
+        let served = if matches!(served, [only] if only.name == self.name) { &[] } else { served };
+        Vec::from_iter(
+            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream)),
+        )
+        .join("\t")
+    }
+
+    /// Writes an instance's record, or deletes it if the instance serves no queue any more.
     pub(crate) fn record_instance(
         &self,
         connection: &mut BoundedConnection,
         id: &str,
         host: &str,
         workers: u32,
-        is_alive: bool,
+        served: &[&Self],
     ) -> Result<(), Error> {
         let keys = &self.keys;
         let (workers, lasts) = (workers.to_string(), millis(INSTANCE_LASTS).to_string());
-        let host_and_stream = format!("{host}\t{}", keys.stream);
+        let (host_and_stream, is_alive) = (self.recorded_names(host, served), !served.is_empty());
         let arguments = [id, &host_and_stream, &workers, &lasts, if is_alive { "0" } else { "1" }];
         let record = scripts::RECORD_INSTANCE.eval_with(&[&keys.instances], &arguments);
         let go_key = replication(host);
@@ -242,12 +252,12 @@ fn parse_time(time: &Value) -> Option<u64> {
     Some(unsigned(parts.first()?)? * 1000 + unsigned(parts.get(1)?)? / 1000)
 }
 
-/// Reads `<unix ms> <workers> <host>[<tab><stream>]`, unless it is outdated.
+/// Reads `<unix ms> <workers> <host>[<tab><stream>]...`, unless it is outdated.
 fn parse_record(record: &str, now_ms: u64) -> Option<InstanceRecord> {
     let mut parts = record.splitn(3, ' ');
     let reported_ms: u64 = parts.next()?.parse().ok()?;
     let workers = parts.next()?.parse().ok()?;
-    let mut names = parts.next().unwrap_or_default().splitn(2, '\t').map(str::to_owned);
+    let mut names = parts.next().unwrap_or_default().split('\t').map(str::to_owned);
     let record = InstanceRecord { workers, host: names.next()?, stream: names.next() };
     (u128::from(now_ms.abs_diff(reported_ms)) <= INSTANCE_LASTS.as_millis()).then_some(record)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
+use super::queue::QueueState;
 use super::settlement::{Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::log;
@@ -39,9 +40,10 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 fn work(instance: &Instance) {
     let pool = &instance.pool;
     while let Some(shared) = pool.next_batch() {
+        let queue = &instance.queues[shared.queue];
         while let Some((index, _busy)) = pool.take(&shared) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
-            if let Err(panic) = caught(|| run(instance, &shared.batch, index)) {
+            if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
                 shared.batch.end_heartbeats(index);
                 instance.report_worker_panic(&shared.batch.entry(index).id, &panic);
             }
@@ -53,37 +55,37 @@ fn work(instance: &Instance) {
 const MAX_LISTED_CHARS: usize = 1000;
 
 /// Runs the task of an entry, unless another instance has taken it over, and settles the entry.
-fn run(instance: &Instance, batch: &Arc<EntryBatch>, index: usize) {
+fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
     if !batch.begin(index) {
         return;
     }
     // Until the entry is settled it gets heartbeats, or another instance would run the task again.
     let held = HeldEntry { batch: Arc::clone(batch), index };
     let entry = batch.entry(index);
-    if is_retry_of_other_group(
-        entry,
-        &instance.queue.store.keys.group,
-        instance.queue.store.options.delete_on_ack,
-    ) {
-        return instance.settle(Settlement::Acknowledge { entry: held, lock: None });
+    if is_retry_of_other_group(entry, &queue.store.keys.group, queue.store.options.delete_on_ack) {
+        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock: None });
+    }
+    if queue.is_paused() {
+        return instance
+            .settle(queue, Settlement::Reassign(Reassignment { entry: held, to: NextInstance::AnyAtOnce }));
     }
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     if held.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", entry.task_id());
-        return instance.settle(Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
     }
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
-    let result = run_task(instance, handler, message.as_ref(), &held);
+    let result = run_task(instance, queue, handler, message.as_ref(), &held);
     let message = message.as_ref().ok();
     let Err((failure, error)) = result else {
         instance.counters.done.fetch_add(1, Ordering::Relaxed);
-        return instance.settle(Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
     };
     if held.cancelled_at().is_some() {
         log::debug!("{error}; it was cancelled, and is not tried again");
-        return instance.settle(Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
@@ -91,18 +93,19 @@ fn run(instance: &Instance, batch: &Arc<EntryBatch>, index: usize) {
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
         return held.end_heartbeats();
     }
-    let limits = instance.retry_limits(handler.map_or(0, Handler::retries));
+    let limits = instance.retry_limits(queue, handler.map_or(0, Handler::retries));
     // A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
     let stores_retry = fits_script(entry) && instance.go_leader().is_none();
     let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
         call_failed_task_callback(instance, entry, message, &error)
     });
-    settle_failure(instance, held, handler, message, lock, next, error);
+    settle_failure(instance, queue, held, handler, message, lock, next, error);
 }
 
 /// Reports a task's error, and carries out its transition.
 fn settle_failure(
     instance: &Instance,
+    queue: &QueueState,
     held: HeldEntry,
     handler: Option<&Handler>,
     message: Option<&TaskMessage<'_>>,
@@ -141,7 +144,7 @@ fn settle_failure(
             Settlement::Retry(Box::new(ScheduledRetry { entry: held, delay, counts, lock, error: why }))
         }
         Transition::Abandon => {
-            let delay = instance.queue.store.options.reclaim_delay;
+            let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
             return held.end_heartbeats();
         }
@@ -158,7 +161,7 @@ fn settle_failure(
             Settlement::Reassign(Reassignment { entry: held, to })
         }
     };
-    instance.settle(settlement);
+    instance.settle(queue, settlement);
 }
 
 /// How long a task waits after this attempt.
@@ -175,6 +178,7 @@ fn backoff_delay(instance: &Instance, task: &AnyTask, attempt: u32) -> Duration 
 /// deliveries.
 fn run_task<'a>(
     instance: &Instance,
+    queue: &QueueState,
     handler: Option<&Handler>,
     message: Result<&'a TaskMessage<'_>, &String>,
     held: &HeldEntry,
@@ -194,7 +198,7 @@ fn run_task<'a>(
         return Err((failure, Error::new(ErrorKind::UnknownTask, what)));
     };
     let name = handler.task.name();
-    if counts.attempts > instance.retry_limits(handler.retries()).last_attempt() {
+    if counts.attempts > instance.retry_limits(queue, handler.retries()).last_attempt() {
         let what = format!(
             "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
              whether it crashes its process",

@@ -1,4 +1,7 @@
-//! Fetching new entries, as many as the workers can start soon.
+//! Fetching new entries: as many as the workers can start soon, from the queue whose turn it is.
+//!
+//! A fetcher checks the empty queues between its turns, and blocks on them when all are empty. A cluster cannot read
+//! several queues with one command, so there each empty queue is left to a watcher until it has entries again.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -6,198 +9,236 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::instance::Instance;
+use super::queue::QueueState;
+use super::reclaim::Reclaimer;
 use super::returns::return_unreceived;
+use super::throughput::Throughput;
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
-use crate::runner::model::Entry;
-use crate::runner::store::{BoundedConnection, lacks_group, may_lack_group};
+use crate::runner::model::{Entry, Turns};
+use crate::runner::store::{BoundedConnection, lacks_group, may_lack_group, read_new};
 
-/// How far ahead entries are fetched: some round trips, and a moment in which a busy machine runs other threads.
-const FETCH_AHEAD: Duration = Duration::from_millis(20);
-
-/// How fast the workers finish entries.
-#[derive(Debug)]
-struct Throughput {
-    finished: u64,
-    measured_at: Instant,
-    /// How many entries the workers finish in `FETCH_AHEAD`, by the last two measurements.
-    ahead: [u64; 2],
-}
-
-impl Throughput {
-    fn new(now: Instant) -> Self {
-        Self { finished: 0, measured_at: now, ahead: [0; 2] }
-    }
-
-    /// Measures the workers, which have finished this many entries since the start.
-    fn measure(&mut self, finished: u64, now: Instant) {
-        let (time, count) =
-            (now.saturating_duration_since(self.measured_at), finished.saturating_sub(self.finished));
-        // A shorter measurement would be a matter of chance.
-        if time < FETCH_AHEAD {
-            return;
-        }
-        let ahead = u128::from(count) * FETCH_AHEAD.as_nanos() / time.as_nanos();
-        self.ahead = [u64::try_from(ahead).unwrap_or(u64::MAX), self.ahead[0]];
-        (self.finished, self.measured_at) = (finished, now);
-    }
-
-    /// How many entries one of this many fetchers should ask for. `idle` is the number of idle workers minus that of
-    /// waiting entries; `reserved` is how many entries are being fetched.
-    fn fetch_count(&self, idle: i64, reserved: u32, fetchers: u32) -> u32 {
-        // The lower one, since long tasks that end at the same time by chance look fast once.
-        let ahead = self.ahead[0].min(self.ahead[1]);
-        let room = i64::try_from(ahead).unwrap_or(i64::MAX).saturating_add(idle);
-        let room = u64::try_from(room).unwrap_or(0);
-        let own = room.saturating_sub(reserved.into()).min(room.div_ceil(fetchers.into()));
-        u32::try_from(own).unwrap_or(u32::MAX)
-    }
-}
+/// How long a queue counts as empty while others have entries.
+const EMPTY_FOR: Duration = Duration::from_millis(2);
+/// How soon a fetcher notices that a queue was resumed or may be tried again: while it sleeps, and while it blocks.
+const SHORT_SLEEP: Duration = Duration::from_millis(50);
+const SHORT_BLOCK: Duration = Duration::from_millis(500);
 
 /// Fetches new entries as this consumer, until the task runner stops.
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
-    let consumer: Arc<str> = consumer.into();
-    let connection = &mut instance.queue.store.blocking_connection(&instance.ending, shared.call_limit());
-    let stopping = &instance.stopping;
+    let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
     let mut throughput = Throughput::new(Instant::now());
-    let mut backoff = Backoff::default();
-    instance.queue.cursors.begin(&consumer, Instant::now());
-    let mut has_more = true;
-    while !stopping.is_set() {
-        if let Err(error) = check_acknowledge(instance, shared) {
-            instance.report_unless(stopping, error);
-            stopping.wait(backoff.next());
-            continue;
-        }
+    let (fetchers, batch) = (instance.settings.fetchers, instance.settings.batch);
+    while !instance.stopping.is_set() {
         throughput.measure(instance.pool.finished(), Instant::now());
-        let (fetchers, max) = (instance.settings.fetchers, instance.queue.fetch_sizes().next());
-        let fetch_count = |idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(max);
         // Dropped only when the entries are accepted, and so count as waiting: in between, other fetchers would take the
         // workers for idle and fetch entries for them, too.
-        let Some(reservation) = instance.pool.reserve(fetch_count) else {
-            instance.pool.wait_for_room(stopping.receiver());
-            continue;
+        match instance
+            .pool
+            .reserve(|idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(batch))
+        {
+            Some(reservation) => fetcher.take_turn(reservation.count()),
+            None => instance.pool.wait_for_room(instance.stopping.receiver()),
+        }
+    }
+}
+
+/// Waits for the first entry whenever a queue is empty, until the task runner stops.
+pub(crate) fn watch(instance: &Instance, queue: &QueueState, consumer: &str, shared: &mut BoundedConnection) {
+    let mut watcher = Fetcher::new(instance, std::slice::from_ref(queue), consumer, shared);
+    while !instance.stopping.is_set() {
+        if queue.is_empty.load(Ordering::Relaxed) && watcher.is_usable(0) {
+            watcher.read(&[0], 1, Some(instance.settings.block));
+            instance.wake_fetcher.wake();
+        } else {
+            queue.wake_watcher.wait(&instance.stopping, SHORT_SLEEP);
+        }
+    }
+}
+
+struct Fetcher<'a> {
+    instance: &'a Instance,
+    consumer: Arc<str>,
+    shared: &'a mut BoundedConnection,
+    connection: BoundedConnection,
+    sources: Vec<FetchSource<'a>>,
+    turns: Turns,
+}
+
+/// What a fetcher keeps for each queue.
+struct FetchSource<'a> {
+    queue: &'a QueueState,
+    reclaimer: Reclaimer<'a>,
+    /// The backoff after an error, which holds up no other queue.
+    retry: ChoreTimer,
+    read_at: Instant,
+}
+
+impl<'a> Fetcher<'a> {
+    fn new(
+        instance: &'a Instance,
+        queues: &'a [QueueState],
+        consumer: &str,
+        shared: &'a mut BoundedConnection,
+    ) -> Self {
+        let (consumer, now) = (consumer.into(), Instant::now());
+        queues.iter().for_each(|queue| queue.cursors.begin(&consumer, now));
+        let source = |queue| FetchSource {
+            queue,
+            reclaimer: Reclaimer::new(instance, queue),
+            retry: ChoreTimer::starting_at(now),
+            read_at: now,
         };
-        match read_new(instance, &consumer, connection, reservation.count(), !has_more) {
-            Ok(entries) => {
-                backoff.reset();
-                has_more = !entries.is_empty();
-                if let Some(last) = entries.last() {
-                    instance.queue.cursors.advance(&consumer, &last.id);
-                    instance.queue.fetch_sizes().record(entries.len(), entries.iter().map(Entry::size).sum());
-                    instance.accept(&consumer, entries, &HashSet::new());
-                }
-                drop(reservation);
-            }
-            Err(error) if may_lack_group(&error) => {
-                drop(reservation);
-                if lacks_group(&error) {
-                    instance.queue.cursors.begin(&consumer, Instant::now());
-                }
-                if let Err(error) = instance.create_group(connection) {
-                    instance.report_unless(stopping, error);
-                    stopping.wait(backoff.next());
-                }
-            }
-            Err(error) => {
-                instance.queue.can_acknowledge.store(false, Ordering::Relaxed);
-                // The reply may have been too large to arrive in time.
-                if error.outcome() == Outcome::Unknown {
-                    instance.queue.fetch_sizes().failed(reservation.count());
-                }
-                drop(reservation);
-                let action = format!("fetch from the stream {:?}", instance.queue.store.keys.stream);
-                instance.report_unless(stopping, Error::call(action, error));
-                stopping.wait(backoff.next());
-            }
-        }
-    }
-}
-
-/// Fails if tasks could be fetched but not acknowledged, as on a server at `maxclients`. They would all run twice.
-fn check_acknowledge(instance: &Instance, shared: &mut BoundedConnection) -> Result<(), Error> {
-    let queue = &instance.queue;
-    if !queue.can_acknowledge.load(Ordering::Relaxed) {
-        let failed =
-            |error| Error::call(format!("fetch from the stream {:?}", queue.store.keys.stream), error);
-        queue.store.check_acknowledge(shared).map_err(failed)?;
-        queue.can_acknowledge.store(true, Ordering::Relaxed);
-    }
-    Ok(())
-}
-
-/// Reads new entries. If `blocks` is set, the server waits for one, for as long as the block time.
-fn read_new(
-    instance: &Instance,
-    consumer: &str,
-    connection: &mut BoundedConnection,
-    count: u32,
-    blocks: bool,
-) -> Result<Vec<Entry>, CallError> {
-    // Does something only if the reply to the last fetch was lost: its entries are pending, and nobody runs them.
-    return_unreceived(instance, connection, consumer)?;
-    let Instance { settings, stopping, .. } = instance;
-    // So that a stop does not have to wait for this call.
-    if stopping.is_set() {
-        return Ok(Vec::new());
-    }
-    let entries = instance.queue.store.read_new(
-        connection,
-        consumer,
-        count,
-        blocks.then_some(settings.block),
-        stopping,
-    );
-    if entries.is_ok() {
-        instance.queue.has_group.store(true, Ordering::Release);
-    }
-    let is_reply_lost = entries.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
-    instance.queue.cursors.set_reply_lost(consumer, is_reply_lost);
-    entries
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn as_much_is_fetched_as_idle_workers_and_their_speed_can_do() {
-        let now = Instant::now();
-        let ms = |millis| now + Duration::from_millis(millis);
-        let mut throughput = Throughput::new(now);
-        let share = |throughput: &Throughput, idle| throughput.fetch_count(idle, 0, 1);
-        assert_eq!(share(&throughput, 10), 10);
-        assert_eq!(share(&throughput, -3), 0);
-        // Eight finished in 40 ms are four in the 20 ms ahead, if that is no chance.
-        throughput.measure(8, ms(40));
-        assert_eq!((share(&throughput, 0), share(&throughput, 10)), (0, 10));
-        throughput.measure(16, ms(80));
-        assert_eq!((share(&throughput, 0), share(&throughput, -4), share(&throughput, 10)), (4, 0, 14));
-        // At full speed.
-        throughput.measure(100_016, ms(100));
-        throughput.measure(200_016, ms(120));
-        assert_eq!(share(&throughput, 0), 100_000);
-        // A long task: nothing is fetched for later.
-        throughput.measure(200_016, ms(10_000));
-        assert_eq!((share(&throughput, 0), share(&throughput, 1)), (0, 1));
-        // Ten of them end together, which is no speed.
-        for (finished, at) in [(200_017, 20_000), (200_026, 20_000), (200_026, 20_020), (200_026, 20_040)] {
-            throughput.measure(finished, ms(at));
-            assert_eq!(share(&throughput, 0), 0, "{finished} at {at} ms");
+        Self {
+            instance,
+            consumer,
+            connection: instance.store.blocking_connection(&instance.ending, shared.call_limit()),
+            shared,
+            sources: queues.iter().map(source).collect(),
+            turns: Turns::new(
+                queues.iter().map(|queue| queue.store.options.weight).collect(),
+                instance.settings.is_strict,
+            ),
         }
     }
 
-    #[test]
-    fn several_fetchers_together_ask_for_the_room_there_is() {
-        let throughput = Throughput::new(Instant::now());
-        let mut asked = 0;
-        let counts = [(); 5].map(|()| {
-            let count = throughput.fetch_count(10, asked, 4);
-            asked += count;
-            count
-        });
-        assert_eq!(counts, [3, 3, 3, 1, 0]);
+    /// Makes one call for up to `count` entries, or waits for a queue to have some.
+    fn take_turn(&mut self, count: u32) {
+        let (instance, mut ready, mut empty) = (self.instance, Vec::new(), Vec::new());
+        for index in 0..self.sources.len() {
+            let QueueState { is_empty, has_returned, .. } = self.sources[index].queue;
+            let is_ready = !is_empty.load(Ordering::Relaxed) || has_returned.load(Ordering::Relaxed);
+            if (is_ready || !instance.has_watchers()) && self.is_usable(index) {
+                if is_ready { &mut ready } else { &mut empty }.push(index);
+            }
+        }
+        let Some(next) = self.turns.next(ready.into_iter()) else {
+            return self.wait_for_entries(&empty, count);
+        };
+        empty.retain(|&index| self.turns.may_precede(index, next));
+        if empty.iter().any(|&index| self.sources[index].read_at.elapsed() >= EMPTY_FOR)
+            && self.read(&empty, 1, None) > 0
+        {
+            return;
+        }
+        let FetchSource { queue, reclaimer, .. } = &mut self.sources[next];
+        if !queue.has_returned.load(Ordering::Relaxed) {
+            self.read(&[next], count, None);
+            return;
+        }
+        queue.is_empty.store(false, Ordering::Relaxed);
+        match reclaimer.claim(&mut self.connection, count, false) {
+            Ok((claimed, _)) => self.turns.fetched(next, claimed),
+            Err(error) => self.failed(next, error),
+        }
+    }
+
+    fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
+        let Instance { settings, wake_fetcher, stopping, .. } = self.instance;
+        let block =
+            if empty.len() < self.sources.len() { settings.block.min(SHORT_BLOCK) } else { settings.block };
+        match empty.len() {
+            0 => _ = wake_fetcher.wait(stopping, SHORT_SLEEP),
+            // The count applies to each queue.
+            queues => _ = self.read(empty, if queues == 1 { count } else { 1 }, Some(block)),
+        }
+    }
+
+    /// Whether a queue may be read now.
+    fn is_usable(&mut self, index: usize) -> bool {
+        let FetchSource { queue, ref retry, .. } = self.sources[index];
+        if retry.next() > Instant::now() {
+            return false;
+        }
+        queue.prepare(self.shared).map_err(|error| self.failed(index, error)).is_ok() && !queue.is_paused()
+    }
+
+    /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.
+    fn read(&mut self, indices: &[usize], count: u32, block: Option<Duration>) -> usize {
+        let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
+        let count = count.min(queues[0].fetch_sizes().next());
+        let mut found = match (self.call(&queues, count, block), indices) {
+            (Ok(found), _) => Vec::from_iter(indices.iter().copied().zip(found)),
+            (Err(error), &[index]) => {
+                self.read_failed(index, count, error);
+                return 0;
+            }
+            (Err(error), _) => {
+                // Each is read by itself next, which shows whose error it is.
+                crate::log::debug!("could not fetch from several queues: {error}");
+                queues.iter().for_each(|queue| queue.is_empty.store(false, Ordering::Relaxed));
+                self.instance.stopping.wait(SHORT_SLEEP);
+                return 0;
+            }
+        };
+        found.sort_by_key(|(index, _)| u32::MAX - self.sources[*index].queue.store.options.weight);
+        found.into_iter().map(|(index, entries)| self.accept(index, entries)).sum()
+    }
+
+    fn call(
+        &mut self,
+        queues: &[&QueueState],
+        count: u32,
+        block: Option<Duration>,
+    ) -> Result<Vec<Vec<Entry>>, CallError> {
+        let Self { instance, consumer, connection, .. } = self;
+        // Does something only if the reply to the last fetch was lost: its entries are pending, and nobody runs them.
+        queues.iter().try_for_each(|queue| return_unreceived(instance, queue, connection, consumer))?;
+        // So that a stop does not have to wait for this call.
+        if instance.stopping.is_set() {
+            return Ok(Vec::new());
+        }
+        let stores = Vec::from_iter(queues.iter().map(|queue| &*queue.store));
+        read_new(&stores, connection, consumer, count, block, &instance.stopping).inspect_err(|error| {
+            queues.iter().for_each(|queue| {
+                queue.cursors.set_reply_lost(consumer, error.outcome() == Outcome::Unknown)
+            });
+        })
+    }
+
+    fn accept(&mut self, index: usize, entries: Vec<Entry>) -> usize {
+        let (FetchSource { queue, retry, read_at, .. }, count) = (&mut self.sources[index], entries.len());
+        *read_at = Instant::now();
+        retry.succeeded(*read_at);
+        queue.has_group.store(true, Ordering::Release);
+        queue.is_empty.store(count == 0, Ordering::Relaxed);
+        if let Some(last) = entries.last() {
+            queue.cursors.advance(&self.consumer, &last.id);
+            queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
+            self.instance.accept(queue, &self.consumer, entries, &HashSet::new());
+            self.turns.fetched(index, count);
+        } else {
+            queue.wake_watcher.wake();
+        }
+        count
+    }
+
+    fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
+        let queue = self.sources[index].queue;
+        if may_lack_group(&error) {
+            if lacks_group(&error) {
+                queue.cursors.begin(&self.consumer, Instant::now());
+            }
+            return self
+                .instance
+                .create_group(queue, &mut self.connection)
+                .unwrap_or_else(|error| self.failed(index, error));
+        }
+        // The reply may have been too large to arrive in time.
+        if error.outcome() == Outcome::Unknown {
+            queue.fetch_sizes().failed(count);
+        }
+        queue.can_acknowledge.store(false, Ordering::Relaxed);
+        self.failed(index, queue.fetch_error(error));
+    }
+
+    fn failed(&mut self, index: usize, error: Error) {
+        let FetchSource { queue, retry, .. } = &mut self.sources[index];
+        retry.failed(Instant::now());
+        // Its node may hang, and only its watcher can afford to wait for that.
+        queue.is_empty.store(self.instance.has_watchers(), Ordering::Relaxed);
+        self.instance.report_unless(&self.instance.stopping, error);
     }
 }

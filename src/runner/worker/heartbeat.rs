@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::instance::Instance;
+use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
@@ -17,15 +18,17 @@ const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time between two looks for entries that need a heartbeat. New entries may have been fetched since the
 /// last one.
 pub(super) fn heartbeat_pause(instance: &Instance) -> Duration {
-    (instance.queue.heartbeat_interval() / 4).min(LONGEST_HEARTBEAT_PAUSE).max(Duration::from_millis(5))
+    let shortest = instance.queues.iter().map(QueueState::heartbeat_interval).min().unwrap_or_default();
+    (shortest / 4).min(LONGEST_HEARTBEAT_PAUSE).max(Duration::from_millis(5))
 }
 
 /// Sends heartbeats for the entries that wait or run here, so that no other instance reclaims them.
 pub(super) fn send_heartbeats(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<Instant, Error> {
-    let (due, next) = instance.queue.held.due(Instant::now());
+    let (due, next) = queue.held.due(Instant::now());
     let mut by_consumer: HashMap<Arc<str>, Vec<&DueHeartbeat>> = HashMap::new();
     due.iter().for_each(|due| by_consumer.entry(Arc::clone(&due.batch.consumer)).or_default().push(due));
     let mut first_error = None;
@@ -37,10 +40,10 @@ pub(super) fn send_heartbeats(
             due.iter().flat_map(|due| due.batch.ids().into_iter().map(move |id| (*due, id))).collect();
         for chunk in ids.chunks(MAX_IDS) {
             let from = Instant::now();
-            if let Err(error) = heartbeat(instance, connection, left, &consumer, chunk) {
+            if let Err(error) = heartbeat(instance, queue, connection, left, &consumer, chunk) {
                 left = left.saturating_sub(Instant::now().saturating_duration_since(from));
-                chunk.iter().for_each(|(due, _)| instance.queue.held.heartbeat_failed(due));
-                let (tasks, stream) = (counted(chunk.len(), "task"), &instance.queue.store.keys.stream);
+                chunk.iter().for_each(|(due, _)| queue.held.heartbeat_failed(due));
+                let (tasks, stream) = (counted(chunk.len(), "task"), &queue.store.keys.stream);
                 // Later calls may only have had no time left.
                 first_error
                     .get_or_insert(Error::call(format!("keep {tasks} of the stream {stream:?}"), error));
@@ -53,6 +56,7 @@ pub(super) fn send_heartbeats(
 /// Sends heartbeats for some of a consumer's entries, and marks those that it has lost or that were deleted.
 fn heartbeat(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     limit: Duration,
     consumer: &str,
@@ -60,13 +64,13 @@ fn heartbeat(
 ) -> Result<(), CallError> {
     let ids = entries.iter().map(|(_, id)| &**id);
     let HeartbeatReply { lost, deleted, cancelled } =
-        instance.queue.store.heartbeat(connection, limit, consumer, ids)?;
-    instance.queue.held.cancel(&cancelled);
+        queue.store.heartbeat(connection, limit, consumer, ids)?;
+    queue.held.cancel(&cancelled);
     for (due, id) in entries {
         if lost.contains(&**id) {
             due.batch.set_lost(id);
         } else if deleted.contains(&**id) && due.batch.set_deleted(id) {
-            instance.report_deleted(id);
+            instance.report_deleted(queue, id);
         }
     }
     Ok(())

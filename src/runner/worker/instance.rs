@@ -13,18 +13,25 @@ use super::queue::QueueState;
 use super::settlement::Settlement;
 use crate::election::{Elector, Leader};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailedTaskCallback, RetryLimits, TasksByName};
+use crate::runner::model::{DeclaredSchedule, Entry, FailedTaskCallback, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::held::EntryBatch;
 use crate::runner::shared::timings::SharedReporter;
-use crate::runner::shared::wakeups::Wakeups;
-use crate::runner::store::BoundedConnection;
+use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::store::{BoundedConnection, QueueStore, Topic};
 use crate::runner::threads::StopSignal;
 
-/// The state of one task runner. Only `queue` belongs to a particular queue.
+/// The state of one task runner.
 pub(crate) struct Instance {
-    pub(crate) queue: QueueState,
+    /// The store of the main queue, which also serves for what belongs to the whole group.
+    pub(crate) store: Arc<QueueStore>,
+    /// The queues that this instance serves: at least one.
+    pub(crate) queues: Vec<QueueState>,
+    /// The schedules that are declared here, by the queue of their tasks.
+    pub(crate) schedules: Vec<QueueSchedules>,
+    /// Tells a fetcher that a watcher has found entries.
+    pub(crate) wake_fetcher: Wakeup,
     pub(crate) wakeups: Wakeups,
     pub(crate) settings: Arc<Settings>,
     pub(crate) handlers: TasksByName<Handler>,
@@ -46,6 +53,8 @@ pub(crate) struct Instance {
     pub(crate) counters: TaskCounters,
 }
 
+pub(crate) type QueueSchedules = (Arc<QueueStore>, Vec<DeclaredSchedule>);
+
 /// What has happened since the start.
 #[derive(Debug, Default)]
 pub(crate) struct TaskCounters {
@@ -55,46 +64,77 @@ pub(crate) struct TaskCounters {
 }
 
 impl Instance {
+    /// The stores of the queues that it serves.
+    pub(crate) fn stores(&self) -> Vec<&QueueStore> {
+        self.queues.iter().map(|queue| &*queue.store).collect()
+    }
+
+    /// Whether each queue needs a thread and a connection of its own to wait for entries.
+    pub(crate) fn has_watchers(&self) -> bool {
+        self.queues.len() > 1 && !self.store.reads_queues_together()
+    }
+
+    /// This instance's consumers, which are the same in each queue: one that reclaims, one for each fetcher, and perhaps
+    /// one that watches.
+    pub(crate) fn consumers(&self) -> Vec<String> {
+        let last = self.settings.fetchers as usize + usize::from(self.has_watchers());
+        (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()
+    }
+
+    /// Wakes whoever acts on a topic.
+    pub(crate) fn wake(&self, topic: Topic) {
+        match topic {
+            Topic::EntriesReturned => self.queues.iter().for_each(|queue| queue.wake_reclaimer.wake()),
+            _ => self.wakeups.wake(topic),
+        }
+    }
+
     /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks
     /// with the ids in `cancelled` are not run.
     pub(crate) fn accept(
         &self,
+        queue: &QueueState,
         consumer: &Arc<str>,
         entries: Vec<Entry>,
         cancelled: &HashSet<String>,
     ) -> Arc<EntryBatch> {
-        let batch = EntryBatch::new(consumer, entries, self.queue.heartbeat_interval());
+        let batch = EntryBatch::new(consumer, entries, queue.heartbeat_interval());
         batch.cancel(cancelled);
-        self.queue.held.add(&batch);
-        if !self.pool.add(&batch) {
-            self.queue.held.withdraw(&batch);
+        queue.held.add(&batch);
+        let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
+        if !self.pool.add(queue.index, priority, &batch) {
+            queue.held.withdraw(&batch);
         }
         batch
     }
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
     pub(crate) fn close_pool(&self) {
-        self.pool.close().iter().for_each(|batch| self.queue.held.withdraw(batch));
+        self.pool.close().iter().for_each(|shared| self.queues[shared.queue].held.withdraw(&shared.batch));
     }
 
     pub(crate) fn interrupt_tasks(&self) {
         self.interrupting.set();
-        self.queue.held.end_waits();
+        self.queues.iter().for_each(|queue| queue.held.end_waits());
     }
 
     /// The limits of a task with this many retries.
-    pub(crate) fn retry_limits(&self, retries: u32) -> RetryLimits {
-        let callback_pause = self.queue.store.options.reclaim_delay;
+    pub(crate) fn retry_limits(&self, queue: &QueueState, retries: u32) -> RetryLimits {
+        let callback_pause = queue.store.options.reclaim_delay;
         RetryLimits { retries, callback_tries: self.settings.failed_task_tries, callback_pause }
     }
 
     /// Creates the stream and the consumer group, if they do not exist.
-    pub(crate) fn create_group(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let (stream, group) = (&self.queue.store.keys.stream, &self.queue.store.keys.group);
+    pub(crate) fn create_group(
+        &self,
+        queue: &QueueState,
+        connection: &mut BoundedConnection,
+    ) -> Result<(), Error> {
+        let (stream, group) = (&queue.store.keys.stream, &queue.store.keys.group);
 
         // Read first: another thread can see the new group before this one has the reply.
-        let had_group = self.queue.has_group.load(Ordering::Acquire);
-        if self.queue.store.create_group(connection)? {
+        let had_group = queue.has_group.load(Ordering::Acquire);
+        if queue.store.create_group(connection)? {
             if had_group {
                 let what = format!(
                     "the group {group:?} of the stream {stream:?} was deleted, and was created again: all entries of the \
@@ -103,7 +143,7 @@ impl Instance {
                 );
                 self.callbacks.report(Error::new(ErrorKind::Lost, what));
             }
-            self.queue.has_group.store(true, Ordering::Release);
+            queue.has_group.store(true, Ordering::Release);
         }
         Ok(())
     }
@@ -115,11 +155,11 @@ impl Instance {
 
     /// Hands over a settlement, and waits if too many are not done. If the thread that takes them has panicked, the
     /// entry stays pending, and another instance runs it again.
-    pub(crate) fn settle(&self, settlement: Settlement) {
-        if let Err(full) = self.queue.settlements.try_send(settlement) {
+    pub(crate) fn settle(&self, queue: &QueueState, settlement: Settlement) {
+        if let Err(full) = queue.settlements.try_send(settlement) {
             select! {
-                send(self.queue.settlements, full.into_inner()) -> sent => if sent.is_err() {
-                    self.queue.unsettled.fetch_add(1, Ordering::Relaxed);
+                send(queue.settlements, full.into_inner()) -> sent => if sent.is_err() {
+                    queue.unsettled.fetch_add(1, Ordering::Relaxed);
                 },
                 recv(self.ending.receiver()) -> _ => {}
             }
@@ -134,19 +174,19 @@ impl Instance {
     }
 
     /// Reports an entry that was deleted from the stream before its task had ended.
-    pub(crate) fn report_deleted(&self, id: &str) {
+    pub(crate) fn report_deleted(&self, queue: &QueueState, id: &str) {
         let what = format!(
             "the entry {id} was deleted from the stream {:?} before its task had ended; when you trim the stream, keep \
              pending entries",
-            self.queue.store.keys.stream,
+            queue.store.keys.stream,
         );
         self.callbacks.report(Error::new(ErrorKind::Lost, what));
     }
 
     /// Counts and reports a task that became the dead letter with this id.
-    pub(crate) fn report_dead_letter(&self, id: &str, why: &str) {
+    pub(crate) fn report_dead_letter(&self, queue: &QueueState, id: &str, why: &str) {
         self.counters.dead_letters.fetch_add(1, Ordering::Relaxed);
-        let requeue = self.queue.store.keys.dead_letter_command(&format!("requeue {id}"));
+        let requeue = queue.store.keys.dead_letter_command(&format!("requeue {id}"));
         let what = format!("{why}; it is a dead letter now, and `{requeue}` runs it again");
         self.callbacks.report(Error::new(ErrorKind::Lost, what));
     }

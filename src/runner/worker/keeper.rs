@@ -12,6 +12,7 @@ use super::instance::Instance;
 use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
 use super::poll::PollState;
+use super::queue::{QueueState, all_of};
 use crate::clock::Instant;
 use crate::election::{self, Event};
 use crate::log;
@@ -23,8 +24,9 @@ use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
-/// How often the capacity is read, in case a message was missed.
+/// How often the capacity and the pauses are read, in case a message was missed.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
+const READ_PAUSES_EVERY: Duration = Duration::from_secs(4);
 /// How often to check whether a Go instance leads.
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 /// How often to warn about that.
@@ -42,17 +44,16 @@ struct Keeper<'a> {
     leader_check: LeaderCheck,
 }
 
-/// Runs the periodic chores until `ending` is set. `capacity_changed` announces a decision of the leader, and
-/// `task_cancelled` that somebody has cancelled a task.
+/// Runs the periodic chores until `ending` is set.
 pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
     let now = Instant::now();
     let chore = Chore::<Keeper<'_>>::new;
     let chores = vec![
         // Entries cannot wait long for their heartbeats, even after a failure.
-        chore(now, |keeper| Ok(send_heartbeats(keeper.instance, keeper.connection)?))
-            .with_longest_pause(heartbeat_pause(instance)),
+        chore(now, |keeper| Ok(keeper.send_heartbeats()?)).with_longest_pause(heartbeat_pause(instance)),
         chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
         chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
+        chore(now, |keeper| Ok(keeper.read_pauses()?)).woken_by(Topic::PauseChanged),
         // If the notification is lost, the next heartbeat finds the cancelled tasks.
         chore(now, |keeper| Ok(keeper.read_cancelled().map(|()| Instant::NEVER)?))
             .woken_by(Topic::TaskCancelled),
@@ -112,12 +113,11 @@ fn report_election(instance: &Instance, event: Option<Event>) -> bool {
 /// Logs a warning if a Go instance leads. Returns after what time to check again.
 fn warn_of_go_leader(instance: &Instance) -> Duration {
     let Some(leader) = instance.go_leader() else { return CHECK_LEADER_EVERY };
-    let periodic =
-        if instance.queue.schedules.is_empty() { "" } else { "no periodic task runs until then; " };
+    let periodic = if instance.schedules.is_empty() { "" } else { "no periodic task runs until then; " };
     log::warn!(
         "group {:?}: the Go instance {:?} leads and moves the delayed tasks; it can change long numbers in them, run cancelled \
          ones, and never run those that it does not know; {periodic}restart it, and an instance of this version will lead",
-        instance.queue.store.keys.group,
+        instance.store.keys.group,
         leader.id,
     );
     WARN_OF_GO_LEADER_EVERY
@@ -127,22 +127,39 @@ impl Keeper<'_> {
     /// Reads which tasks were cancelled, and lets those end that run here.
     fn read_cancelled(&mut self) -> Result<(), Error> {
         let Self { instance, connection, .. } = self;
-        instance.queue.held.cancel(&instance.queue.store.read_cancelled(connection)?);
-        Ok(())
+        all_of(&instance.queues, |queue| {
+            queue.store.read_cancelled(connection).map(|ids| queue.held.cancel(&ids))
+        })
+    }
+
+    fn send_heartbeats(&mut self) -> Result<Instant, Error> {
+        let (instance, mut next) = (self.instance, Instant::NEVER);
+        all_of(&instance.queues, |queue| {
+            send_heartbeats(instance, queue, self.connection).map(|at| next = next.min(at))
+        })?;
+        Ok(next)
+    }
+
+    fn read_pauses(&mut self) -> Result<Instant, Error> {
+        let Self { instance, connection, .. } = self;
+        all_of(&instance.queues, |queue| {
+            queue.store.is_queue_paused(connection).map(|is_paused| queue.set_paused(is_paused))
+        })?;
+        // The poll misses a pause that begins and ends between two of its looks.
+        let is_any_paused = instance.queues.iter().any(QueueState::is_paused);
+        Ok(Instant::now()
+            + if is_any_paused { READ_PAUSES_EVERY } else { instance.store.unless_polled(READ_PAUSES_EVERY) })
     }
 
     /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, has_declared, .. } = self;
-        if instance.queue.schedules.is_empty() {
+        if instance.schedules.is_empty() {
             return Ok(Instant::NEVER);
         }
-        instance.queue.store.declare_schedules(
-            connection,
-            &instance.id,
-            &instance.queue.schedules,
-            !*has_declared,
-        )?;
+        all_of(&instance.schedules, |(store, schedules)| {
+            store.declare_schedules(connection, &instance.id, schedules, !*has_declared)
+        })?;
         *has_declared = true;
         Ok(Instant::now() + DECLARE_EVERY)
     }
@@ -151,8 +168,8 @@ impl Keeper<'_> {
     /// the configured number applies.
     fn apply_capacity(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, applied, .. } = self;
-        let decision = instance.queue.store.read_capacity(connection)?;
-        let next = Instant::now() + instance.queue.store.unless_polled(READ_CAPACITY_EVERY);
+        let decision = instance.store.read_capacity(connection)?;
+        let next = Instant::now() + instance.store.unless_polled(READ_CAPACITY_EVERY);
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
         let Some(decision) = decision.filter(is_new) else { return Ok(next) };
         if instance.stopping.is_set() {
@@ -177,11 +194,10 @@ impl Keeper<'_> {
 pub(crate) fn report_timings(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
     let times = instance.handlers.iter().map(|(name, handler)| (name, &handler.times));
     let limit = connection.remaining();
-    let report = instance
-        .timing_reporter
-        .with(limit, |reporter| reporter.report(&instance.queue.store, connection, times));
+    let report =
+        instance.timing_reporter.with(limit, |reporter| reporter.report(&instance.store, connection, times));
     report.unwrap_or_else(|| {
-        let metrics = &instance.queue.store.keys.metrics;
+        let metrics = &instance.store.keys.metrics;
         let what = format!("could not report timings to {metrics:?}: an earlier report has not ended");
         Err(Error::new(ErrorKind::Transient, what))
     })

@@ -28,7 +28,7 @@ impl LeaderCheck {
         instance: &Instance,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, Error> {
-        let (now, store) = (Instant::now(), &instance.queue.store);
+        let (now, store) = (Instant::now(), &instance.store);
         // A Go leader has no token, and gets a warning of its own.
         let leader = instance.elector.status().leader.filter(|it| it.token.is_some() && it.id != instance.id);
         let Some(leader) = leader else { return Ok(now + CHECK_EVERY) };

@@ -10,15 +10,15 @@ use crate::runner::store::{Notification, Subscriber, Topic};
 ///
 /// Anybody can publish a message, so it only makes the leader or the keeper look.
 pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
-    let (ending, wakeups) = (&instance.ending, &instance.wakeups);
+    let ending = &instance.ending;
     let mut backoff = Backoff::default();
     loop {
         match subscriber.next(ending) {
             Ok(Some(Notification::Subscribed)) => {
                 backoff.reset();
-                Topic::ALL.into_iter().for_each(|topic| wakeups.wake(topic));
+                Topic::ALL.into_iter().for_each(|topic| instance.wake(topic));
             }
-            Ok(Some(Notification::Message(topic))) => wakeups.wake(topic),
+            Ok(Some(Notification::Message(topic))) => instance.wake(topic),
             Ok(None) => return,
             Err(error) => {
                 let action = "listen for new delayed tasks, schedules, the capacity and cancelled tasks";

@@ -5,6 +5,8 @@
 //! 2. `tr-work-N` runs a task, and asks the model what happens to it next ([`execute`]).
 //! 3. `tr-settle` tells the server, in batches ([`settle`]).
 //!
+//! Each queue has its own `tr-reclaim` and `tr-settle`. The other threads serve all queues.
+//!
 //! Until then, `tr-keeper` ([`keeper`]) sends a [`heartbeat`] for each entry. The instance [`returns`] the entries
 //! that it cannot start soon, and those that a stop interrupts.
 
@@ -28,3 +30,4 @@ pub(crate) mod settle;
 mod settlement;
 #[cfg(test)]
 mod tests;
+mod throughput;

@@ -22,7 +22,7 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
     // So no timeout ends between two looks.
     let mut next = now + timeouts.min().unwrap_or(Duration::MAX).min(LOOK_FOR_OVERDUE_EVERY);
     let mut overdue = 0;
-    for held in instance.queue.held.running() {
+    for held in instance.queues.iter().flat_map(|queue| queue.held.running()) {
         let Some(run) = held.run() else { continue };
         let should_end = run.deadline().into_iter().chain(held.cancelled_at()).min();
         let Some(should_end) = should_end else { continue };

@@ -1,8 +1,10 @@
 //! The poll that renews this instance's record, and wakes the chores whose notification was lost or never sent.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use super::instance::Instance;
+use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::Error;
@@ -20,7 +22,8 @@ pub(super) struct PollState {
     schedules_at: Option<Instant>,
     /// By topic.
     versions: [String; Topic::ALL.len()],
-    other_groups: Vec<String>,
+    /// The queues and groups that a warning has named.
+    warned: HashSet<(usize, String)>,
 }
 
 impl PollState {
@@ -30,7 +33,7 @@ impl PollState {
         instance: &Instance,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, Error> {
-        let (store, now, is_leader) = (&instance.queue.store, Instant::now(), instance.elector.is_leader());
+        let (store, now, is_leader) = (&instance.store, Instant::now(), instance.elector.is_leader());
         store.close_surplus_connections();
         let due = self.polled_at.map_or(now, |at| at + store.poll_interval(is_leader));
         if due > now {
@@ -38,29 +41,36 @@ impl PollState {
         }
         let with_schedules = is_leader && self.schedules_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
         let (id, host, workers) = (&*instance.id, &*instance.host, instance.pool.target());
-        let reply = store.poll(connection, &PollRequest { id, host, workers, is_leader, with_schedules });
+        let reply = store.poll(
+            connection,
+            &PollRequest { id, host, workers, served: &instance.stores(), is_leader, with_schedules },
+        );
         // If the poll fails, each chore has to check for itself.
-        let reply =
-            reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wakeups.wake(topic)))?;
+        let reply = reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)))?;
         self.polled_at = Some(now);
         if with_schedules {
             self.schedules_at = Some(now);
         }
-        reply.due.into_iter().for_each(|topic| instance.wakeups.wake(topic));
+        reply.due.into_iter().for_each(|topic| instance.wake(topic));
         for (topic, version) in reply.versions {
             if self.versions[topic as usize] != version {
                 self.versions[topic as usize] = version;
-                instance.wakeups.wake(topic);
+                instance.wake(topic);
             }
         }
-        self.warn_of_shared_stream(instance, reply.other_groups);
+        instance
+            .queues
+            .iter()
+            .zip(reply.other_groups)
+            .for_each(|(queue, groups)| self.warn_of_shared_stream(queue, &groups));
         Ok(now + ROLE_CHECK)
     }
 
     /// Warns once for each group from which this one deletes tasks.
-    fn warn_of_shared_stream(&mut self, instance: &Instance, groups: Vec<String>) {
-        let store = &instance.queue.store;
-        if store.options.delete_on_ack && groups.iter().any(|group| !self.other_groups.contains(group)) {
+    fn warn_of_shared_stream(&mut self, queue: &QueueState, groups: &[String]) {
+        let (store, warned) = (&queue.store, self.warned.len());
+        self.warned.extend(groups.iter().map(|group| (queue.index, group.clone())));
+        if store.options.delete_on_ack && self.warned.len() > warned {
             log::warn!(
                 "group {:?} shares the stream {:?} with {groups:?}, so delete_on_ack loses tasks: it deletes them before \
                  the other groups have read them; set delete_on_ack(false) in all groups, give each its own queue, or \
@@ -68,7 +78,6 @@ impl PollState {
                 store.keys.group,
                 store.keys.stream,
             );
-            self.other_groups = groups;
         }
     }
 }

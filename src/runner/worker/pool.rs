@@ -31,9 +31,6 @@ pub(crate) struct Pool {
     room: (Sender<()>, Receiver<()>),
     /// How many fetchers wait for room.
     fetchers_waiting: AtomicU32,
-    /// While this is set, fetchers get no room, and each finished entry is announced on `worker_freed`.
-    is_fetching_paused: AtomicBool,
-    worker_freed: (Sender<()>, Receiver<()>),
     /// How many workers have to end, because the pool was made smaller.
     excess: AtomicU32,
     threads: Threads,
@@ -58,10 +55,14 @@ struct PoolState {
 /// A batch from which workers take entries.
 #[derive(Debug)]
 pub(crate) struct SharedBatch {
+    pub(crate) queue: usize,
     pub(crate) batch: Arc<EntryBatch>,
     /// The first entry that no worker has taken. It can be past the end.
     next: AtomicUsize,
     added: Instant,
+    priority: u32,
+    /// A batch with a higher priority has arrived, so the workers have to leave this one.
+    is_overtaken: AtomicBool,
 }
 
 impl SharedBatch {
@@ -101,8 +102,6 @@ impl Default for Pool {
             finished: AtomicU64::new(0),
             room: bounded(1),
             fetchers_waiting: AtomicU32::new(0),
-            is_fetching_paused: AtomicBool::new(false),
-            worker_freed: bounded(1),
             excess: AtomicU32::new(0),
             threads: Threads::default(),
         }
@@ -192,7 +191,7 @@ impl Pool {
         let mut reserved = self.reserved.load(Ordering::SeqCst);
         loop {
             let count = fetch_count(idle, reserved);
-            if count == 0 || self.is_fetching_paused.load(Ordering::SeqCst) {
+            if count == 0 {
                 return None;
             }
             let sum = reserved.saturating_add(count);
@@ -212,9 +211,7 @@ impl Pool {
     pub(crate) fn wait_for_room(&self, stop: &Receiver<()>) {
         let _waiting = WaitingFetcher::new(self);
         // A worker may have become idle before this fetcher was counted.
-        if !self.is_fetching_paused.load(Ordering::SeqCst)
-            && self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
-        {
+        if self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
             return;
         }
         crossbeam_channel::select! {
@@ -223,29 +220,23 @@ impl Pool {
         }
     }
 
-    /// Keeps the workers that become idle for the caller, until the result is dropped.
-    pub(crate) fn pause_fetching(&self) -> FetchPause<'_> {
-        self.is_fetching_paused.store(true, Ordering::SeqCst);
-        FetchPause(self)
-    }
-
-    /// Whether an entry has waited this long while no worker is free.
-    pub(crate) fn is_stalled_for(&self, time: Duration) -> bool {
-        let has_waited = |shared: &Arc<SharedBatch>| shared.left() > 0 && shared.added.elapsed() >= time;
+    /// Whether an entry of this queue has waited this long while no worker is free.
+    pub(crate) fn is_stalled_for(&self, queue: usize, time: Duration) -> bool {
+        let has_waited = |shared: &Arc<SharedBatch>| {
+            shared.queue == queue && shared.left() > 0 && shared.added.elapsed() >= time
+        };
         self.idle() < 0 && self.lock().batches.iter().any(has_waited)
     }
 
     fn wake_fetcher(&self) {
-        if self.is_fetching_paused.load(Ordering::SeqCst) {
-            self.worker_freed.0.try_send(()).ok();
-        } else if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
+        if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
             // If the channel is full, a fetcher is about to wake anyway.
             self.room.0.try_send(()).ok();
         }
     }
 
-    /// Adds a batch for the workers. Returns false if the pool is closed.
-    pub(crate) fn add(&self, batch: &Arc<EntryBatch>) -> bool {
+    /// Adds a batch for the workers, ahead of those with a lower priority. Returns false if the pool is closed.
+    pub(crate) fn add(&self, queue: usize, priority: u32, batch: &Arc<EntryBatch>) -> bool {
         let mut state = self.lock();
         if state.is_closed {
             return false;
@@ -254,30 +245,38 @@ impl Pool {
             return true;
         }
         self.waiting.fetch_add(batch.len(), Ordering::SeqCst);
-        state.batches.push_back(Arc::new(SharedBatch {
+        let at = state.batches.partition_point(|other| other.priority >= priority);
+        state.batches.range(at..).for_each(|later| later.is_overtaken.store(true, Ordering::Relaxed));
+        let (next, is_overtaken) = Default::default();
+        let shared = SharedBatch {
+            queue,
             batch: Arc::clone(batch),
-            next: AtomicUsize::new(0),
+            next,
             added: Instant::now(),
-        }));
+            priority,
+            is_overtaken,
+        };
+        state.batches.insert(at, Arc::new(shared));
         self.wake_worker(state);
         true
     }
 
     /// Lets the workers take no more entries, and end after the task that they run. Returns the batches with entries
     /// that no worker has taken.
-    pub(crate) fn close(&self) -> Vec<Arc<EntryBatch>> {
+    pub(crate) fn close(&self) -> Vec<Arc<SharedBatch>> {
         self.lock().is_closed = true;
         self.work.notify_all();
-        self.take_waiting()
+        self.take_waiting(|_| true)
     }
 
-    /// Takes the entries that no worker has taken, and returns their batches.
-    pub(crate) fn take_waiting(&self) -> Vec<Arc<EntryBatch>> {
+    /// Takes the entries of some queues that no worker has taken, and returns their batches.
+    pub(crate) fn take_waiting(&self, is_queue: impl Fn(usize) -> bool) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
-        let batches = std::mem::take(&mut state.batches);
-        let left: usize = batches.iter().map(|shared| shared.take_all()).sum();
-        self.waiting.fetch_sub(left, Ordering::SeqCst);
-        batches.iter().map(|shared| Arc::clone(&shared.batch)).collect()
+        let batches = Vec::from_iter(state.batches.iter().filter(|shared| is_queue(shared.queue)).cloned());
+        state.batches.retain(|shared| !is_queue(shared.queue));
+        self.waiting.fetch_sub(batches.iter().map(|shared| shared.take_all()).sum(), Ordering::SeqCst);
+        self.wake_fetcher();
+        batches
     }
 
     /// Closes the pool and joins its threads, see [`Threads::join`].
@@ -319,6 +318,7 @@ impl Pool {
                 return None;
             }
             if let Some(shared) = state.batches.front() {
+                shared.is_overtaken.store(false, Ordering::Relaxed);
                 let shared = Arc::clone(shared);
                 if has_more {
                     self.wake_worker(state);
@@ -332,9 +332,9 @@ impl Pool {
         }
     }
 
-    /// Takes the next entry of a batch. `None` if there is no other, or if a worker has to end.
+    /// Takes the next entry of a batch. `None` if there is no other, another batch comes first, or a worker has to end.
     pub(crate) fn take(&self, shared: &SharedBatch) -> Option<(usize, BusyWorker<'_>)> {
-        if self.excess.load(Ordering::Relaxed) > 0 {
+        if self.excess.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
             return None;
         }
         let index = shared.take()?;
@@ -359,23 +359,6 @@ impl fmt::Debug for Pool {
             .field("target", &self.target())
             .field("busy", &self.busy())
             .finish_non_exhaustive()
-    }
-}
-
-/// See [`Pool::pause_fetching`].
-pub(crate) struct FetchPause<'a>(&'a Pool);
-
-impl FetchPause<'_> {
-    /// Gets a message when a worker may have become idle.
-    pub(crate) fn worker_freed(&self) -> &Receiver<()> {
-        &self.0.worker_freed.1
-    }
-}
-
-impl Drop for FetchPause<'_> {
-    fn drop(&mut self) {
-        self.0.is_fetching_paused.store(false, Ordering::SeqCst);
-        self.0.wake_fetcher();
     }
 }
 

@@ -1,6 +1,6 @@
 //! What an instance keeps for each queue that it works on.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,16 +9,23 @@ use crossbeam_channel::{Sender, bounded};
 use super::cursors::Cursors;
 use super::settlement::Settlement;
 use crate::clock::Instant;
-use crate::runner::model::DeclaredSchedule;
+use crate::redis::CallError;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::held::HeldBatches;
-use crate::runner::store::{BatchSizer, QueueStore};
+use crate::runner::shared::wakeups::Wakeup;
+use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore};
 
 /// The longest time between two heartbeats of an entry. With them an instance learns of cancelled tasks, if the message
 /// about them was lost.
 const LONGEST_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
 
+/// Otherwise `pause` is a `bool`.
+const PAUSE_UNKNOWN: u8 = 2;
+
 /// One queue's store, and the entries that are on their way through this instance.
 pub(crate) struct QueueState {
+    /// Its position among the instance's queues.
+    pub(crate) index: usize,
     pub(crate) store: Arc<QueueStore>,
     /// Fetchers share what they learn about the entries' sizes.
     pub(crate) fetch_sizes: Mutex<BatchSizer>,
@@ -27,8 +34,13 @@ pub(crate) struct QueueState {
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
     pub(crate) unsettled: AtomicUsize,
-    /// The schedules of the periodic tasks that are declared here.
-    pub(crate) schedules: Vec<DeclaredSchedule>,
+    /// The last fetch found nothing.
+    pub(crate) is_empty: AtomicBool,
+    /// There are entries that were handed back. They are older than new ones, and so run first.
+    pub(crate) has_returned: AtomicBool,
+    pub(crate) wake_reclaimer: Wakeup,
+    pub(crate) wake_watcher: Wakeup,
+    pause: AtomicU8,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
     /// False at the start and after an error, until a fetcher has checked. Nothing is fetched meanwhile.
@@ -38,22 +50,75 @@ pub(crate) struct QueueState {
 impl QueueState {
     /// `batch` is the most entries that one fetch asks for.
     pub(crate) fn new(
+        index: usize,
         store: Arc<QueueStore>,
         batch: u32,
-        schedules: Vec<DeclaredSchedule>,
         settlements: Sender<Settlement>,
     ) -> Self {
         Self {
+            index,
             store,
             fetch_sizes: Mutex::new(BatchSizer::new(batch)),
             cursors: Cursors::default(),
             held: HeldBatches::default(),
             settlements,
             unsettled: AtomicUsize::new(0),
-            schedules,
+            is_empty: AtomicBool::new(false),
+            has_returned: AtomicBool::new(false),
+            wake_reclaimer: Wakeup::default(),
+            wake_watcher: Wakeup::default(),
+            pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pause.load(Ordering::Relaxed) == u8::from(true)
+    }
+
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        if (self.pause.swap(is_paused.into(), Ordering::Relaxed) == u8::from(true)) != is_paused {
+            self.log_pause();
+            self.has_returned.store(true, Ordering::Relaxed);
+            self.wake_reclaimer.wake();
+        }
+    }
+
+    fn log_pause(&self) {
+        let (store, state) = (&self.store, if self.is_paused() { "paused" } else { "resumed" });
+        crate::log::info!("group {:?}: queue {:?} is {state}", store.keys.group, store.name);
+    }
+
+    /// Must succeed before entries are taken. It fails if they could not be acknowledged, as on a server at `maxclients`,
+    /// since they would all run twice. The first call also reads whether the queue is paused.
+    pub(crate) fn prepare(&self, shared: &mut BoundedConnection) -> Result<(), Error> {
+        if !self.can_acknowledge.load(Ordering::Relaxed) {
+            self.store.check_acknowledge(shared).map_err(|error| self.fetch_error(error))?;
+            self.can_acknowledge.store(true, Ordering::Relaxed);
+        }
+        if self.pause.load(Ordering::Relaxed) == PAUSE_UNKNOWN {
+            let is_paused = match self.store.is_queue_paused(shared) {
+                // The user may not read the key, which the keeper reports.
+                Err(error) if error.kind() == ErrorKind::Permanent => false,
+                result => result?,
+            };
+            // What the keeper has read meanwhile may be newer.
+            let set = self.pause.compare_exchange(
+                PAUSE_UNKNOWN,
+                is_paused.into(),
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
+            if set.is_ok() && is_paused {
+                self.log_pause();
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn fetch_error(&self, error: CallError) -> Error {
+        Error::call(format!("fetch from the stream {:?}", self.store.keys.stream), error)
     }
 
     /// How often entries need a heartbeat. One heartbeat can be late or lost before another instance takes an entry
@@ -78,4 +143,9 @@ impl QueueState {
         self.settlements.send_timeout(Settlement::Flush(done), left()).is_ok()
             && is_done.recv_timeout(left()).is_ok()
     }
+}
+
+/// Calls `each` for every queue, even after one has failed. Returns the first error.
+pub(crate) fn all_of<T>(queues: &[T], each: impl FnMut(&T) -> Result<(), Error>) -> Result<(), Error> {
+    queues.iter().map(each).fold(Ok(()), Result::and)
 }

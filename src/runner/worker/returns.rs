@@ -2,6 +2,7 @@
 //! the reclaim delay.
 
 use super::instance::Instance;
+use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -11,13 +12,14 @@ use crate::runner::store::{BoundedConnection, may_lack_group};
 /// Hands a consumer's entries back, and reports those that were deleted meanwhile.
 pub(super) fn hand_back(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     consumer: &str,
     to: &NextInstance,
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
-    let deleted = instance.queue.store.return_entries(connection, consumer, to, entries)?;
-    deleted.iter().for_each(|id| instance.report_deleted(id));
+    let deleted = queue.store.return_entries(connection, consumer, to, entries)?;
+    deleted.iter().for_each(|id| instance.report_deleted(queue, id));
     Ok(())
 }
 
@@ -25,43 +27,53 @@ pub(super) fn hand_back(
 /// attempt.
 pub(crate) fn return_unreceived(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     consumer: &str,
 ) -> Result<(), CallError> {
-    let Some(cursor) = instance.queue.cursors.with_lost_reply(consumer) else { return Ok(()) };
+    let Some(cursor) = queue.cursors.with_lost_reply(consumer) else { return Ok(()) };
     // Up to the latest time at which the script can run.
     let fetching = Instant::now().saturating_duration_since(cursor.since) + connection.remaining();
-    instance.queue.store.return_unreceived(
+    queue.store.return_unreceived(
         connection,
         consumer,
         &cursor.last_id,
         fetching,
         instance.settings.batch,
     )?;
-    instance.queue.cursors.set_reply_lost(consumer, false);
+    queue.cursors.set_reply_lost(consumer, false);
     Ok(())
 }
 
 /// Hands back the entries that were withdrawn from the workers. After an error they are kept for the next call.
-pub(crate) fn return_withdrawn(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
-    while let Some((consumer, entries)) = instance.queue.held.take_returned() {
-        let returned = hand_back(instance, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
-        check(instance, "return entries to", &consumer, returned)
-            .inspect_err(|_| instance.queue.held.return_later(&consumer, entries))?;
+pub(crate) fn return_withdrawn(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<(), Error> {
+    while let Some((consumer, entries)) = queue.held.take_returned() {
+        let returned = hand_back(instance, queue, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
+        check(queue, "return entries to", &consumer, returned)
+            .inspect_err(|_| queue.held.return_later(&consumer, entries))?;
     }
     Ok(())
 }
 
 /// Takes back the attempts of the tasks that have outlived the grace period, unless they have also outlived their
 /// timeout. They still run here, so other instances wait for the reclaim delay.
-pub(crate) fn return_running(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
-    let mut running = instance.queue.held.running();
+pub(crate) fn return_running(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<(), Error> {
+    let mut running = queue.held.running();
     running.retain(|held| held.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now()));
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
         let (consumer, entries) =
             (&same[0].batch.consumer, Vec::from_iter(same.iter().map(|held| held.entry().returned())));
-        let returned = hand_back(instance, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
-        check(instance, "return entries to", consumer, returned)?;
+        let returned =
+            hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
+        check(queue, "return entries to", consumer, returned)?;
     }
     Ok(())
 }
@@ -70,46 +82,42 @@ pub(crate) fn return_running(instance: &Instance, connection: &mut BoundedConnec
 /// and returns the first error. The first consumer is the one that reclaims.
 pub(crate) fn return_all(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     consumers: &[String],
 ) -> Result<(), Error> {
-    instance.queue.held.withdraw_all();
-    let mut outcome = return_withdrawn(instance, connection);
+    queue.held.withdraw_all();
+    let mut outcome = return_withdrawn(instance, queue, connection);
     for consumer in consumers {
-        let unreceived = return_unreceived(instance, connection, consumer);
-        outcome = outcome.and(check(instance, "return entries to", consumer, unreceived));
+        let unreceived = return_unreceived(instance, queue, connection, consumer);
+        outcome = outcome.and(check(queue, "return entries to", consumer, unreceived));
     }
     if let Some(consumer) = consumers.first() {
-        let ended = instance.queue.store.end_search(connection, consumer);
-        outcome = outcome.and(check(instance, "leave", consumer, ended));
+        let ended = queue.store.end_search(connection, consumer);
+        outcome = outcome.and(check(queue, "leave", consumer, ended));
     }
     outcome
 }
 
 /// Deletes this instance's consumers, except those that have pending entries.
 pub(crate) fn delete_consumers(
-    instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     consumers: &[String],
 ) -> Result<(), Error> {
     let mut outcome = Ok(());
     for consumer in consumers {
-        let deleted = instance.queue.store.delete_consumer(connection, consumer);
-        outcome = outcome.and(check(instance, "leave", consumer, deleted));
+        let deleted = queue.store.delete_consumer(connection, consumer);
+        outcome = outcome.and(check(queue, "leave", consumer, deleted));
     }
     outcome
 }
 
 /// Adds the consumer to an error. If the group does not exist there was nothing to do.
-fn check(
-    instance: &Instance,
-    action: &str,
-    consumer: &str,
-    done: Result<(), CallError>,
-) -> Result<(), Error> {
+fn check(queue: &QueueState, action: &str, consumer: &str, done: Result<(), CallError>) -> Result<(), Error> {
     match done {
         Err(error) if !may_lack_group(&error) => {
-            let stream = &instance.queue.store.keys.stream;
+            let stream = &queue.store.keys.stream;
             Err(Error::call(format!("{action} the stream {stream:?} as the consumer {consumer:?}"), error))
         }
         _ => Ok(()),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, select};
 
 use super::instance::Instance;
+use super::queue::QueueState;
 use super::retry_queue::{BATCH, RetryQueue};
 use super::returns::hand_back;
 use super::settlement::{Reassignment, ScheduledRetry, Settlement};
@@ -30,11 +31,13 @@ const SLOW_OPERATIONS_LIMIT: Duration = Duration::from_millis(50);
 /// Informs the server of how entries have ended, until `ending` is set.
 pub(crate) fn settle(
     instance: &Instance,
+    queue: &QueueState,
     settlements: &Receiver<Settlement>,
     connection: &mut BoundedConnection,
 ) {
     let mut settler = Settler {
         instance,
+        queue,
         connection,
         acknowledgements: RetryQueue::default(),
         deletions: RetryQueue::default(),
@@ -65,6 +68,7 @@ pub(crate) fn settle(
 /// their oldest items.
 struct Settler<'a> {
     instance: &'a Instance,
+    queue: &'a QueueState,
     connection: &'a mut BoundedConnection,
     acknowledgements: RetryQueue<(HeldEntry, Option<UniqueLock>)>,
     /// Acknowledged entries that could not be deleted.
@@ -159,7 +163,7 @@ impl Settler<'_> {
         if !self.acknowledgements.is_ready(Instant::now()) {
             return;
         }
-        let store = &self.instance.queue.store;
+        let store = &self.queue.store;
         let deletes = store.options.delete_on_ack;
         let deletes_now = deletes && self.deletions.is_empty();
         let ids = self.acknowledgements.iter().map(|(entry, _)| &**entry.id());
@@ -175,7 +179,7 @@ impl Settler<'_> {
                 Ok(acknowledged) => acknowledged,
                 Err(error) => {
                     self.acknowledgements.failed(Instant::now());
-                    self.instance.queue.can_acknowledge.store(false, Ordering::Relaxed);
+                    self.queue.can_acknowledge.store(false, Ordering::Relaxed);
                     let tasks = counted(self.acknowledgements.len(), "task");
                     let action = format!("acknowledge {tasks} of the stream {:?}", store.keys.stream);
                     return self.report(Error::call(action, error));
@@ -201,7 +205,7 @@ impl Settler<'_> {
             return;
         }
         let ids = self.deletions.take(BATCH);
-        match self.instance.queue.store.delete_entries(self.connection, &ids) {
+        match self.queue.store.delete_entries(self.connection, &ids) {
             Ok(()) => self.deletions.succeeded(),
             Err(error) => {
                 self.deletions.failed(Instant::now());
@@ -216,7 +220,7 @@ impl Settler<'_> {
     }
 
     fn report_not_deleted(&mut self, count: usize, error: CallError) {
-        let stream = &self.instance.queue.store.keys.stream;
+        let stream = &self.queue.store.keys.stream;
         let action = format!("delete {} that ended from the stream {stream:?}", counted(count, "task"));
         self.report(Error::call(action, error));
         let dropped = self.deletions.take_dropped();
@@ -229,7 +233,7 @@ impl Settler<'_> {
             let what = format!(
                 "{} that ended could not be deleted, and stay in the stream {:?}; trim it",
                 counted(count, "task"),
-                self.instance.queue.store.keys.stream,
+                self.queue.store.keys.stream,
             );
             self.report(Error::new(ErrorKind::Lost, what));
         }
@@ -241,8 +245,8 @@ impl Settler<'_> {
         let end = Instant::now() + SLOW_OPERATIONS_LIMIT;
         // A flush does not wait for locks that could not be released: they expire.
         while self.locks.is_ready(Instant::now()) && (self.flushes.is_empty() || !self.locks.is_failing()) {
-            let locks = self.locks.take(self.instance.queue.store.locks_per_call().min(BATCH));
-            let replies = self.instance.queue.store.release_locks(self.connection, &locks);
+            let locks = self.locks.take(self.queue.store.locks_per_call().min(BATCH));
+            let replies = self.queue.store.release_locks(self.connection, &locks);
             self.check_locks(locks, replies);
             if Instant::now() >= end {
                 return;
@@ -295,7 +299,7 @@ impl Settler<'_> {
         while self.retries.is_ready(Instant::now()) && Instant::now() < end {
             let count = retries_per_call(self.retries.iter().map(|retry| retry.entry.entry()));
             let retries = self.retries.take(count);
-            let Err(error) = schedule_retries(self.instance, self.connection, &retries) else {
+            let Err(error) = schedule_retries(self.instance, self.queue, self.connection, &retries) else {
                 self.retries.succeeded();
                 retries.iter().for_each(|retry| retry.entry.end_heartbeats());
                 continue;
@@ -319,13 +323,13 @@ impl Settler<'_> {
         let end = Instant::now() + SLOW_OPERATIONS_LIMIT;
         while self.dead_letters.is_ready(Instant::now()) && Instant::now() < end {
             let Some((held, mut dead_letter)) = self.dead_letters.take(1).pop() else { return };
-            let (store, consumer) = (&self.instance.queue.store, &held.batch.consumer);
+            let (store, consumer) = (&self.queue.store, &held.batch.consumer);
             match store.move_dead_letter(self.connection, held.entry(), consumer, &mut dead_letter) {
                 Ok(moved_to) => {
                     self.dead_letters.succeeded();
                     held.end_heartbeats();
                     if let Some(id) = moved_to {
-                        self.instance.report_dead_letter(&id, &dead_letter.error);
+                        self.instance.report_dead_letter(self.queue, &id, &dead_letter.error);
                     }
                     self.check_locks(dead_letter.lock.into_iter().collect(), []);
                 }
@@ -361,7 +365,7 @@ impl Settler<'_> {
                 continue;
             }
             let entries: Vec<_> = group.iter().map(|one| one.entry.entry().returned()).collect();
-            match hand_back(self.instance, self.connection, &consumer, &to, &entries) {
+            match hand_back(self.instance, self.queue, self.connection, &consumer, &to, &entries) {
                 Ok(()) => group.iter().for_each(|one| one.entry.end_heartbeats()),
                 Err(error) => {
                     failed = Some((entries.len(), error));
@@ -389,7 +393,7 @@ impl Settler<'_> {
             + self.retries.len()
             + self.dead_letters.len()
             + self.reassignments.len();
-        self.instance.queue.unsettled.store(count, Ordering::Relaxed);
+        self.queue.unsettled.store(count, Ordering::Relaxed);
     }
 
     /// Replies to flushes if everything is settled. Only a stop flushes, so entries that could not be deleted by now
@@ -414,6 +418,7 @@ impl Settler<'_> {
 /// Acknowledges entries, and adds their tasks to those that wait for their next attempt.
 fn schedule_retries(
     instance: &Instance,
+    queue: &QueueState,
     connection: &mut BoundedConnection,
     retries: &[ScheduledRetry],
 ) -> Result<(), Error> {
@@ -426,7 +431,7 @@ fn schedule_retries(
         error: &retry.error,
     });
     let report = |error| instance.report_unless(&instance.ending, error);
-    let deleted = instance.queue.store.schedule_retries(connection, requests, report)?;
-    deleted.iter().for_each(|id| instance.report_deleted(id));
+    let deleted = queue.store.schedule_retries(connection, requests, report)?;
+    deleted.iter().for_each(|id| instance.report_deleted(queue, id));
     Ok(())
 }

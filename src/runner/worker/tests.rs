@@ -59,7 +59,10 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
     assert_eq!(of_ran.recv_timeout(CAP), Ok(("dead", 0)));
     // No batch has an entry that it does not have.
     let batch = EntryBatch::new(&"consumer".into(), Vec::new(), CAP);
-    dead.instance.settle(Settlement::Acknowledge { entry: HeldEntry { batch, index: 0 }, lock: None });
+    dead.instance.settle(
+        &dead.instance.queues[0],
+        Settlement::Acknowledge { entry: HeldEntry { batch, index: 0 }, lock: None },
+    );
     let (kind, what) = told.recv_timeout(CAP).expect("it is reported");
     assert_eq!(kind, ErrorKind::System, "{what}");
 
@@ -100,13 +103,16 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
     for index in 0..TASKS {
         let entry = HeldEntry { batch: Arc::clone(&batch), index };
         let (delay, error) = (CAP * 100, "no luck".to_owned());
-        runner.instance.settle(Settlement::Retry(Box::new(ScheduledRetry {
-            entry,
-            delay,
-            counts: Counts::default(),
-            lock: None,
-            error,
-        })));
+        runner.instance.settle(
+            &runner.instance.queues[0],
+            Settlement::Retry(Box::new(ScheduledRetry {
+                entry,
+                delay,
+                counts: Counts::default(),
+                lock: None,
+                error,
+            })),
+        );
     }
     // Whoever stops waits for what is not settled.
     runner.stop(CAP).expect("it stops");

@@ -15,7 +15,7 @@ use crate::support::{Server, cluster, eventually};
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A cluster without replicas.
-fn nodes<const N: usize>() -> [Server; N] {
+pub(super) fn nodes<const N: usize>() -> [Server; N] {
     let nodes = [(); N].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
     nodes

@@ -18,6 +18,7 @@ mod migration;
 mod model;
 mod periodic;
 mod queue_options;
+mod queues;
 mod retries;
 mod stats;
 mod timeouts;

@@ -1,10 +1,11 @@
 -- Renews an instance's records, and checks which chores have work. A key that cannot be read counts as work, so that its
 -- chore reports the error.
--- KEYS: instances, the record for Go, stream, retries, delayed tasks, capacity, schedules.
+-- KEYS: instances, the record for Go, retries, delayed tasks, capacity, schedules; then the stream, the retries and the
+-- pause key of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
 -- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms.
--- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity
--- and of the schedules; and the stream's other groups.
+-- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
+-- the schedules and the pauses; and each stream's other groups.
 record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
 record({KEYS[1]}, {ARGV[1], ARGV[2], ARGV[3], ARGV[4], '0'})
 local time, ahead = redis.call('TIME'), tonumber(ARGV[6])
@@ -19,7 +20,7 @@ local function digest(reply) return reply.err or redis.sha1hex(cjson.encode(repl
 local schedules = false
 if ARGV[7] == '1' then
   -- Only the schedules of live instances count, and not when they last declared them.
-  local all, instances = redis.pcall('HGETALL', KEYS[7]), redis.call('HGETALL', KEYS[1])
+  local all, instances = redis.pcall('HGETALL', KEYS[6]), redis.call('HGETALL', KEYS[1])
   for i = 1, #all, 2 do
     if string.find(all[i], '^declared:') then all[i + 1] = '' end
   end
@@ -31,11 +32,18 @@ if ARGV[7] == '1' then
   if #all > 0 then all[#all + 1] = math.floor((now - ARGV[8]) / 10000) end
   schedules = digest(all)
 end
+local may_reclaim, paused, groups = false, {}, {}
+for i = 7, #KEYS, 3 do
+  may_reclaim = may_reclaim or any(redis.pcall('XPENDING', KEYS[i], ARGV[5], '-', '+', 1)) or any_due(KEYS[i + 1], now)
+  paused[#paused + 1] = redis.pcall('GET', KEYS[i + 2])
+  groups[#groups + 1] = other_groups({KEYS[i]}, {ARGV[5]})
+end
 return {
-  any(redis.pcall('XPENDING', KEYS[3], ARGV[5], '-', '+', 1)) or any_due(KEYS[4], now),
-  ahead > 0 and any_due(KEYS[4], now + ahead),
-  ahead > 0 and any_due(KEYS[5], (now + ahead) / 1000),
-  digest(redis.pcall('HGETALL', KEYS[6])),
+  may_reclaim,
+  ahead > 0 and any_due(KEYS[3], now + ahead),
+  ahead > 0 and any_due(KEYS[4], (now + ahead) / 1000),
+  digest(redis.pcall('HGETALL', KEYS[5])),
   schedules,
-  other_groups({KEYS[3]}, {ARGV[5]}),
+  digest(paused),
+  groups,
 }

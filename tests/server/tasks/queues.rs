@@ -1,0 +1,159 @@
+//! Several queues that share an instance's workers, and pausing one of them.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, bounded, unbounded};
+use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
+
+use super::hosted::nodes;
+use super::{Bench, CAP, QUIET};
+use crate::support::{Server, eventually};
+
+const NAMES: [&str; 3] = ["urgent", "queue", "bulk"];
+
+fn on_a_server_and_a_cluster(test: impl Fn(&str)) {
+    test(&Server::start().url());
+    let nodes = nodes::<2>();
+    test(&format!("redis-cluster://{}", nodes[0].address()));
+}
+
+fn three_queues(url: &str) -> Builder {
+    let builder = TaskRunner::builder(url, "shop").queue(Queue::default().weight(3));
+    builder.add_queue("bulk").add_queue(Queue::named("urgent").weight(6))
+}
+
+/// Dispatches tasks whose payload is their queue's name.
+fn fill(url: &str, queue: &str, count: usize) {
+    let client =
+        Client::builder(url, "shop").queue(queue.into()).task("note").connect().expect("valid options");
+    assert!(client.dispatch_many("note", vec![queue; count]).iter().all(Result::is_ok));
+}
+
+fn start(builder: Builder) -> (TaskRunner, Receiver<String>) {
+    let (ran, queues) = unbounded();
+    (
+        builder.task("note", move |_: &Context, queue: String| ran.send(queue)).start().expect("it starts"),
+        queues,
+    )
+}
+
+/// How many of the next tasks come from each queue.
+fn shares(queues: &Receiver<String>, count: usize) -> [usize; 3] {
+    let next = Vec::from_iter((0..count).map(|_| queues.recv_timeout(CAP).expect("a task runs")));
+    NAMES.map(|name| next.iter().filter(|queue| *queue == name).count())
+}
+
+#[test]
+fn full_queues_share_the_workers_by_weight() {
+    on_a_server_and_a_cluster(|url| {
+        NAMES.iter().for_each(|queue| fill(url, queue, 7000));
+        let (_runner, queues) = start(three_queues(url));
+        let shares = shares(&queues, 10_000);
+        assert!(matches!(shares, [5800..=6200, 2800..=3200, 800..=1200]), "{shares:?}");
+    });
+}
+
+#[test]
+fn in_strict_priority_a_queue_waits_for_all_higher_ones() {
+    on_a_server_and_a_cluster(|url| {
+        NAMES.iter().for_each(|queue| fill(url, queue, 300));
+        let (runner, queues) = start(three_queues(url).strict_priority().workers(1));
+        assert_eq!([(); 3].map(|()| shares(&queues, 300)), [[300, 0, 0], [0, 300, 0], [0, 0, 300]]);
+        for queue in NAMES {
+            fill(url, queue, 1);
+            assert_eq!(
+                queues.recv_timeout(CAP).as_deref(),
+                Ok(queue),
+                "an idle instance waits for each queue"
+            );
+        }
+        runner.stop(CAP).expect("it stops");
+    });
+}
+
+#[test]
+fn an_urgent_task_goes_before_bulk_tasks_that_were_handed_back() {
+    let server = Server::start();
+    fill(&server.url(), "bulk", 5);
+    let sleeps = three_queues(&server.url()).task("note", |context: &Context, _: String| context.sleep(CAP));
+    let first = sleeps.start().expect("it starts");
+    eventually(CAP, || (first.activity().busy == 5).then_some(()).ok_or("they have not begun"));
+    first.stop(CAP).expect("it stops");
+    let (ran, queues) = bounded(0);
+    let builder = three_queues(&server.url()).strict_priority().workers(1);
+    let second =
+        builder.task("note", move |_: &Context, queue: String| ran.send(queue)).start().expect("it starts");
+    eventually(CAP, || (second.activity().busy == 1).then_some(()).ok_or("none has begun"));
+    fill(&server.url(), "urgent", 1);
+    assert_eq!((shares(&queues, 4), shares(&queues, 2)), ([1, 0, 3], [0, 0, 2]));
+}
+
+#[test]
+fn an_instance_serves_only_its_queues_and_retries_stay_in_theirs() {
+    let server = Server::start();
+    NAMES.iter().for_each(|queue| fill(&server.url(), queue, 1));
+    let (ran, runs) = unbounded();
+    let builder =
+        TaskRunner::builder(server.url(), "shop").queue(Queue::default().weight(0)).add_queue("bulk");
+    let builder =
+        builder.task(Task::new("note").retries(1).backoff(|_| Duration::ZERO), move |_, queue: String| {
+            ran.send(queue).ok();
+            Err("no luck")
+        });
+    let runner = builder.start().expect("it starts");
+    assert_eq!(shares(&runs, 2), [0, 0, 2]);
+    eventually(CAP, || (runner.activity().dead_letters == 1).then_some(()).ok_or("no dead letter"));
+    let lengths = ["urgent", "queue", "bulk", "bulk:dead"]
+        .map(|name| server.command(&["XLEN", &format!("shop:{name}")]).int());
+    assert_eq!(lengths, [1, 1, 0, 1]);
+}
+
+#[test]
+fn a_broken_queue_holds_up_no_other_and_ten_queues_need_no_more_connections() {
+    let bench = Bench::new("ten");
+    let (runner, queues) = start(
+        (1..10)
+            .fold(bench.builder(), |builder, number| builder.add_queue(Queue::new("q", number.to_string()))),
+    );
+    runner.elector().wait_for_leadership(CAP).expect("it leads");
+    bench.server.command(&["SET", "q:1", "no stream"]);
+    bench.tells(ErrorKind::Permanent, "\"q:1\"");
+    for stream in (2..10).map(|number| format!("q:{number}")) {
+        bench.server.command(&[
+            "XADD",
+            &stream,
+            "*",
+            "payload",
+            &format!(r#"{{"task_name":"note","payload":"{stream}"}}"#),
+        ]);
+        assert_eq!(queues.recv_timeout(CAP), Ok(stream));
+    }
+    assert!(bench.server.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count() <= 6);
+}
+
+#[test]
+fn a_pause_survives_a_restart_and_ends_even_without_a_notification() {
+    let server = Server::start();
+    server.command(&["SET", "shop:urgent:paused:shop", "0"]);
+    NAMES.iter().for_each(|queue| fill(&server.url(), queue, 5));
+    let (_runner, queues) = start(three_queues(&server.url()).strict_priority());
+    assert_eq!(shares(&queues, 10), [0, 5, 5]);
+    assert!(queues.recv_timeout(QUIET).is_err());
+    server.command(&["DEL", "shop:urgent:paused:shop"]);
+    assert_eq!(shares(&queues, 5), [5, 0, 0]);
+}
+
+#[test]
+fn queues_that_make_no_sense_are_refused() {
+    let builder = || TaskRunner::builder("redis://127.0.0.1:1", "shop");
+    for (builder, expected) in [
+        (builder().add_queue("shop:queue"), "\"queue\" is given twice"),
+        (builder().add_queue("urgent").strict_priority(), "both have weight 1"),
+        (builder().queue(Queue::default().weight(0)), "every queue has weight 0"),
+        (builder().add_queue(""), "name is empty"),
+        (builder().add_queue(Queue::named("a").reclaim_delay(Duration::ZERO)), "reclaim_delay"),
+    ] {
+        let error = builder.start().expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
