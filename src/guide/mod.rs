@@ -4,8 +4,8 @@
 //! |---|---|
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
 //! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
-//! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers] |
-//! | Operations | [Redis], [Failover], [Monitoring], [Troubleshooting], [Upgrading], [Coming from the Go version] |
+//! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers], [Several queues], [Middleware], [Other languages] |
+//! | Operations | [Redis], [Failover], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
 //!
 #![doc = include_str!("links.md")]
@@ -80,6 +80,26 @@ pub mod unique {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("workers.md")]
 pub mod workers {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("other_languages.md")]
+pub mod other_languages {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("queue_monitoring.md")]
+pub mod queue_monitoring {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("middleware.md")]
+pub mod middleware {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("inspecting.md")]
+pub mod inspecting {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("queues.md")]
+pub mod queues {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("redis.md")]

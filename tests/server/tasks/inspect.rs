@@ -1,0 +1,1 @@
+//! Looking into the queues, and purging them.

@@ -1,0 +1,1 @@
+//! A runner's health and metrics.

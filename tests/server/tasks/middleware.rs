@@ -1,0 +1,1 @@
+//! Middleware, follow-ups and the callback for dead letters.

@@ -1,0 +1,1 @@
+//! Tasks keep their queue and their headers.
