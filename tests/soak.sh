@@ -22,7 +22,7 @@ failover    11  clusters, Sentinels and replicas whose primary is replaced, dies
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 chaos        2  ten candidates, one server, and random faults of all kinds
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
-run         16  `taskrunner run` while its processes are killed, stopped and cut off, and once per period
+run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade      4  the last release and this build in one group, rolled forward and back; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
