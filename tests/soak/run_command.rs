@@ -109,7 +109,8 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
                 thaw(elector);
             }
             "stop keeper, end elector" => {
-                freeze(keeper);
+                // Without waiting for it to stop, because a renewal resumes it.
+                signal(keeper, Signal::STOP);
                 signal(elector, Signal::TERM);
             }
             "cut off" => {

@@ -10,6 +10,7 @@ use super::group::TlsOptions;
 use super::lease::OnRenewError;
 use super::*;
 use crate::lines::Format;
+use crate::output::CliError;
 
 fn parse(line: &[&str]) -> Result<CampaignOptions, String> {
     let line: Vec<_> = ["taskrunner", "campaign"].iter().chain(line).map(OsString::from).collect();

@@ -185,7 +185,7 @@ impl Keeper<'_> {
                 }
             }
             Order::StopWith(signal) => {
-                self.stop(Cause::Order, signals::from_number(signal).unwrap_or(Signal::TERM))
+                self.stop(Cause::Order, signals::from_number(signal).unwrap_or(Signal::TERM));
             }
             Order::Stop => self.stop_once(Cause::Order),
         }

@@ -36,7 +36,7 @@ pub(super) fn run(candidate: &Candidate<'_>, job: &mut Job<'_>) -> Result<Ending
             }
             match ending {
                 Ending::Demoted(_) => {
-                    report(&format!("the command was stopped: {ending}; waiting to lead again"))
+                    report(&format!("the command was stopped: {ending}; waiting to lead again"));
                 }
                 _ => report(&format!("the command has ended ({ending}), and is run again")),
             }

@@ -79,7 +79,7 @@ fn lead(term: &Term<'_>, job: &mut Job<'_>, schedule: &Schedule) -> Result<TermE
         }
         match next {
             Some(next) if !is_announced => {
-                report(&format!("this instance leads; the next run is due at {}", rfc3339(next)))
+                report(&format!("this instance leads; the next run is due at {}", rfc3339(next)));
             }
             None if has_changed => report("the schedule has no further due time"),
             _ => {}
