@@ -16,9 +16,8 @@ pub struct Stats {
     /// delayed ones are not in the queue.
     pub length: u64,
     /// Whether `length` is an estimate. This happens only in a queue that [keeps its
-    /// entries](crate::runner::Queue::delete_on_ack), where the server does not know the number before Redis 7, or
-    /// after an entry was deleted. Then only some of the entries are counted, so that the server is not blocked for
-    /// long.
+    /// entries](crate::runner::Queue::delete_on_ack), if too many wait to be counted without blocking the server. The
+    /// server's own figure can be too high after a deletion, a trim or a failover.
     pub length_is_estimate: bool,
     /// How many tasks are pending: an instance has fetched them, and they run or wait for a worker.
     pub pending: u64,

@@ -5,6 +5,7 @@ mod election;
 mod fenced_writes;
 mod limits;
 mod periodic;
+mod queues;
 mod retries;
 mod tasks;
 mod tasks_in_full;
@@ -91,6 +92,7 @@ fn run_one() -> Result<(), Box<dyn Error>> {
         Ok("fenced_writes") => fenced_writes::main(),
         Ok("limits") => limits::main(),
         Ok("periodic") => periodic::main(),
+        Ok("queues") => queues::main(),
         Ok("retries") => retries::main(),
         Ok("tasks") => tasks::main(),
         Ok("tasks_in_full") => tasks_in_full::main(),
@@ -149,6 +151,13 @@ fn the_fenced_program_writes_while_it_leads() {
     let printed = Program::start("fenced_writes", &server.url(), &dir, 0).end();
     assert!(printed.contains("issued invoice 1\n") && printed.contains("has ended"), "{printed}");
     assert_eq!(server.command(&["GET", "invoices:number"]).text(), "1");
+}
+
+#[test]
+fn the_program_with_several_queues_runs_the_tasks_of_each() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
+    let printed = Program::start("queues", &server.url(), &dir, 0).end();
+    assert!(printed.contains("report: sales") && printed.contains("mail: reset"), "{printed}");
 }
 
 #[test]
