@@ -1,4 +1,4 @@
-//! This build's queue against an earlier commit's, and against itself with a larger backlog.
+//! This build's queue against an earlier commit's, and against itself with a larger backlog or more queues.
 //!
 //! `cargo bench --bench versions -- COMMIT` prints a table of src/guide/performance.md, and fails if a ratio is out of
 //! bounds. It needs the git history.
@@ -11,13 +11,15 @@ mod report;
 mod server;
 mod trial;
 
-use std::env;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, thread};
 
 use report::{median, number, percentile};
 use server::Server;
+use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
@@ -30,7 +32,10 @@ type Figures = [f64; 3];
 fn main() -> ExitCode {
     let commit = env::args().skip(1).find(|arg| arg != "--bench").unwrap_or("4f39bc6".to_owned());
     if commit == "trial" {
-        trial::main();
+        trial::run(|kind, builder| match kind {
+            "queues" => three_queues(builder),
+            _ => builder,
+        });
         return ExitCode::SUCCESS;
     }
     let old = PathBuf::from(output(Command::new("tests/release.sh").args([
@@ -45,6 +50,7 @@ fn main() -> ExitCode {
     let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
     let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
     let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
+    let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
         row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..),
         row("peak memory meanwhile, kB", &drain, 1, ..=1.1),
@@ -53,8 +59,43 @@ fn main() -> ExitCode {
         row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
         row("peak memory meanwhile, kB", &backlog, 1, ..=1.5),
         row("Redis memory per waiting task, bytes", &backlog, 2, ..=1.5),
+        row("tasks/s from three queues, against one", &queues, 0, 0.9..),
+        urgent_behind_bulk(&server),
     ];
     if results.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+fn three_queues(builder: Builder) -> Builder {
+    builder.add_queue(Queue::named("urgent").weight(6)).queue(Queue::default().weight(3)).add_queue("bulk")
+}
+
+/// Prints how soon an urgent task starts in strict priority. Returns whether the median is within 10 ms.
+fn urgent_behind_bulk(server: &Server) -> bool {
+    const LIMIT: Duration = Duration::from_secs(60);
+    server.command(&["FLUSHALL"]);
+    fill(server, "bench:bulk", 1_300_000);
+    let ((began, starts), urgent) = (crossbeam_channel::unbounded(), Task::new("urgent").queue("urgent"));
+    let builder = three_queues(TaskRunner::builder(server.url(), "bench")).strict_priority();
+    let builder = builder.task("nop", |_: &Context, _: serde::de::IgnoredAny| Ok::<(), String>(()));
+    let runner = builder.task(&urgent, move |_, ()| began.send(Instant::now())).start().expect("it starts");
+    let mut waits = Vec::new();
+    while runner.activity().done < 300_000 {
+        thread::sleep(Duration::from_millis(10));
+        let from = Instant::now();
+        urgent.dispatch(runner.client(), &()).expect("it is dispatched");
+        waits.push((starts.recv_timeout(LIMIT).expect("it starts") - from).as_secs_f64() * 1e3);
+    }
+    let (half, worst) = (number(median(&waits)), number(percentile(&waits, 100)));
+    println!(
+        "\nIn strict priority, an urgent task behind 1 million bulk tasks starts after {half} ms (worst {worst} of {}).",
+        waits.len()
+    );
+    median(&waits) <= 10.0
+}
+
+fn fill(server: &Server, stream: &str, tasks: u32) {
+    let add = "for i = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'payload', ARGV[1]) end";
+    (0..tasks / 5000).for_each(|_| _ = server.command(&["EVAL", add, "1", stream, MESSAGE]));
 }
 
 /// Runs the baseline and the candidate, each going first in turn.
@@ -73,11 +114,13 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
         let info = server.command(&["INFO", "memory"]);
         report::field(info.text(), "used_memory").and_then(|bytes| bytes.parse().ok()).expect("INFO has it")
     };
-    let (empty, add) =
-        (used(), "for i = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'payload', ARGV[1]) end");
-    if kind != "pickup" {
-        (0..tasks / 5000).for_each(|_| _ = server.command(&["EVAL", add, "1", "bench:queue", MESSAGE]));
-    }
+    let empty = used();
+    let tenths: &[_] = match kind {
+        "pickup" => &[],
+        "queues" => &[("bench:urgent", 6), ("bench:queue", 3), ("bench:bulk", 1)],
+        _ => &[("bench:queue", 10)],
+    };
+    tenths.iter().for_each(|(stream, tenths)| fill(server, stream, tasks / 10 * tenths));
     let per_task = (used() - empty) / f64::from(tasks);
     let printed = output(Command::new(program).args(["trial", kind, &server.url(), &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();

@@ -11,12 +11,19 @@ use taskrunner::runner::{Builder, Context, Task, TaskRunner};
 const RETRIES: u32 = 10;
 const LIMIT: Duration = Duration::from_secs(300);
 
-pub(crate) fn main() {
+#[allow(dead_code, reason = "it is the entry point only when built against another commit")]
+fn main() {
+    run(|_, builder| builder);
+}
+
+/// `configure` gets the trial's kind, and can set options that the last release lacks.
+pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
     let args: Vec<String> = env::args().skip(2).collect();
     let [kind, url, tasks] = &args[..] else { panic!("expected: trial KIND URL TASKS") };
-    let (builder, tasks) = (TaskRunner::builder(url, "bench"), tasks.parse().expect("a number"));
+    let (builder, tasks) =
+        (configure(kind, TaskRunner::builder(url, "bench")), tasks.parse().expect("a number"));
     let result = match kind.as_str() {
-        "drain" => drain(builder, tasks, 0),
+        "drain" | "queues" => drain(builder, tasks, 0),
         "retries" => drain(builder, tasks, RETRIES) * f64::from(RETRIES),
         "pickup" => pickup(builder, tasks),
         _ => panic!("unknown kind {kind:?}"),
