@@ -6,8 +6,8 @@
 #   tests/soak.sh --short NAME...   a short slice, as CI runs it
 #   tests/soak.sh --list            the names
 #
-# A random search that fails prints its seed. To repeat the run, set SIMULATION_SEED, or CHAOS_SEED with CHAOS_SECONDS.
-# CHAOS_DIR keeps the output of all processes.
+# A random search that fails prints its seed. To repeat the run, set SIMULATION_SEED, QUEUE_MODEL_SEED, or CHAOS_SEED
+# with CHAOS_SECONDS. CHAOS_DIR keeps the output of all processes.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -20,6 +20,7 @@ list='
 timing       5  deadlines, takeovers, handovers and stops, measured
 failover    11  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
+queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos        2  ten candidates, one server, and random faults of all kinds
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
@@ -54,6 +55,10 @@ run() {
         soak failover:: $( ((!short)) || echo --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped)
         ;;
     timing | tasks | chaos) soak "$1::" ;;
+    queue-model)
+        QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
+            cargo test --test server tasks::model::
+        ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth) SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth:: ;;
@@ -83,7 +88,11 @@ run() {
             EXPLORED_CHOICES=${EXPLORED_CHOICES:-$((short ? 1 : 2))} MODEL_SEQUENCES=${MODEL_SEQUENCES:-$((short ? 50 : 100))} \
             simulate simulation:: --skip planted
         ;;
-    models) RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=target/loom cargo test --profile simulation --lib -- --nocapture loom_models:: ;;
+    models)
+        # A short slice bounds the search, which then takes less time than an optimized build.
+        ((!short)) || export LOOM_MAX_PREEMPTIONS=2
+        RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=target/loom simulate loom_models::
+        ;;
     bugs) simulate planted simulation::stories ;;
     mutants)
         # A slice varies with the commit. In a directory of its own, so that no mutant is taken for the real program.
