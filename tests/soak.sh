@@ -24,6 +24,7 @@ queue-model 10  random dispatches, failures, kills and deploys, compared with a 
 chaos        2  ten candidates, one server, and random faults of all kinds
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
+fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade      4  the last release and this build in one group, rolled forward and back; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
@@ -59,6 +60,7 @@ run() {
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server tasks::model::
         ;;
+    fenced) soak fenced_writes:: ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth) SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth:: ;;
