@@ -28,7 +28,7 @@ pub(super) struct Handshake<'a> {
     /// nodes, a standalone server would have a lease of its own.
     pub(super) may_be_proxy: bool,
     pub(super) rights: &'static Rights,
-    /// Whether it was logged that a server does not say if it is a primary.
+    /// Whether it was logged that a server does not say if it is a primary, or is taken for a proxy.
     pub(super) has_warned_of_role: &'a AtomicBool,
 }
 
@@ -147,6 +147,14 @@ impl Handshake<'_> {
             }
             (Some("standalone"), true) if !self.may_be_proxy => {
                 "is not a Redis Cluster node; use RedisStore::open and a redis:// URL"
+            }
+            (Some("standalone"), true) if !self.has_warned_of_role.swap(true, Ordering::Relaxed) => {
+                log::warn!(
+                    "{} is not a Redis Cluster node, so it is treated as a sharded proxy; every process of a group must \
+                     use redis-cluster:// for it, or all must use redis:// if it is a single server",
+                    self.server.address,
+                );
+                return Ok(());
             }
             _ => return Ok(()),
         };

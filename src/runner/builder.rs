@@ -30,7 +30,7 @@ use super::worker::handler::Handler;
 use super::worker::instance::{Instance, QueueSchedules, TaskCounters};
 use super::worker::pool::Pool;
 use super::worker::queue::QueueState;
-use super::worker::{execute, fetch, keeper, listen, reclaim, settle};
+use super::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
 use crate::election::{self, Elector, RedisStore};
 
 /// Configures a [`TaskRunner`]; see [`TaskRunner::builder`].
@@ -489,6 +489,9 @@ impl Builder {
         for (index, received) in settlements_received.into_iter().enumerate() {
             spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
                 settle::settle(instance, &instance.queues[index], &received, connection);
+            })?;
+            spawn_connected(instance, keepers, "tr-heartbeat", true, move |instance, connection| {
+                heartbeat::keep_alive(instance, &instance.queues[index], connection);
             })?;
         }
         spawn_connected(instance, keepers, "tr-keeper", true, keeper::keep)?;

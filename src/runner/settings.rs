@@ -208,7 +208,7 @@ impl Default for Settings {
 
 /// The most workers, and the most fetchers, of one instance. Each is a thread.
 const MAX_THREADS: u32 = 10_000;
-/// The most queues of one instance. Each takes two or three threads.
+/// The most queues of one instance. Each takes three or four threads.
 const MAX_QUEUES: usize = 100;
 /// The most entries that one fetch asks for.
 const MAX_BATCH: u32 = 100_000;

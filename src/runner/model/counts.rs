@@ -24,6 +24,8 @@ pub(crate) struct Counts {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GivenUp {
     pub(crate) callback_tries: u32,
+    /// High enough to keep older releases, which ignore these counts, from running the task again.
+    stored_attempts: u32,
     kind: String,
     error: String,
 }
@@ -40,7 +42,14 @@ impl Counts {
     /// it is ignored if its attempts differ.
     pub(super) fn parse(field: Option<&[u8]>, attempts: u32) -> Self {
         let stored = field.and_then(|field| serde_json::from_slice::<Self>(field).ok());
-        stored.filter(|stored| stored.attempts == attempts).unwrap_or(Self { attempts, ..Self::default() })
+        stored
+            .filter(|stored| stored.stored_attempts() == attempts)
+            .unwrap_or(Self { attempts, ..Self::default() })
+    }
+
+    /// The attempts for the field `retry`.
+    pub(crate) fn stored_attempts(&self) -> u32 {
+        self.given_up.as_ref().map_or(self.attempts, |given_up| given_up.stored_attempts)
     }
 
     /// The field, if there is more to store than the attempts.
@@ -65,9 +74,14 @@ impl Counts {
 }
 
 impl GivenUp {
-    pub(super) fn new(callback_tries: u32, error: &Error) -> Self {
+    pub(super) fn new(callback_tries: u32, stored_attempts: u32, error: &Error) -> Self {
         let kind = KINDS.iter().find(|(kind, _)| *kind == error.kind()).map_or("failed", |(_, name)| name);
-        Self { callback_tries, kind: kind.to_owned(), error: stored_error(error, MAX_ERROR_CHARS) }
+        Self {
+            callback_tries,
+            stored_attempts,
+            kind: kind.to_owned(),
+            error: stored_error(error, MAX_ERROR_CHARS),
+        }
     }
 
     /// The task's own error.

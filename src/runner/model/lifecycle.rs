@@ -169,7 +169,8 @@ impl RetryLimits {
         match callback_succeeded {
             Some(true) => Transition::Acknowledge,
             Some(false) if tries < self.callback_tries => {
-                let given_up = Some(GivenUp::new(tries, error));
+                let given_up =
+                    Some(GivenUp::new(tries, self.last_attempt().saturating_add(tries - 1), error));
                 Transition::Retry(Some(self.callback_pause), Counts { given_up, ..counts })
             }
             Some(false) | None => Transition::DeadLetter,
@@ -205,7 +206,7 @@ mod tests {
 
     /// The counts at the next delivery, after they were stored.
     fn redelivered(counts: &Counts) -> Counts {
-        Counts::parse(counts.to_field().as_ref().map(String::as_bytes), counts.attempts).delivered(1)
+        Counts::parse(counts.to_field().as_ref().map(String::as_bytes), counts.stored_attempts()).delivered(1)
     }
 
     #[test]
@@ -255,6 +256,7 @@ mod tests {
             let Transition::Retry(Some(LATER), stored) = next(Permanent, counts, Some(false)) else {
                 panic!("no retry")
             };
+            assert!(stored.stored_attempts() >= LIMITS.last_attempt(), "an older release would run it");
             counts = redelivered(&stored);
         }
         let error = counts.given_up.as_ref().expect("it was given up").error();

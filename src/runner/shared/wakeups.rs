@@ -43,11 +43,15 @@ impl Wakeup {
 }
 
 impl Wakeups {
+    pub(crate) fn of(&self, topic: Topic) -> &Wakeup {
+        &self.0[topic as usize]
+    }
+
     pub(crate) fn wake(&self, topic: Topic) {
-        self.0[topic as usize].wake();
+        self.of(topic).wake();
     }
 
     pub(crate) fn receiver(&self, topic: Topic) -> &Receiver<()> {
-        self.0[topic as usize].receiver()
+        self.of(topic).receiver()
     }
 }

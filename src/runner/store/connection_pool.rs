@@ -54,20 +54,22 @@ impl ConnectionPool {
         Self { endpoint: endpoint.clone(), usage, state: Mutex::default() }
     }
 
-    /// Borrows a connection. If this kind of borrower already has `limit` of them, waits until `end`.
+    /// Borrows a connection. If this kind of borrower already has `limit` of them, waits for most of the time until `end`.
     pub(super) fn lend(
         &self,
         (borrower, limit): (Borrower, u32),
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
-        let mut refusal = None;
-        while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, end) {
+        // A command that is sent at the last moment would time out with an unknown outcome.
+        let now = Instant::now();
+        let (last_start, mut refusal) = (now + end.saturating_duration_since(now) / 4 * 3, None);
+        while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, last_start) {
             let (idle, is_additional) = (state.idle.pop(), state.lent != [0; 2]);
             state.lent[borrower as usize] += 1;
             wake_next(state);
             let permit = LoanPermit(self, borrower);
-            match idle.map_or_else(|| self.open(is_additional, stop, end), |(idle, _)| Ok(idle)) {
+            match self.open(idle.map(|(idle, _)| idle), is_additional, stop, end) {
                 Ok(connection) => return Ok(Loan { connection, permit }),
                 Err(error) if !is_additional || Instant::now() >= end => return Err(error),
                 // The server may be at `maxclients`, while the open connections work.
@@ -77,7 +79,8 @@ impl ConnectionPool {
         if stop.is_set() {
             return Err(stopping());
         }
-        let what = "every connection stayed busy for the whole call limit; the server is slow or unreachable";
+        let what =
+            "every connection stayed busy for most of the call limit; the server is slow or unreachable";
         Err(refusal.unwrap_or_else(|| CallError::not_sent(what)))
     }
 
@@ -91,11 +94,18 @@ impl ConnectionPool {
     }
 
     /// An additional connection is opened at once, so that its caller can use another one if that fails.
-    fn open(&self, is_additional: bool, stop: &StopSignal, end: Instant) -> Result<Connection, CallError> {
-        let mut connection = self.endpoint.connection(self.usage).map_err(|error| {
-            CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
-        })?;
-        if is_additional {
+    fn open(
+        &self,
+        idle: Option<Connection>,
+        is_additional: bool,
+        stop: &StopSignal,
+        end: Instant,
+    ) -> Result<Connection, CallError> {
+        let mut connection =
+            idle.map_or_else(|| self.endpoint.connection(self.usage), Ok).map_err(|error| {
+                CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
+            })?;
+        if is_additional && !connection.is_open() {
             let deadline = stop.deadline(end.saturating_duration_since(Instant::now()), &connection.waker());
             connection.open(&*deadline.ok_or_else(stopping)?)?;
         }

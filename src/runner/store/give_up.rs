@@ -49,7 +49,7 @@ impl QueueStore {
         };
         if !self.keys.is_cluster && fits_script(entry) {
             let PendingDeadLetter { error, lock, .. } = &*dead_letter;
-            let counts = (entry.deliveries, entry.attempt() - entry.earlier_attempts());
+            let counts = (entry.deliveries, i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()));
             let moved = self.move_on_server(connection, &entry.id, counts, consumer, error, lock.as_ref());
             let moved_to = match moved.map_err(failed)? {
                 Moved::To(id) => Some(Some(id)),
@@ -103,7 +103,7 @@ impl QueueStore {
         if self.keys.is_cluster {
             return Ok(None);
         }
-        self.move_on_server(connection, id, (deliveries, deliveries), consumer, error, None).map(Some)
+        self.move_on_server(connection, id, (deliveries, deliveries.into()), consumer, error, None).map(Some)
     }
 
     /// Copies an entry to the dead letters. Returns the new one's id.
@@ -146,7 +146,7 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
         id: &str,
-        (deliveries, attempts): (u32, u32),
+        (deliveries, attempts): (u32, i64),
         consumer: &str,
         error: &str,
         lock: Option<&UniqueLock>,

@@ -82,7 +82,7 @@ impl QueueStore {
         eval.arg(&keys.group).arg(consumer).arg(millis(self.options.reclaim_delay)).arg(max);
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
-        eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(takes_extra);
+        eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(takes_extra).arg(keys.returned_channel());
         let reply = connection.send(&keys.stream, &eval)?;
         parse(reply).ok_or_else(malformed)
     }

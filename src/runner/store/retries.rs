@@ -38,7 +38,7 @@ impl RetryRequest<'_> {
     /// followed by the counts.
     fn member(&self, group: &str, sent: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let (first_id, counts) = (self.entry.task_id(), self.counts.to_field());
-        let retried = Retried { first_id, attempts: self.counts.attempts, group }.to_field();
+        let retried = Retried { first_id, attempts: self.counts.stored_attempts(), group }.to_field();
         let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
         let values = sent.iter().flat_map(|(field, value)| [&**field, value]).chain(last.map(str::as_bytes));
         // Writing to memory cannot fail, and all lengths are far below 4 GiB. Lua reads strings, not binary values.

@@ -9,21 +9,62 @@ use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
+use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::shared::held::DueHeartbeat;
-use crate::runner::store::{BoundedConnection, HeartbeatReply, MAX_IDS};
+use crate::runner::store::{BoundedConnection, HeartbeatReply, MAX_IDS, Topic};
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
 
+/// How often the pause is read, in case a message was missed.
+const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
+
+/// Sends a queue's heartbeats and reads its pause and cancellations, until `ending` is set. Each queue has a thread for
+/// this, so that a cluster node that hangs costs no other queue its tasks.
+pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    let (now, chore) = (Instant::now(), Chore::<(&Instance, &QueueState, &mut BoundedConnection)>::new);
+    let chores = vec![
+        // Entries cannot wait long for their heartbeats, even after a failure.
+        chore(now, |(instance, queue, connection)| Ok(send_heartbeats(instance, queue, connection)?))
+            .with_longest_pause(heartbeat_pause(queue)),
+        chore(now, |(_, queue, connection)| {
+            queue.set_paused(queue.store.is_queue_paused(connection)?);
+            // The poll misses a pause that begins and ends between two of its looks.
+            Ok(Instant::now()
+                + if queue.is_paused() {
+                    READ_PAUSE_EVERY
+                } else {
+                    queue.store.unless_polled(READ_PAUSE_EVERY)
+                })
+        })
+        .woken_by(Topic::PauseChanged),
+        // If the notification is lost, the next heartbeat finds the cancelled tasks.
+        chore(now, |(_, queue, connection)| {
+            queue.held.cancel(&queue.store.read_cancelled(connection)?);
+            Ok(Instant::NEVER)
+        })
+        .woken_by(Topic::TaskCancelled),
+    ];
+    let mut chores = ChoreLoop {
+        chores,
+        wakeups: &queue.wakeups,
+        callbacks: &instance.callbacks,
+        ending: &instance.ending,
+    };
+    let mut state = (instance, queue, connection);
+    while let WakeReason::Chore = chores.wait(&crossbeam_channel::never::<()>()) {
+        chores.run_most_overdue(&mut state);
+    }
+}
+
 /// The longest time between two looks for entries that need a heartbeat. New entries may have been fetched since the
 /// last one.
-pub(super) fn heartbeat_pause(instance: &Instance) -> Duration {
-    let shortest = instance.queues.iter().map(QueueState::heartbeat_interval).min().unwrap_or_default();
-    (shortest / 4).min(LONGEST_HEARTBEAT_PAUSE).max(Duration::from_millis(5))
+fn heartbeat_pause(queue: &QueueState) -> Duration {
+    (queue.heartbeat_interval() / 4).clamp(Duration::from_millis(5), LONGEST_HEARTBEAT_PAUSE)
 }
 
 /// Sends heartbeats for the entries that wait or run here, so that no other instance reclaims them.
-pub(super) fn send_heartbeats(
+fn send_heartbeats(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
@@ -50,7 +91,7 @@ pub(super) fn send_heartbeats(
             }
         }
     }
-    first_error.map_or(Ok(next.min(Instant::now() + heartbeat_pause(instance))), Err)
+    first_error.map_or(Ok(next.min(Instant::now() + heartbeat_pause(queue))), Err)
 }
 
 /// Sends heartbeats for some of a consumer's entries, and marks those that it has lost or that were deleted.

@@ -83,10 +83,8 @@ impl Instance {
 
     /// Wakes whoever acts on a topic.
     pub(crate) fn wake(&self, topic: Topic) {
-        match topic {
-            Topic::EntriesReturned => self.queues.iter().for_each(|queue| queue.wake_reclaimer.wake()),
-            _ => self.wakeups.wake(topic),
-        }
+        self.wakeups.wake(topic);
+        self.queues.iter().for_each(|queue| queue.wakeups.wake(topic));
     }
 
     /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks

@@ -1,4 +1,4 @@
-//! The periodic work of every instance: heartbeats for its entries, its own record, its timings, the capacity that the
+//! The periodic work of every instance: its own record, its timings, the capacity that the
 //! leader has decided, and the tasks that should end. Messages from other instances make some of it run at once.
 
 use std::sync::Arc;
@@ -7,12 +7,11 @@ use std::time::Duration;
 use crossbeam_channel::never;
 
 use super::execute::resize_pool;
-use super::heartbeat::{heartbeat_pause, send_heartbeats};
 use super::instance::Instance;
 use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
 use super::poll::PollState;
-use super::queue::{QueueState, all_of};
+use super::queue::all_of;
 use crate::clock::Instant;
 use crate::election::{self, Event};
 use crate::log;
@@ -24,9 +23,8 @@ use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
-/// How often the capacity and the pauses are read, in case a message was missed.
+/// How often the capacity is read, in case a message was missed.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
-const READ_PAUSES_EVERY: Duration = Duration::from_secs(4);
 /// How often to check whether a Go instance leads.
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 /// How often to warn about that.
@@ -49,14 +47,8 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
     let now = Instant::now();
     let chore = Chore::<Keeper<'_>>::new;
     let chores = vec![
-        // Entries cannot wait long for their heartbeats, even after a failure.
-        chore(now, |keeper| Ok(keeper.send_heartbeats()?)).with_longest_pause(heartbeat_pause(instance)),
         chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
         chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
-        chore(now, |keeper| Ok(keeper.read_pauses()?)).woken_by(Topic::PauseChanged),
-        // If the notification is lost, the next heartbeat finds the cancelled tasks.
-        chore(now, |keeper| Ok(keeper.read_cancelled().map(|()| Instant::NEVER)?))
-            .woken_by(Topic::TaskCancelled),
         chore(now, |keeper| Ok(keeper.declare_schedules()?)),
         chore(now + REPORT_TIMINGS_EVERY, |keeper| {
             report_timings(keeper.instance, keeper.connection)?;
@@ -124,33 +116,6 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
 }
 
 impl Keeper<'_> {
-    /// Reads which tasks were cancelled, and lets those end that run here.
-    fn read_cancelled(&mut self) -> Result<(), Error> {
-        let Self { instance, connection, .. } = self;
-        all_of(&instance.queues, |queue| {
-            queue.store.read_cancelled(connection).map(|ids| queue.held.cancel(&ids))
-        })
-    }
-
-    fn send_heartbeats(&mut self) -> Result<Instant, Error> {
-        let (instance, mut next) = (self.instance, Instant::NEVER);
-        all_of(&instance.queues, |queue| {
-            send_heartbeats(instance, queue, self.connection).map(|at| next = next.min(at))
-        })?;
-        Ok(next)
-    }
-
-    fn read_pauses(&mut self) -> Result<Instant, Error> {
-        let Self { instance, connection, .. } = self;
-        all_of(&instance.queues, |queue| {
-            queue.store.is_queue_paused(connection).map(|is_paused| queue.set_paused(is_paused))
-        })?;
-        // The poll misses a pause that begins and ends between two of its looks.
-        let is_any_paused = instance.queues.iter().any(QueueState::is_paused);
-        Ok(Instant::now()
-            + if is_any_paused { READ_PAUSES_EVERY } else { instance.store.unless_polled(READ_PAUSES_EVERY) })
-    }
-
     /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, has_declared, .. } = self;

@@ -5,16 +5,16 @@
 //! 2. `tr-work-N` runs a task, and asks the model what happens to it next ([`execute`]).
 //! 3. `tr-settle` tells the server, in batches ([`settle`]).
 //!
-//! Each queue has its own `tr-reclaim` and `tr-settle`. The other threads serve all queues.
+//! Each queue has its own `tr-reclaim`, `tr-settle` and `tr-heartbeat`. The [`keeper`] and the others serve all queues.
 //!
-//! Until then, `tr-keeper` ([`keeper`]) sends a [`heartbeat`] for each entry. The instance [`returns`] the entries
+//! Until it is settled, each entry gets a [`heartbeat`]. The instance [`returns`] the entries
 //! that it cannot start soon, and those that a stop interrupts.
 
 mod cursors;
 pub(crate) mod execute;
 pub(crate) mod fetch;
 pub(crate) mod handler;
-mod heartbeat;
+pub(crate) mod heartbeat;
 pub(crate) mod instance;
 pub(crate) mod keeper;
 mod leader_check;

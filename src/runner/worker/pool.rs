@@ -66,6 +66,11 @@ pub(crate) struct SharedBatch {
 }
 
 impl SharedBatch {
+    /// An entry that has waited its hour for a handler stays, because handing it back would restart that wait.
+    pub(crate) fn can_return_to(&self, queue: usize) -> bool {
+        self.queue == queue && (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
+    }
+
     /// How many entries no worker has taken.
     fn left(&self) -> usize {
         self.batch.len().saturating_sub(self.next.load(Ordering::Relaxed))
@@ -223,7 +228,7 @@ impl Pool {
     /// Whether an entry of this queue has waited this long while no worker is free.
     pub(crate) fn is_stalled_for(&self, queue: usize, time: Duration) -> bool {
         let has_waited = |shared: &Arc<SharedBatch>| {
-            shared.queue == queue && shared.left() > 0 && shared.added.elapsed() >= time
+            shared.can_return_to(queue) && shared.left() > 0 && shared.added.elapsed() >= time
         };
         self.idle() < 0 && self.lock().batches.iter().any(has_waited)
     }
@@ -269,11 +274,11 @@ impl Pool {
         self.take_waiting(|_| true)
     }
 
-    /// Takes the entries of some queues that no worker has taken, and returns their batches.
-    pub(crate) fn take_waiting(&self, is_queue: impl Fn(usize) -> bool) -> Vec<Arc<SharedBatch>> {
+    /// Takes the entries of some batches that no worker has taken, and returns those batches.
+    pub(crate) fn take_waiting(&self, is_taken: impl Fn(&SharedBatch) -> bool) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
-        let batches = Vec::from_iter(state.batches.iter().filter(|shared| is_queue(shared.queue)).cloned());
-        state.batches.retain(|shared| !is_queue(shared.queue));
+        let batches = Vec::from_iter(state.batches.iter().filter(|shared| is_taken(shared)).cloned());
+        state.batches.retain(|shared| !is_taken(shared));
         self.waiting.fetch_sub(batches.iter().map(|shared| shared.take_all()).sum(), Ordering::SeqCst);
         self.wake_fetcher();
         batches

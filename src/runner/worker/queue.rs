@@ -12,8 +12,8 @@ use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::held::HeldBatches;
-use crate::runner::shared::wakeups::Wakeup;
-use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore};
+use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
 
 /// The longest time between two heartbeats of an entry. With them an instance learns of cancelled tasks, if the message
 /// about them was lost.
@@ -38,7 +38,8 @@ pub(crate) struct QueueState {
     pub(crate) is_empty: AtomicBool,
     /// There are entries that were handed back. They are older than new ones, and so run first.
     pub(crate) has_returned: AtomicBool,
-    pub(crate) wake_reclaimer: Wakeup,
+    /// For this queue's own threads.
+    pub(crate) wakeups: Wakeups,
     pub(crate) wake_watcher: Wakeup,
     pause: AtomicU8,
     /// Whether this instance has seen the consumer group.
@@ -65,7 +66,7 @@ impl QueueState {
             unsettled: AtomicUsize::new(0),
             is_empty: AtomicBool::new(false),
             has_returned: AtomicBool::new(false),
-            wake_reclaimer: Wakeup::default(),
+            wakeups: Wakeups::default(),
             wake_watcher: Wakeup::default(),
             pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
@@ -81,7 +82,7 @@ impl QueueState {
         if (self.pause.swap(is_paused.into(), Ordering::Relaxed) == u8::from(true)) != is_paused {
             self.log_pause();
             self.has_returned.store(true, Ordering::Relaxed);
-            self.wake_reclaimer.wake();
+            self.wakeups.wake(Topic::EntriesReturned);
         }
     }
 

@@ -18,7 +18,7 @@ use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{Entry, RetryLimits};
 use crate::runner::shared::held::EntryBatch;
 use crate::runner::store::{
-    BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, may_lack_group,
+    BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
 };
 
 /// The longest time between two looks, in case a notification is lost.
@@ -59,7 +59,8 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
             STALL / 2
         };
         if queue
-            .wake_reclaimer
+            .wakeups
+            .of(Topic::EntriesReturned)
             .wait(&instance.stopping, pause.min(timer.next().saturating_duration_since(now)))
         {
             timer.request();
@@ -128,10 +129,11 @@ impl<'a> Reclaimer<'a> {
         })
     }
 
-    /// Entries that were handed back wait for their queue's turn, unless the fetchers are blocked on empty queues.
+    /// Entries that were handed back wait for their queue's turn, unless a fetcher may be blocked on empty queues.
     fn idle_workers(&self) -> u32 {
         let is_idle = |queue: &QueueState| queue.is_empty.load(Ordering::Relaxed) || queue.is_paused();
-        match !self.queue.has_returned.load(Ordering::Relaxed) || self.instance.queues.iter().all(is_idle) {
+        let may_be_blocked = self.instance.settings.fetchers > 1 || self.instance.queues.iter().all(is_idle);
+        match may_be_blocked || !self.queue.has_returned.load(Ordering::Relaxed) {
             true => u32::try_from(self.instance.pool.idle()).unwrap_or(0),
             false => 0,
         }
@@ -144,7 +146,7 @@ impl<'a> Reclaimer<'a> {
             queue.has_returned.store(true, Ordering::Relaxed);
             instance
                 .pool
-                .take_waiting(|index| index == queue.index)
+                .take_waiting(|shared| shared.can_return_to(queue.index))
                 .iter()
                 .for_each(|shared| queue.held.withdraw(&shared.batch));
         }

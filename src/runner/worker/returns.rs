@@ -4,7 +4,7 @@
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
-use crate::redis::CallError;
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::store::{BoundedConnection, may_lack_group};
@@ -18,8 +18,16 @@ pub(super) fn hand_back(
     to: &NextInstance,
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
-    let deleted = queue.store.return_entries(connection, consumer, to, entries)?;
-    deleted.iter().for_each(|id| instance.report_deleted(queue, id));
+    let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
+    match queue.store.return_entries(connection, consumer, to, entries) {
+        Ok(deleted) => deleted.iter().for_each(|id| instance.report_deleted(queue, id)),
+        // If this consumer has claimed them again, repeating the call would give away tasks that run here.
+        Err(error) if error.outcome() == Outcome::Unknown && may_claim_again() => {
+            let action = "hand tasks back to the group, so they may wait for the reclaim delay";
+            instance.callbacks.report(Error::call(action, error));
+        }
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 

@@ -69,6 +69,25 @@ fn tasks_can_use_the_grace_period_and_are_interrupted_before_it_ends() {
 }
 
 #[test]
+fn the_tasks_of_a_crashed_instance_do_not_wait_for_the_backlog() {
+    let bench = Bench::new("backlog");
+    bench.pour(50);
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    leave_all(&bench);
+    bench.pour(1000);
+    let (ran, attempts) = unbounded();
+    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).workers(1).task(
+        "note",
+        move |context: &Context, _: u32| {
+            ran.send(context.attempt()).ok();
+            context.sleep(Duration::from_millis(2))
+        },
+    );
+    let _runner = builder.start().expect("it starts");
+    assert!((0..500).filter(|_| attempts.recv_timeout(CAP).expect("a task runs") == 2).nth(49).is_some());
+}
+
+#[test]
 fn a_crash_uses_no_retry() {
     let bench = Bench::new("crash");
     bench.pour(1);

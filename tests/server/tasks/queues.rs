@@ -132,6 +132,40 @@ fn a_broken_queue_holds_up_no_other_and_ten_queues_need_no_more_connections() {
 }
 
 #[test]
+fn a_node_that_hangs_costs_the_queues_of_other_nodes_nothing() {
+    let nodes = nodes::<2>();
+    let url = format!("redis-cluster://{},{}", nodes[0].address(), nodes[1].address());
+    let node_of = |name: &str| {
+        usize::from(nodes[0].command(&["CLUSTER", "KEYSLOT", &format!("shop:{name}")]).int() >= 8192)
+    };
+    let (hung, healthy) = (node_of("queue"), 1 - node_of("queue"));
+    let other =
+        (0..).map(|number: u32| number.to_string()).find(|name| node_of(name) == healthy).expect("some name");
+    let task = Task::new("note").reservation_timeout(Duration::from_millis(50));
+    let builder = TaskRunner::builder(&url, "shop").add_queue(&*other).call_limit(CAP);
+    let runner = builder
+        .task(task.clone(), |context: &Context, (): ()| context.sleep(3 * CAP))
+        .start()
+        .expect("it starts");
+    let clients = ["queue", &other]
+        .map(|name| Client::builder(&url, "shop").queue(name.into()).connect().expect("valid options"));
+    clients.iter().for_each(|client| _ = task.dispatch(client, &()).expect("it is dispatched"));
+    // Each queue's connections have found their node by the time it has had heartbeats.
+    let has_heartbeats = |node: &Server| {
+        let before = node.admin().calls("xclaim");
+        eventually(CAP, || {
+            (node.admin().calls("xclaim") > before + 5).then_some(()).ok_or("too few heartbeats")
+        });
+    };
+    nodes.iter().for_each(has_heartbeats);
+    nodes[hung].freeze();
+    has_heartbeats(&nodes[healthy]);
+    nodes[healthy].command(&["XADD", &format!("shop:{other}"), "*", "payload", r#"{"task_name":"note"}"#]);
+    eventually(CAP, || (runner.activity().busy == 3).then_some(()).ok_or("it has not begun"));
+    nodes[hung].thaw();
+}
+
+#[test]
 fn a_pause_survives_a_restart_and_ends_even_without_a_notification() {
     let server = Server::start();
     server.command(&["SET", "shop:urgent:paused:shop", "0"]);

@@ -1,7 +1,7 @@
 -- Moves an entry to the dead letters. The server copies it, so that a large entry does not have to be sent.
 -- KEYS: stream, dead letters, cancelled tasks, and the lock if the task is unique.
 -- ARGV: group, id, whether to delete the entry from the stream (1 or 0), its number of deliveries and its consumer, which
--- show that nobody else has it, error, how many of the deliveries were attempts, and the value of the lock.
+-- show that nobody else has it, error, what to add to the attempts in its field `retry`, and the value of the lock.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it
 -- over or handled it, or if the task was cancelled, which ends it.
 local stream, group, id = KEYS[1], ARGV[1], ARGV[2]

@@ -8,7 +8,8 @@
 -- ARGV: group, consumer, reclaim delay in ms, most entries, for how many ms the search belongs to this consumer, for
 -- how many ms more an entry waits whose task is unknown, the number of deliveries after which an entry may count as
 -- having waited long enough, the prefix of the consumers under which entries wait for an instance that knows their
--- task, the consumers whose entries this instance takes at once (one per line), and how many more idle entries it takes.
+-- task, the consumers whose entries this instance takes at once (one per line, the last for entries that were handed
+-- back), how many more idle entries it takes, and the channel that announces entries which were handed back.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
 -- consumers have more; and after how many ms to look again, or nil if another consumer searches.
@@ -52,7 +53,7 @@ from, holder = from or '-', holder or ''
 local lasts = redis.call('PTTL', search)
 if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0} end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
-local longest = 0
+local longest, has_more, returned = 0, 0, string.match(ARGV[9], '[^\n]*$')
 for _, entry in ipairs(pending) do
   local idle = entry[3]
   -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
@@ -63,13 +64,20 @@ for _, entry in ipairs(pending) do
     if idle > longest then longest = idle end
   elseif left > 0 then
     claim(entry[1], entry[4], idle ~= entry[3])
+  elseif idle == entry[3] and entry[4] <= 2 then
+    -- The next free worker of any instance takes it before new entries. One that keeps coming back must not starve those.
+    if #redis.call('XCLAIM', stream, group, returned, 0, entry[1], 'IDLE', idle, 'JUSTID') == 0 then
+      deleted[#deleted + 1] = entry[1]
+    end
+    if has_more == 0 then redis.pcall('PUBLISH', ARGV[11], '') end
+    has_more = 1
   else
     -- Another instance may have an idle worker for this entry.
     redis.call('SET', search, entry[1] .. ' ', 'PX', lease)
-    return {claimed, deleted, 0, 0}
+    return {claimed, deleted, has_more, 0}
   end
 end
 local is_end = #pending < 1000
 from = is_end and '-' or '(' .. pending[1000][1]
 redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
-return {claimed, deleted, 0, is_end and delay - longest or 30}
+return {claimed, deleted, has_more, is_end and delay - longest or 30}
