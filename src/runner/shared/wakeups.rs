@@ -1,5 +1,6 @@
 //! Passes notifications from the thread that listens to the threads that run chores.
 
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
@@ -13,7 +14,10 @@ pub(crate) struct Wakeup(Sender<()>, Receiver<()>);
 
 /// One for each topic.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wakeups([Wakeup; Topic::ALL.len()]);
+pub(crate) struct Wakeups {
+    topics: [Wakeup; Topic::ALL.len()],
+    branches: Arc<Mutex<Vec<Weak<Self>>>>,
+}
 
 impl Default for Wakeup {
     fn default() -> Self {
@@ -44,11 +48,20 @@ impl Wakeup {
 
 impl Wakeups {
     pub(crate) fn of(&self, topic: Topic) -> &Wakeup {
-        &self.0[topic as usize]
+        &self.topics[topic as usize]
     }
 
     pub(crate) fn wake(&self, topic: Topic) {
         self.of(topic).wake();
+        let mut branches = self.branches.lock().unwrap_or_else(PoisonError::into_inner);
+        branches.retain(|branch| branch.upgrade().inspect(|branch| branch.wake(topic)).is_some());
+    }
+
+    /// Wakeups for another thread that waits for the same topics. Unlike a clone, it takes none away from this one.
+    pub(crate) fn branch(&self) -> Arc<Self> {
+        let branch = Arc::default();
+        self.branches.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&branch));
+        branch
     }
 
     pub(crate) fn receiver(&self, topic: Topic) -> &Receiver<()> {
