@@ -1,31 +1,25 @@
-//! The public handle of a running task runner, and its stop.
+//! The public handle of a running task runner.
+
+mod stop;
 
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::Receiver;
 use serde::Serialize;
 
-use super::backoff::LONGEST_PAUSE;
+use self::stop::StopState;
 use super::builder::Builder;
 use super::client::{Client, DelayedTask};
-use super::error::{Error, ErrorKind, counted};
+use super::error::Error;
+#[cfg(doc)]
+use super::error::ErrorKind;
 use super::model::{Cancellation, Stats};
-use super::store::BoundedConnection;
-use super::threads::{GracePeriod, Threads, run_in_parallel};
+use super::threads::Threads;
 use super::worker::instance::Instance;
-use super::worker::queue::{QueueState, all_of};
-use super::worker::{keeper, returns};
-use crate::clock::Instant;
 use crate::election::{self, Elector, RedisStore};
-use crate::log;
-
-/// How long a thread with nothing left to do takes to end, on a busy machine.
-const THREAD_END: Duration = Duration::from_millis(500);
-/// How much of the grace period is left, at least, when tasks are asked to end.
-const TIME_TO_RETURN: Duration = Duration::from_secs(1);
 
 /// One instance of a group. It runs the tasks of the group's queue, and while it leads, it also does the group's
 /// chores.
@@ -55,22 +49,6 @@ pub struct TaskRunner {
     stop: Mutex<StopState>,
     /// Disconnects when the first call of `stop` has ended.
     stopped: Receiver<()>,
-}
-
-/// The first call of `stop`, for which later ones wait.
-struct StopState {
-    /// How long the call waits for tasks, once it has begun.
-    periods: Option<Arc<StopPeriods>>,
-    /// The call takes it when it begins, and drops it at its end.
-    is_running: Option<Sender<()>>,
-    result: Option<Result<(), Error>>,
-}
-
-/// The two waits of a stop, which both begin with it.
-struct StopPeriods {
-    /// Until the running tasks are asked to end.
-    undisturbed: GracePeriod,
-    grace: GracePeriod,
 }
 
 /// The threads, in the order in which they end. The pool has those of the workers.
@@ -114,8 +92,7 @@ impl TaskRunner {
     }
 
     pub(super) fn new(instance: Instance, client: Client) -> Self {
-        let (is_running, stopped) = bounded(0);
-        let stop = StopState { periods: None, is_running: Some(is_running), result: None };
+        let (stop, stopped) = StopState::new();
         Self {
             instance: Arc::new(instance),
             client,
@@ -230,221 +207,6 @@ impl TaskRunner {
     pub fn stats(&self) -> Result<Stats, Error> {
         self.client.stats()
     }
-
-    /// Stops the task runner: it fetches no more tasks, gives up leadership, returns fetched tasks that have not begun
-    /// for other instances to run at once, waits up to `grace` for running tasks, and acknowledges them.
-    ///
-    /// Tasks notice the stop by [`Context::is_cancelled`](super::Context::is_cancelled), at once or
-    /// [after a while](Builder::interrupt_after). If one then returns an error, another instance runs it at once. One
-    /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
-    /// attempt. After the return, nothing is sent for this instance.
-    ///
-    /// It blocks for the grace, if tasks run that long, or for the elector's [stop](Elector::stop), whichever is
-    /// longer; and then for at most five [call limits](Builder::call_limit) and two seconds. If the server cannot be
-    /// reached, there is one last attempt to acknowledge what is done.
-    ///
-    /// If it is called again, the second call shortens the grace of the first one to its own, waits for the first one,
-    /// and returns the same result. A call from a task waits for all other tasks but not for its own, which is run
-    /// again. A call from a callback or the capacity policy does not wait for that one. A second call from any of these
-    /// does not wait at all.
-    ///
-    /// # Errors
-    ///
-    /// [`Overrun`](ErrorKind::Overrun) if tasks or other threads still run. Otherwise the first error in a call to the
-    /// server, or in the release of the lease: then other instances take over later, and nothing is lost.
-    pub fn stop(&self, grace: Duration) -> Result<(), Error> {
-        let end = Instant::now() + grace;
-        let undisturbed = self.instance.settings.interrupt_after.min(grace - TIME_TO_RETURN.min(grace / 2));
-        let begun = {
-            let mut stop = self.stop_state();
-            match (&stop.result, &stop.periods) {
-                (Some(result), _) => return result.clone(),
-                (None, Some(periods)) => {
-                    periods.undisturbed.shorten(Instant::now() + undisturbed);
-                    periods.grace.shorten(end);
-                    None
-                }
-                (None, None) => {
-                    let periods = Arc::new(StopPeriods {
-                        undisturbed: GracePeriod::of(undisturbed),
-                        grace: GracePeriod::until(end),
-                    });
-                    stop.periods = Some(Arc::clone(&periods));
-                    Some((periods, stop.is_running.take()))
-                }
-            }
-        };
-        let Some((periods, _is_running)) = begun else { return self.wait_for_stop() };
-        let result = self.stop_once(&periods);
-        self.stop_state().result = Some(result.clone());
-        result
-    }
-
-    fn stop_state(&self) -> MutexGuard<'_, StopState> {
-        self.stop.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits for another call of `stop`.
-    fn wait_for_stop(&self) -> Result<(), Error> {
-        let RunnerThreads { fetchers, keepers, callbacks } = &self.threads;
-        let Instance { pool, elector, .. } = &*self.instance;
-        let is_own_thread = elector.is_called_within()
-            || [fetchers, keepers, callbacks].iter().any(|threads| threads.has_current())
-            || pool.has_current();
-        if is_own_thread {
-            // The other call may be waiting for this thread.
-            let what = "another call is stopping the task runner; one from a task or a callback does not wait for it";
-            return Err(Error::new(ErrorKind::Overrun, what));
-        }
-        // The other call is bounded, and so is this wait.
-        self.stopped.recv().ok();
-        self.stop_state().result.clone().unwrap_or_else(|| {
-            Err(Error::new(ErrorKind::System, "the call that stopped the task runner has panicked"))
-        })
-    }
-
-    fn stop_once(&self, periods: &StopPeriods) -> Result<(), Error> {
-        let Instance { stopping, ending, pool, settings, elector, .. } = &*self.instance;
-        let from = Instant::now();
-        stopping.set();
-        self.instance.queues.iter().for_each(|queue| queue.held.withdraw_all());
-        self.instance.close_pool();
-        if settings.interrupt_after.is_zero() {
-            self.instance.interrupt_tasks();
-        }
-        let mut errors = Vec::new();
-        let mut connection = self.instance.store.connection(ending, settings.call_limit);
-        let mut stop_tasks = || {
-            let fetching = self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
-            // Before the wait for running tasks, so that other instances can begin these.
-            let returned = self.return_entries(&mut connection);
-            pool.join(&periods.undisturbed);
-            self.instance.interrupt_tasks();
-            let mut running = pool.join(&periods.grace);
-            let waited = Instant::now().saturating_duration_since(from);
-            let is_worker = pool.has_current();
-            if pool.busy() <= u32::from(is_worker) {
-                // They run no task, and end as soon as the system lets them.
-                running = pool.join(&GracePeriod::of(settings.call_limit));
-            }
-            errors.extend(overrun(fetching + running, pool.busy(), is_worker, waited));
-            // One more attempt, whatever is left of the grace period, which is for running tasks only.
-            let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
-            errors.extend(
-                self.instance
-                    .queues
-                    .iter()
-                    .filter(|queue| !queue.flush_settlements(deadline))
-                    .map(Self::not_acknowledged),
-            );
-            errors.extend(returned.err());
-        };
-        let stopped = if elector.is_called_within() {
-            // On this thread, because the elector then knows that it must not wait for it.
-            let stopped = elector.stop();
-            stop_tasks();
-            Ok(stopped)
-        } else {
-            let thread = std::thread::Builder::new().name("tr-stop".to_owned());
-            run_in_parallel(thread, || elector.stop(), stop_tasks).0
-        };
-        match stopped {
-            Ok(stopped) => errors.extend(stopped.err().map(Error::from)),
-            Err(_) => errors.push(Error::new(ErrorKind::System, "stopping the elector panicked")),
-        }
-        errors.extend(self.leave(&mut connection).err());
-        ending.set();
-        self.instance.store.close_connections();
-        self.instance.callbacks.close();
-        let left = self.threads.keepers.join(&GracePeriod::of(THREAD_END))
-            + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
-        if left > 0 {
-            let threads = counted(left, "thread");
-            let what = format!("stopped, but {threads} of the task runner did not end in time");
-            errors.push(Error::new(ErrorKind::Overrun, what));
-        }
-        errors.into_iter().next().map_or(Ok(()), Err)
-    }
-
-    /// The error for tasks that have ended and could not be acknowledged.
-    fn not_acknowledged(queue: &QueueState) -> Error {
-        let what = format!(
-            "stopped, but the end of {} could not be acknowledged in the stream {:?}; what is not acknowledged stays pending \
-             there, and will be done again",
-            counted(queue.unsettled(), "task"),
-            queue.store.keys.stream,
-        );
-        Error::new(ErrorKind::Transient, what)
-    }
-
-    fn return_entries(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
-        let (instance, consumers) = (&self.instance, self.instance.consumers());
-        all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers))
-    }
-
-    /// Returns entries that came late, deletes the consumers, and reports for the last time.
-    fn leave(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
-        let (instance, consumers) = (&self.instance, self.instance.consumers());
-        // All of them are tried, even if the first one fails.
-        let results = [
-            all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers)),
-            all_of(&instance.queues, |queue| returns::return_running(instance, queue, connection)),
-            all_of(&instance.queues, |queue| returns::delete_consumers(queue, connection, &consumers)),
-            keeper::report_timings(instance, connection),
-            instance.store.record_instance(connection, &instance.id, &instance.host, 0, &[]),
-            all_of(&instance.schedules, |(store, _)| store.withdraw_schedules(connection, &instance.id)),
-        ];
-        results.into_iter().collect::<Result<(), _>>().inspect(|()| self.warn_of_stranded_retries(connection))
-    }
-
-    /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
-    fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
-        let store = &self.instance.store;
-        // The stop has succeeded even if these calls fail.
-        if self
-            .instance
-            .stores()
-            .iter()
-            .any(|store| store.options.has_prefix() && store.has_retries(connection).unwrap_or(false))
-            && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
-        {
-            log::warn!(
-                "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \
-                 starts again, because Go instances cannot see them; to go back to Go, follow \"Going back to Go\" in the guide",
-                store.keys.group,
-            );
-        }
-    }
-}
-
-/// The error if threads still run after a stop has waited for tasks. `is_worker` is whether one of them has called
-/// `stop`.
-fn overrun(threads: usize, busy: u32, is_worker: bool, waited: Duration) -> Option<Error> {
-    let waited = Duration::from_millis(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
-    let others = busy.saturating_sub(u32::from(is_worker));
-    let run = if others == 1 { "runs" } else { "run" };
-    let tasks = format!("{} still {run} after {waited:?}", counted(others, "task"));
-    let what = match (is_worker, others, threads) {
-        (false, 0, 0) => return None,
-        (false, 0, _) => format!("{} did not end in time", counted(threads, "thread")),
-        (false, ..) => format!("{tasks}; what runs will be done again"),
-        (true, 0, _) => "the task that has stopped it still runs, and will be done again".to_owned(),
-        (true, ..) => {
-            format!("the task that has stopped it still runs, and {tasks}; what runs will be done again")
-        }
-    };
-    Some(Error::new(ErrorKind::Overrun, format!("stopped, but {what}")))
-}
-
-impl Drop for TaskRunner {
-    /// Stops without a grace period, and logs an error.
-    fn drop(&mut self) {
-        if let Err(error) = self.stop(Duration::ZERO) {
-            log::warn!("a task runner was dropped and could not stop cleanly: {error}");
-        }
-    }
 }
 
 impl fmt::Debug for TaskRunner {
@@ -454,33 +216,5 @@ impl fmt::Debug for TaskRunner {
             .field("host", &self.instance.host)
             .field("activity", &self.activity())
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_still_runs_is_counted_with_and_without_the_task_that_stops() {
-        let of = |threads, busy, is_worker| {
-            let error = overrun(threads, busy, is_worker, Duration::from_micros(50_700));
-            error.map(|error| error.to_string().replace("stopped, but ", ""))
-        };
-        assert_eq!(of(0, 0, false), None);
-        let cases = [
-            ((1, 0, false), "1 thread did not end in time"),
-            ((2, 0, false), "2 threads did not end in time"),
-            ((1, 1, false), "1 task still runs after 50ms; what runs will be done again"),
-            ((3, 2, false), "2 tasks still run after 50ms; what runs will be done again"),
-            ((0, 1, true), "the task that has stopped it still runs, and will be done again"),
-            (
-                (1, 2, true),
-                "the task that has stopped it still runs, and 1 task still runs after 50ms; what runs will be done again",
-            ),
-        ];
-        for ((threads, busy, is_worker), expected) in cases {
-            assert_eq!(of(threads, busy, is_worker).as_deref(), Some(expected));
-        }
     }
 }

@@ -1,0 +1,302 @@
+//! Starting a task runner: checking its options, building its state and spawning its threads.
+
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use crossbeam_channel::bounded;
+use serde_json::value::RawValue;
+
+use super::Builder;
+use crate::election::{self, Elector};
+use crate::runner::client::Client;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::leader::closures::ClosureThread;
+use crate::runner::leader::term::Chores;
+use crate::runner::model::{AnyTask, Schedule, TasksByName, by_name};
+use crate::runner::shared::callbacks::CallbackQueue;
+use crate::runner::shared::timings::SharedReporter;
+use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::task_runner::TaskRunner;
+use crate::runner::threads::{StopSignal, Threads};
+use crate::runner::worker::handler::Handler;
+use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
+use crate::runner::worker::pool::Pool;
+use crate::runner::worker::queue::QueueState;
+use crate::runner::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
+
+impl Builder {
+    /// Checks the options and starts the threads. It does no network I/O: if the server cannot be reached, the task
+    /// runner reports that to [`on_error`](Self::on_error) and tries again.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](ErrorKind::Permanent) for an invalid option; [`System`](ErrorKind::System) if the
+    /// system refuses a thread or a descriptor.
+    pub fn start(self) -> Result<TaskRunner, Error> {
+        self.settings.check()?;
+        self.settings.check_queues(&self.group)?;
+        let redis = self.store?;
+        let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);
+        let settings = Arc::new(self.settings);
+        let declared = self.handlers.iter().map(|handler| handler.task.clone()).chain(self.declared);
+        let tasks = Arc::new(by_name(declared)?);
+        let stores = settings
+            .queues()
+            .map(|queue| store.sibling(queue).map(Arc::new))
+            .collect::<Result<Vec<_>, _>>()?;
+        let schedules = declare(self.periodic, &tasks, &self.handlers, &stores)?;
+        warn_of_unserved_tasks(&self.handlers, &stores)?;
+        let handlers = self.handlers.into_iter().map(|handler| (Arc::clone(handler.task.name()), handler));
+
+        let (callbacks, events) = CallbackQueue::new();
+        let (stopping, ending) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
+        let wakeups = Wakeups::default();
+        let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
+        let (queues, settlements_received): (Vec<_>, Vec<_>) = served
+            .map(|(index, store)| {
+                let (settlements, received) = bounded(settle::MAX_WAITING);
+                (QueueState::new(index, store, settings.batch, settlements), received)
+            })
+            .unzip();
+        let ((key_thread, run_keys), (policy_thread, run_policy)) =
+            (ClosureThread::new(), ClosureThread::new());
+        let has_policy = self.policy.is_some();
+        let identity = Arc::new(OnceLock::new());
+        let chores = Chores {
+            store: Arc::clone(&store),
+            settings: Arc::clone(&settings),
+            tasks: Arc::clone(&tasks),
+            callbacks: callbacks.clone(),
+            ending: Arc::clone(&ending),
+            wakeups: wakeups.clone(),
+            policy: self.policy.map(Arc::from),
+            policy_thread,
+            key_thread,
+            has_measurement_callback: self.callbacks.measured.is_some()
+                || self.callbacks.long_queue.is_some(),
+            identity: Arc::clone(&identity),
+        };
+        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&ending));
+
+        let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
+        let elector = match self.election {
+            Some(options) => options(elector),
+            None => elector,
+        };
+        if elector.has_leader_work() {
+            return Err(Error::options(
+                "the task runner needs the leader work of its election for itself; use a task, or another elector",
+            ));
+        }
+        let elector = Arc::new(
+            elector
+                .lead(move |leadership| {
+                    chores.run(&leadership);
+                    Ok(())
+                })
+                .start()?,
+        );
+        let (group, id) = elector.identity();
+        identity.set((group.clone(), id.clone())).ok();
+        let id = id.as_str().to_owned();
+        let host = settings.host.clone().unwrap_or_else(|| default_host(&id));
+
+        // If anything fails from here on, dropping the task runner ends what has started.
+        let runner = TaskRunner::new(
+            Instance {
+                store,
+                queues,
+                schedules,
+                wake_fetcher: Wakeup::default(),
+                settings,
+                handlers: handlers.collect(),
+                failed_task_callback: self.failed_task_callback,
+                callbacks,
+                elector,
+                host,
+                timing_reporter: SharedReporter::new(&id),
+                id,
+                stopping,
+                interrupting: Arc::default(),
+                ending,
+                pool: Pool::default(),
+                wakeups,
+                counters: TaskCounters::default(),
+            },
+            client,
+        );
+        // Bound again, to be dropped before `runner` if this function fails: its stop would otherwise wait for the settler.
+        let settlements_received = settlements_received;
+        let instance = &runner.instance;
+        let callbacks = self.callbacks;
+        runner.threads.callbacks.spawn("tr-events", move || callbacks.run(&events))?;
+        let ending = Arc::clone(&instance.ending);
+        runner.threads.callbacks.spawn("tr-closures", move || run_keys(&ending))?;
+        if has_policy {
+            let ending = Arc::clone(&instance.ending);
+            runner.threads.callbacks.spawn("tr-policy", move || run_policy(&ending))?;
+        }
+        execute::resize_pool(instance, instance.settings.workers)?;
+
+        let keepers = &runner.threads.keepers;
+        for (index, received) in settlements_received.into_iter().enumerate() {
+            spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
+                settle::settle(instance, &instance.queues[index], &received, connection);
+            })?;
+            spawn_connected(instance, keepers, "tr-heartbeat", true, move |instance, connection| {
+                heartbeat::keep_alive(instance, &instance.queues[index], connection);
+            })?;
+        }
+        spawn_connected(instance, keepers, "tr-keeper", true, keeper::keep)?;
+        let mut subscriber = instance.store.subscriber(&instance.stores())?;
+        spawn(instance, keepers, "tr-listen", false, move |instance| {
+            listen::listen(instance, &mut subscriber);
+        })?;
+        spawn_fetchers(instance, &runner.threads.fetchers)?;
+        Ok(runner)
+    }
+}
+
+/// Checks the schedules of periodic tasks. Each name may be there once.
+fn declare(
+    periodic: Vec<(String, Result<Box<RawValue>, Error>, Schedule)>,
+    tasks: &TasksByName<AnyTask>,
+    handlers: &[Handler],
+    stores: &[Arc<QueueStore>],
+) -> Result<Vec<QueueSchedules>, Error> {
+    let mut schedules = Vec::<QueueSchedules>::new();
+    for (name, payload, schedule) in periodic {
+        let task = tasks.get(name.as_str()).ok_or_else(|| {
+            Error::options(format!(
+                "the periodic task {name:?} is not declared here; add it with task() or declare()"
+            ))
+        })?;
+        let payload = payload?;
+        if let Some(handler) = handlers.iter().find(|handler| **handler.task.name() == *name) {
+            handler.check_payload(&payload).map_err(|error| {
+                let what =
+                    format!("the payload of the periodic task {name:?} is not of the type that it takes");
+                Error::with(ErrorKind::Permanent, what, error)
+            })?;
+        }
+        let schedule = schedule.declare(task, &payload, SystemTime::now())?;
+        if schedules.iter().flat_map(|(_, others)| others).any(|other| other.name == schedule.name) {
+            let name = &schedule.name;
+            return Err(Error::options(format!(
+                "there are two schedules {name:?}; name one of them with Schedule::name"
+            )));
+        }
+        if let Some(warning) = &schedule.warning {
+            crate::log::warn!("schedule {:?}: {warning}", schedule.name);
+        }
+        let store = store_of(task, stores)?;
+        match schedules.iter_mut().find(|(other, _)| other.name == store.name) {
+            Some((_, others)) => others.push(schedule),
+            None => schedules.push((store, vec![schedule])),
+        }
+    }
+    Ok(schedules)
+}
+
+/// The store of a task's queue. `stores` has those that are configured here, the main one first.
+fn store_of(task: &AnyTask, stores: &[Arc<QueueStore>]) -> Result<Arc<QueueStore>, Error> {
+    let Some(name) = task.queue() else { return Ok(Arc::clone(&stores[0])) };
+    let store = stores[0].sibling(&name.into())?;
+    Ok(stores.iter().find(|other| other.name == store.name).cloned().unwrap_or_else(|| Arc::new(store)))
+}
+
+/// Warns of handlers whose queue is not configured here, which is usually a typo or a missing `add_queue`.
+fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> Result<(), Error> {
+    for Handler { task, .. } in handlers {
+        let queue = &store_of(task, stores)?.name;
+        if stores.iter().all(|store| store.name != *queue) {
+            crate::log::warn!(
+                "task {:?} goes to queue {queue:?}, which this instance does not serve; add it with add_queue(), with \
+                 weight 0 if only other instances should serve it",
+                task.name(),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Spawns the threads that take entries from the queues.
+fn spawn_fetchers(instance: &Arc<Instance>, threads: &Threads) -> Result<(), Error> {
+    let mut consumers = instance.consumers();
+    let watcher = consumers.pop_if(|_| instance.has_watchers());
+    for index in 0..instance.queues.len() {
+        spawn_connected(instance, threads, "tr-reclaim", false, move |instance, connection| {
+            reclaim::reclaim(instance, &instance.queues[index], connection);
+        })?;
+        if let Some(consumer) = watcher.clone() {
+            spawn_connected(instance, threads, "tr-watch", false, move |instance, connection| {
+                fetch::watch(instance, &instance.queues[index], &consumer, connection);
+            })?;
+        }
+    }
+    consumers.into_iter().enumerate().skip(1).try_for_each(|(number, consumer)| {
+        spawn_connected(
+            instance,
+            threads,
+            &format!("tr-fetch-{number}"),
+            false,
+            move |instance, connection| {
+                fetch::fetch(instance, &consumer, connection);
+            },
+        )
+    })
+}
+
+/// Spawns a thread that calls the server.
+fn spawn_connected(
+    instance: &Arc<Instance>,
+    threads: &Threads,
+    name: &str,
+    is_vital: bool,
+    body: impl FnOnce(&Arc<Instance>, &mut BoundedConnection) + Send + 'static,
+) -> Result<(), Error> {
+    let call_limit = instance.settings.call_limit;
+    let mut connection = instance.store.connection(&instance.ending, call_limit);
+    spawn(instance, threads, name, is_vital, move |instance| body(instance, &mut connection))
+}
+
+/// Spawns a thread whose panic is reported.
+fn spawn(
+    instance: &Arc<Instance>,
+    threads: &Threads,
+    name: &str,
+    is_vital: bool,
+    body: impl FnOnce(&Arc<Instance>) + Send + 'static,
+) -> Result<(), Error> {
+    let guard = PanicReport { instance: Arc::clone(instance), name: name.to_owned(), is_vital };
+    threads.spawn(name, move || {
+        let guard = guard;
+        body(&guard.instance);
+    })
+}
+
+/// Reports the panic of the thread that drops it.
+struct PanicReport {
+    instance: Arc<Instance>,
+    name: String,
+    /// See [`Instance::report_thread_panic`].
+    is_vital: bool,
+}
+
+impl Drop for PanicReport {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.instance.report_thread_panic(&self.name, self.is_vital);
+        }
+    }
+}
+
+/// The machine's name and the beginning of the instance's id, since instances on one machine need different names.
+fn default_host(id: &str) -> String {
+    const ID_CHARS: usize = 12;
+    let system = rustix::system::uname();
+    let machine = system.nodename().to_string_lossy();
+    let random = id.rsplit('/').next().unwrap_or(id);
+    format!("{machine}-{}", &random[..random.len().min(ID_CHARS)])
+}
