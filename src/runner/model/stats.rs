@@ -5,10 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use crate::election::Leader;
 
-/// The state of a group and its queue, from [`Client::stats`](crate::runner::Client::stats).
+/// The state of a group and one of its queues, from [`Client::stats`](crate::runner::Client::stats).
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Stats {
+    /// The queue's [name](crate::runner::Queue::named).
+    pub queue: String,
+    /// Whether the queue is paused.
+    pub is_paused: bool,
     /// Whether the consumer group exists. Its first instance creates it. Without it, nothing was fetched for this group
     /// yet, all entries of the stream count as not done, and the dead letters are from other groups.
     pub has_group: bool,
@@ -21,6 +25,10 @@ pub struct Stats {
     pub length_is_estimate: bool,
     /// How many tasks are pending: an instance has fetched them, and they run or wait for a worker.
     pub pending: u64,
+    /// How many tasks no instance holds: those not fetched yet, and the pending ones that an instance has handed back.
+    pub waiting: u64,
+    /// How long the oldest of the `waiting` tasks has been in the queue.
+    pub longest_wait: Option<Duration>,
     /// How many failed tasks wait for their next attempt.
     pub failing: u64,
     /// How long ago the oldest task that is not done was dispatched.
@@ -38,15 +46,28 @@ pub struct Stats {
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
+    /// How many of those workers serve this queue. Go instances do not report theirs.
+    pub queue_workers: u32,
     /// The group's leader, if there is one.
     pub leader: Option<Leader>,
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
     /// known.
     pub average: Duration,
-    /// How long a task that is dispatched now will wait: the average, times the length, divided by the workers.
+    /// How long a task that is dispatched now will wait: `average` times `length`, divided by `queue_workers`. It is at
+    /// least the delay that tasks are seeing now, so it keeps growing while workers hang.
+    ///
+    /// Unless the queue [is served](Self::is_served), this is only a lower bound.
     pub predicted_wait: Duration,
     /// The timings of each task since the leader's last measurement.
     pub timings: BTreeMap<String, TaskTiming>,
+}
+
+impl Stats {
+    /// Whether the queue has workers and is not paused. Otherwise a new task waits indefinitely.
+    #[must_use]
+    pub fn is_served(&self) -> bool {
+        !self.is_paused && self.queue_workers > 0
+    }
 }
 
 /// What the leader measures at each [interval](crate::runner::Builder::measure_every).
@@ -65,8 +86,7 @@ pub struct Measurement {
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
-    /// How long a task that is dispatched now will wait: the average time of a task, times the length, divided by the
-    /// workers.
+    /// The longest [predicted wait](Stats::predicted_wait) among the queues.
     pub predicted_wait: Duration,
 }
 

@@ -12,11 +12,11 @@ use super::reply::{list, malformed, pairs, text, unsigned};
 use super::scripts;
 use crate::clock::Instant;
 use crate::election::Leader;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Stats, TaskTiming, due_time, millis, predicted_wait};
 
 impl QueueStore {
-    /// Reads everything except the leader, within one call limit.
+    /// Reads everything except the leader, within two call limits.
     pub(crate) fn stats(
         &self,
         connection: &mut BoundedConnection,
@@ -26,8 +26,7 @@ impl QueueStore {
         let retries = keys.retries();
         let last_average = beside(&keys.metrics, "last");
         let commands = [
-            // The time is read first, so that no task looks older than it is.
-            (&keys.stream, vec![cmd("TIME"), backlog_command(keys, self.options.delete_on_ack)]),
+            (&keys.stream, vec![backlog_command(keys, self.options.delete_on_ack)]),
             (&retries, vec![cmd("ZCARD").arg(&retries).take()]),
             (&keys.dead_letters, vec![cmd("XLEN").arg(&keys.dead_letters).take()]),
             (
@@ -50,7 +49,12 @@ impl QueueStore {
             let reply = connection.send_all_within(left, key, commands).into_iter().collect::<Result<_, _>>();
             replies.push(reply.map_err(|error| Error::call(format!("read {key:?}"), error))?);
         }
-        parse(keys, replies, leader)
+        let is_paused = match self.is_queue_paused(connection) {
+            // As for the workers, a pause that this user may not read does not count.
+            Err(error) if error.kind() == ErrorKind::Permanent => false,
+            result => result?,
+        };
+        parse(self, replies, leader, is_paused)
             .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
@@ -65,7 +69,7 @@ impl QueueStore {
 
     pub(crate) fn count_instances(&self, connection: &mut BoundedConnection) -> Result<InstanceCount, Error> {
         let keys = &self.keys;
-        Ok(InstanceCount::of(&read_instances(connection, keys)?))
+        Ok(InstanceCount::of(self, &read_instances(connection, keys)?))
     }
 
     /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
@@ -122,27 +126,36 @@ pub(super) fn parse_metrics_field<'a>(keys: &QueueKeys, field: &'a str) -> Optio
 }
 
 /// Reads the replies for each key.
-fn parse(keys: &QueueKeys, replies: Vec<Vec<Value>>, leader: Option<Leader>) -> Option<Stats> {
+fn parse(
+    store: &QueueStore,
+    replies: Vec<Vec<Value>>,
+    leader: Option<Leader>,
+    is_paused: bool,
+) -> Option<Stats> {
     let [stream, retries, dead_letters, delayed, instances, metrics] =
         <[Vec<Value>; 6]>::try_from(replies).ok()?;
-    let [time, backlog] = <[Value; 2]>::try_from(stream).ok()?;
+    let [backlog] = <[Value; 1]>::try_from(stream).ok()?;
     let [delayed, next_due] = <[Value; 2]>::try_from(delayed).ok()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
-    let Backlog { length, is_estimate, pending, oldest_ms, has_group } = parse_backlog(backlog)?;
-    let now_ms = parse_time(&time)?;
-    let instances = InstanceCount::of(&parse_instances(instances)?);
-    let timings = parse_timings(keys, metrics)?;
+    let backlog = parse_backlog(backlog)?;
+    let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = backlog;
+    let instances = InstanceCount::of(store, &parse_instances(instances)?);
+    let timings = parse_timings(&store.keys, metrics)?;
     let last_average = list(last_average)?;
     let of_last = |index: usize| last_average.get(index).and_then(unsigned).unwrap_or(0);
     let last = TaskTiming { sum_ms: of_last(0), count: of_last(1) };
     let average = timings.values().fold(last, TaskTiming::add).average();
     Some(Stats {
+        queue: store.name.to_string(),
+        is_paused,
         has_group,
         length,
         length_is_estimate: is_estimate,
         pending,
+        waiting: length.saturating_sub(backlog.held),
+        longest_wait,
         failing: unsigned(retries.first()?)?,
-        oldest: oldest_ms.map(|oldest| Duration::from_millis(now_ms.saturating_sub(oldest))),
+        oldest,
         delayed: unsigned(&delayed)?,
         next_due: text(&next_due).and_then(|score| due_time(score.parse().ok()?)),
         dead_letters: unsigned(dead_letters.first()?)?,
@@ -150,9 +163,10 @@ fn parse(keys: &QueueKeys, replies: Vec<Vec<Value>>, leader: Option<Leader>) -> 
         dead: unsigned(dead_letters.first()?)?,
         instances: instances.count,
         workers: instances.workers,
+        queue_workers: instances.queue_workers,
         leader,
         average,
-        predicted_wait: predicted_wait(average, length, instances.workers),
+        predicted_wait: backlog.predicted_wait(average, instances.queue_workers),
         timings,
     })
 }
@@ -179,25 +193,50 @@ pub(crate) struct Backlog {
     /// Counting all entries would have taken too long.
     pub(crate) is_estimate: bool,
     pub(crate) pending: u64,
-    /// When the oldest entry was added, in Unix ms.
-    pub(crate) oldest_ms: Option<u64>,
+    /// The pending entries that were not handed back.
+    held: u64,
+    oldest: Option<Duration>,
+    /// The age of the oldest entry that no instance holds.
+    longest_wait: Option<Duration>,
+    /// The age of the entry that was delivered last, if it is still pending.
+    last_delivered: Option<Duration>,
     pub(crate) has_group: bool,
+}
+
+/// How long a new queue may wait for its first instance before that counts as a delay.
+const FIRST_START: Duration = Duration::from_secs(60);
+
+impl Backlog {
+    /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
+    /// workers. The ages of the entries do.
+    pub(crate) fn predicted_wait(&self, average: Duration, workers: u32) -> Duration {
+        let is_saturated = self.held >= u64::from(workers);
+        let observed = self.longest_wait.max(self.last_delivered.filter(|_| is_saturated));
+        let observed = observed.filter(|age| self.has_group || *age > FIRST_START);
+        predicted_wait(average, self.length, workers).max(observed.unwrap_or_default())
+    }
 }
 
 fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
     let (is_deleted, max_bytes) = (if delete_on_ack { "1" } else { "0" }, COUNTED_BYTES.to_string());
-    scripts::BACKLOG.eval_with(&[&keys.stream], &[keys.group.as_str(), is_deleted, &max_bytes])
+    scripts::BACKLOG
+        .eval_with(&[&keys.stream], &[keys.group.as_str(), is_deleted, &max_bytes, &keys.returned()])
 }
 
 fn parse_backlog(reply: Value) -> Option<Backlog> {
     let values = list(reply)?;
     let number = |index: usize| unsigned(values.get(index)?);
-    let oldest_ms = match values.get(2) {
-        None | Some(Value::Nil) => None,
-        Some(id) => Some(text(id)?.split_once('-')?.0.parse().ok()?),
-    };
-    let (has_group, is_estimate) = (number(3) == Some(1), number(4) == Some(1));
-    Some(Backlog { length: number(0)?, is_estimate, pending: number(1)?, oldest_ms, has_group })
+    let age = |index| number(index).map(Duration::from_millis);
+    Some(Backlog {
+        length: number(0)?,
+        pending: number(1)?,
+        oldest: age(2),
+        has_group: number(3) == Some(1),
+        is_estimate: number(4) == Some(1),
+        held: number(1)?.saturating_sub(number(5).unwrap_or(0)),
+        longest_wait: age(6),
+        last_delivered: age(7),
+    })
 }
 
 /// After what time without a report an instance is gone. The Go version has the same limit.
@@ -208,22 +247,39 @@ pub(crate) const INSTANCE_LASTS: Duration = Duration::from_secs(15);
 pub(crate) struct InstanceCount {
     pub(crate) count: u32,
     pub(crate) workers: u32,
+    /// The workers that serve the queue that was asked.
+    pub(crate) queue_workers: u32,
 }
 
 impl InstanceCount {
-    fn of(records: &[InstanceRecord]) -> Self {
-        let workers = records.iter().map(|record| record.workers).fold(0, u32::saturating_add);
-        Self { count: records.len().try_into().unwrap_or(u32::MAX), workers }
+    fn of(store: &QueueStore, records: &[InstanceRecord]) -> Self {
+        let add = |sum: u32, record: &InstanceRecord| sum.saturating_add(record.workers);
+        Self {
+            count: records.len().try_into().unwrap_or(u32::MAX),
+            workers: records.iter().fold(0, add),
+            queue_workers: records.iter().filter(|record| record.serves(store)).fold(0, add),
+        }
     }
 }
 
 /// What a live instance has recorded about itself.
 #[derive(Debug)]
 pub(crate) struct InstanceRecord {
-    workers: u32,
+    pub(crate) id: String,
+    pub(crate) workers: u32,
     pub(crate) host: String,
     /// Older releases do not record their stream.
     pub(crate) stream: Option<String>,
+    /// The streams that it serves. Empty for older releases.
+    pub(crate) served: Vec<String>,
+}
+
+impl InstanceRecord {
+    fn serves(&self, store: &QueueStore) -> bool {
+        // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
+        let may_be_main = store.options.is_own(&store.keys.group) || store.options.has_prefix();
+        self.served.contains(&store.keys.stream) || self.served.is_empty() && may_be_main
+    }
 }
 
 pub(super) fn read_instances(
@@ -243,7 +299,12 @@ fn instances_commands(keys: &QueueKeys) -> Vec<Cmd> {
 fn parse_instances(replies: Vec<Value>) -> Option<Vec<InstanceRecord>> {
     let [time, records] = <[Value; 2]>::try_from(replies).ok()?;
     let now_ms = parse_time(&time)?;
-    Some(pairs(records)?.iter().filter_map(|(_, record)| parse_record(text(record)?, now_ms)).collect())
+    Some(
+        pairs(records)?
+            .iter()
+            .filter_map(|(id, record)| parse_record(text(id)?, text(record)?, now_ms))
+            .collect(),
+    )
 }
 
 /// Reads the reply to TIME, in ms.
@@ -253,12 +314,16 @@ fn parse_time(time: &Value) -> Option<u64> {
 }
 
 /// Reads `<unix ms> <workers> <host>[<tab><stream>]...`, unless it is outdated.
-fn parse_record(record: &str, now_ms: u64) -> Option<InstanceRecord> {
+fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
     let mut parts = record.splitn(3, ' ');
     let reported_ms: u64 = parts.next()?.parse().ok()?;
     let workers = parts.next()?.parse().ok()?;
     let mut names = parts.next().unwrap_or_default().split('\t').map(str::to_owned);
-    let record = InstanceRecord { workers, host: names.next()?, stream: names.next() };
+    let (host, stream, mut served) = (names.next()?, names.next(), Vec::from_iter(names));
+    if served.is_empty() {
+        served.extend(stream.clone());
+    }
+    let record = InstanceRecord { id: id.to_owned(), workers, host, stream, served };
     (u128::from(now_ms.abs_diff(reported_ms)) <= INSTANCE_LASTS.as_millis()).then_some(record)
 }
 
@@ -267,6 +332,12 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     use super::*;
+    use crate::election::RedisStore;
+
+    fn store(queue: &str) -> QueueStore {
+        let redis = RedisStore::open("redis://127.0.0.1:1/").expect("a valid URL");
+        QueueStore::new(redis, "g", &queue.into()).expect("a valid queue")
+    }
 
     fn bulk(text: &str) -> Value {
         Value::BulkString(text.as_bytes().to_vec())
@@ -278,16 +349,15 @@ mod tests {
 
     #[test]
     fn nothing_there_is_zeros() {
-        let keys = QueueKeys::new("g", "p", "q", false);
         let replies = vec![
-            vec![time(), Value::Array(vec![Value::Int(0), Value::Int(0)])],
+            vec![Value::Array(vec![Value::Int(0), Value::Int(0)])],
             vec![Value::Int(0)],
             vec![Value::Int(0)],
             vec![Value::Int(0), Value::Nil],
             vec![time(), Value::Map(Vec::new())],
             vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
         ];
-        let found = parse(&keys, replies, None).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None, false).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
         assert_eq!((found.delayed, found.next_due, found.instances, found.leader), (0, None, 0, None));
@@ -297,7 +367,6 @@ mod tests {
 
     #[test]
     fn the_average_is_of_what_was_measured_last_and_of_what_came_since() {
-        let keys = QueueKeys::new("g", "p", "q", false);
         let field = |name: &str, value: &str| (bulk(name), bulk(value));
         let metrics = Value::Map(vec![
             field("mail_sum", "300"),
@@ -308,14 +377,14 @@ mod tests {
         ]);
         let record = (bulk("a"), bulk("1790000000000 4 host"));
         let replies = vec![
-            vec![time(), Value::Array(vec![Value::Int(8), Value::Int(1), bulk("1789999990500-0")])],
+            vec![Value::Array(vec![Value::Int(8), Value::Int(1), Value::Int(10_000)])],
             vec![Value::Int(3)],
             vec![Value::Int(2)],
             vec![Value::Int(1), bulk("1790000001.25")],
             vec![time(), Value::Map(vec![record])],
             vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
         ];
-        let found = parse(&keys, replies, None).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None, false).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
         assert_eq!(found.predicted_wait, Duration::from_millis(200));
@@ -327,12 +396,13 @@ mod tests {
 
     #[test]
     fn a_backlog_is_read_with_and_without_an_oldest_entry() {
-        let id = Value::BulkString(b"1790000000123-4".to_vec());
         let found =
-            parse_backlog(Value::Array(vec![Value::Int(5), Value::Int(2), id, Value::Int(1), Value::Int(1)]));
-        let oldest_ms = Some(1_790_000_000_123);
-        let expected = Backlog { length: 5, is_estimate: true, pending: 2, oldest_ms, has_group: true };
-        assert_eq!(found, Some(expected));
+            parse_backlog(Value::Array([5, 3, 900, 1, 1, 1].map(Value::Int).into())).expect("a backlog");
+        assert_eq!(
+            (found.length, found.pending, found.held, found.oldest),
+            (5, 3, 2, Some(Duration::from_millis(900)))
+        );
+        assert!(found.has_group && found.is_estimate);
         let found =
             parse_backlog(Value::Array(vec![Value::Int(5), Value::Int(0), Value::Nil, Value::Int(0)]));
         assert_eq!(found, Some(Backlog { length: 5, ..Backlog::default() }));
@@ -348,12 +418,19 @@ mod tests {
         let records = Value::Map(vec![
             record("a", "1790000000000 10 host with spaces"),
             record("b", "1789999985500 4 host"),
+            record("c", "1790000000000 2 host\tg:queue\tg:bulk"),
+            record("d", "1790000000000 1 host\tg:bulk"),
             record("gone", "1789999985499 100 host"),
             record("from a clock ahead", "1790000099000 100 host"),
             record("odd", "something"),
         ]);
         let live = parse_instances(vec![time(), records]).expect("replies that fit");
-        assert_eq!(InstanceCount::of(&live), InstanceCount { count: 2, workers: 14 });
+        for (queue, queue_workers) in [("queue", 14), ("bulk", 3), ("other", 0)] {
+            assert_eq!(
+                InstanceCount::of(&store(queue), &live),
+                InstanceCount { count: 4, workers: 17, queue_workers }
+            );
+        }
         assert!(parse_instances(vec![Value::Nil, Value::Nil]).is_none());
     }
 }
