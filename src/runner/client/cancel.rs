@@ -11,6 +11,9 @@ impl Client {
     /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
     /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
+    /// It looks only in this client's queue, and tasks in different queues can have the same id. For a task that went to
+    /// another queue, call it on [`for_queue`](Self::for_queue).
+    ///
     /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another
     /// one can be dispatched: at once if it was removed, otherwise when it has ended.
     ///
@@ -35,7 +38,7 @@ impl Client {
         }
     }
 
-    /// Cancels a delayed task. Returns true if it was still delayed, and will never run; false if it had gone to the
+    /// Cancels a delayed task of any queue. Returns true if it was still delayed, and will never run; false if it had gone to the
     /// queue or was cancelled before.
     ///
     /// On a cluster, a task that is cancelled at the moment at which it is due may run nevertheless.
@@ -58,6 +61,9 @@ impl Client {
             let id = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.id.into_owned());
             return Ok(id.is_ok_and(|id| queue.cancel_delayed(&id)));
         }
-        self.with_store(|store, connection| store.cancel_entry(connection, entry))
+        let queue = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.queue).unwrap_or_default();
+        // An entry without a valid queue can only be in the shared set, or have been listed by this client.
+        let client = self.for_queue(&queue).unwrap_or_else(|_| self.clone());
+        client.with_store(|store, connection| store.remove_delayed_entry(connection, entry))
     }
 }

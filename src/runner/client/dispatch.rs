@@ -1,59 +1,26 @@
 //! Dispatching tasks: now, later or in bulk.
 
+mod builder;
+mod receipt;
+mod send;
+
 use std::borrow::Borrow;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fmt, iter};
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-use super::handle::{Backend, Client};
-use super::payload::{check_size, to_json};
-use super::prepare::{Preparer, uuid};
+pub use self::builder::Dispatch;
+pub use self::receipt::{DelayedTask, Dispatched};
+use self::send::{DispatchOptions, Dispatcher, due_at, fail_all};
+use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{AnyTask, DelayedMessage, PreparedTask, Task};
-
-/// The longest delay. Up to this time a score, and an integer in Lua, are exact to the microsecond.
-const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
-
-/// A delayed task that was dispatched.
-#[derive(Clone, PartialEq, Eq)]
-pub struct DelayedTask {
-    id: String,
-    due: SystemTime,
-    entry: String,
-}
-
-impl DelayedTask {
-    /// Its id.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        &self.id
-    }
-
-    /// When it is due, by the server's clock, to the microsecond.
-    #[must_use]
-    pub fn due(&self) -> SystemTime {
-        self.due
-    }
-
-    /// Its whole entry, as JSON. A program can store it and cancel the task later with [`Client::cancel_entry`].
-    #[must_use]
-    pub fn entry(&self) -> &str {
-        &self.entry
-    }
-}
-
-impl fmt::Debug for DelayedTask {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The rest of the entry is the user's payload.
-        f.debug_struct("DelayedTask").field("id", &self.id).field("due", &self.due).finish_non_exhaustive()
-    }
-}
+use crate::runner::model::{AnyTask, Task};
+use crate::runner::store::DueTime;
 
 impl Client {
-    /// Adds a task to the queue, and returns the id of its entry in the stream.
+    /// Adds a task to [its queue](Task::queue), and returns its id there. For more options, see [`prepare`](Self::prepare).
     ///
     /// The task must be [declared](super::ClientBuilder::task). [`Task::dispatch`] does not need that, and checks the payload's
     /// type when it is compiled.
@@ -107,8 +74,8 @@ impl Client {
         payloads: impl IntoIterator<Item = impl Serialize>,
     ) -> Vec<Result<String, Error>> {
         match self.task(task) {
-            Ok(task) => self.add_many(&task, payloads, |preparer, payload| preparer.prepare(&payload)),
-            Err(error) => payloads.into_iter().map(|_| Err(error.clone())).collect(),
+            Ok(task) => self.add_many(&task, payloads),
+            Err(error) => fail_all(payloads, &error),
         }
     }
 
@@ -129,7 +96,7 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
         delay: Duration,
     ) -> Result<DelayedTask, Error> {
-        self.add_after(&self.task(task)?, payload, delay)
+        self.add_later(&self.task(task)?, payload, DueTime::After(delay))
     }
 
     /// Adds a task that goes to the queue at this time, by the server's clock. A time in the past means at once. At
@@ -144,104 +111,36 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
         time: SystemTime,
     ) -> Result<DelayedTask, Error> {
-        self.add_at(&self.task(task)?, payload, time)
+        self.add_later(&self.task(task)?, payload, due_at(time))
     }
 
-    /// See [`dispatch`](Self::dispatch).
-    fn add(&self, task: &AnyTask, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
-        task.check()?;
-        self.add_all(task, iter::once(Preparer::new(self.stream(), task).prepare(payload))).swap_remove(0)
+    fn add<B: Serialize + ?Sized>(&self, task: &AnyTask, payload: &B) -> Result<String, Error> {
+        self.add_many::<B, _>(task, [payload]).swap_remove(0)
     }
 
-    /// See [`dispatch_many`](Self::dispatch_many).
-    fn add_many<P>(
+    fn add_many<B: Serialize + ?Sized, P: Borrow<B>>(
         &self,
         task: &AnyTask,
         payloads: impl IntoIterator<Item = P>,
-        prepare: impl Fn(&Preparer<'_>, P) -> Result<PreparedTask, Error>,
     ) -> Vec<Result<String, Error>> {
-        if let Err(error) = task.check() {
-            return payloads.into_iter().map(|_| Err(error.clone())).collect();
+        match Dispatcher::new(self, task, &DispatchOptions::default()) {
+            Ok(dispatcher) => dispatcher.now(payloads),
+            Err(error) => fail_all(payloads, &error),
         }
-        let preparer = Preparer::new(self.stream(), task);
-        self.add_all(task, payloads.into_iter().map(|payload| prepare(&preparer, payload)))
     }
 
-    /// Adds tasks to the queue, and returns for each its id or why it was not added.
-    pub(super) fn add_all(
+    fn add_later<B: Serialize + ?Sized>(
         &self,
         task: &AnyTask,
-        mut tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
-    ) -> Vec<Result<String, Error>> {
-        let added = match self.backend() {
-            Backend::Test(queue) => return tasks.map(|prepared| queue.add(task, &prepared?)).collect(),
-            Backend::Redis(_) => self.with_store(|store, connection| {
-                Ok(store.dispatch(connection, self.replicas(), task, tasks.by_ref()))
-            }),
-        };
-        added.unwrap_or_else(|error| tasks.map(|_| Err(error.clone())).collect())
-    }
-
-    /// Adds a delayed task, see [`dispatch_after`](Self::dispatch_after).
-    fn add_after(
-        &self,
-        task: &AnyTask,
-        payload: &(impl Serialize + ?Sized),
-        delay: Duration,
+        payload: &B,
+        due: DueTime,
     ) -> Result<DelayedTask, Error> {
-        task.check()?;
-        if delay > MAX_DELAY {
-            let what = format!("the delay ({delay:?}) must not be longer than {MAX_DELAY:?}");
-            return Err(Error::options(what));
-        }
-        if let Backend::Test(queue) = self.backend() {
-            let delayed = self.add_at(task, payload, SystemTime::now() + delay)?;
-            queue.set_delay(&delayed.id, delay);
-            return Ok(delayed);
-        }
-        let payload = to_json(task.name(), payload)?;
-        let id = uuid()?;
-        let (before, after) = DelayedMessage::around_time(&id, task.name(), &payload);
-        let after = check_size(task.name(), after)?;
-        let (due, entry) = self.with_store(|store, connection| {
-            store.dispatch_after(connection, self.replicas(), task, delay, (&before, &after))
-        })?;
-        Ok(DelayedTask { id, due, entry })
-    }
-
-    /// Adds a delayed task, see [`dispatch_at`](Self::dispatch_at).
-    fn add_at(
-        &self,
-        task: &AnyTask,
-        payload: &(impl Serialize + ?Sized),
-        time: SystemTime,
-    ) -> Result<DelayedTask, Error> {
-        task.check()?;
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        if since > MAX_DELAY {
-            let what = format!("the time is {since:?} after 1970; it must not be more than {MAX_DELAY:?}");
-            return Err(Error::options(what));
-        }
-        let payload = to_json(task.name(), payload)?;
-        let id = uuid()?;
-        // Rounded up, since a task must not run early.
-        let micros = u64::try_from(since.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
-        let (before, after) = DelayedMessage::around_time(&id, task.name(), &payload);
-        let entry = check_size(task.name(), format!("{before}{}{after}", micros.div_ceil(1_000_000)))?;
-        let delayed = DelayedTask { id, due: UNIX_EPOCH + Duration::from_micros(micros), entry };
-        if let Backend::Test(queue) = self.backend() {
-            queue.add_delayed(&delayed.entry, delayed.due);
-            return Ok(delayed);
-        }
-        self.with_store(|store, connection| {
-            store.dispatch_at(connection, self.replicas(), task, micros, &delayed.entry)
-        })?;
-        Ok(delayed)
+        Dispatcher::new(self, task, &DispatchOptions::default())?.later::<B>(due, [payload]).swap_remove(0)
     }
 }
 
 impl<P> Task<P> {
-    /// Adds this task to the client's queue, like [`Client::dispatch`], and returns the id of its entry in the stream. The
+    /// Adds this task to its queue, like [`Client::dispatch`], and returns the id of its entry in the stream. The
     /// client need not declare the task.
     ///
     /// The payload is a `&P`, or what `P` can be borrowed as, such as a `&str` for a `String`.
@@ -257,7 +156,7 @@ impl<P> Task<P> {
         client.add(self.as_ref(), payload)
     }
 
-    /// Adds this task to the client's queue for each payload, like [`Client::dispatch_many`]. The payloads are `P`s or
+    /// Adds this task to its queue for each payload, like [`Client::dispatch_many`]. The payloads are `P`s or
     /// references to them.
     ///
     /// # Errors
@@ -272,10 +171,10 @@ impl<P> Task<P> {
     where
         P: Serialize,
     {
-        client.add_many(self.as_ref(), payloads, |preparer, payload| preparer.prepare(payload.borrow()))
+        client.add_many::<P, _>(self.as_ref(), payloads)
     }
 
-    /// Adds this task to the client's queue after a delay, like [`Client::dispatch_after`].
+    /// Adds this task to its queue after a delay, like [`Client::dispatch_after`].
     ///
     /// # Errors
     ///
@@ -290,10 +189,10 @@ impl<P> Task<P> {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        client.add_after(self.as_ref(), payload, delay)
+        client.add_later(self.as_ref(), payload, DueTime::After(delay))
     }
 
-    /// Adds this task to the client's queue at this time, like [`Client::dispatch_at`].
+    /// Adds this task to its queue at this time, like [`Client::dispatch_at`].
     ///
     /// # Errors
     ///
@@ -303,6 +202,6 @@ impl<P> Task<P> {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        client.add_at(self.as_ref(), payload, time)
+        client.add_later(self.as_ref(), payload, due_at(time))
     }
 }

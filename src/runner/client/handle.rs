@@ -1,16 +1,23 @@
 //! The client and its builder. The other files add its operations.
 
+use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::test_queue::TestQueue;
+use crate::clock::Instant;
 use crate::election::{self, RedisStore};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, TasksByName, by_name};
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueStore, Registry};
 use crate::runner::threads::StopSignal;
+
+/// How often a client renews the registration of a queue while it dispatches to it.
+const REGISTER_EVERY: Duration = Duration::from_secs(10);
+/// How many queues a client remembers.
+const MAX_REMEMBERED: usize = 1000;
 
 /// Dispatches tasks to a group's queue, and reads the queue's state. It runs no tasks.
 ///
@@ -31,12 +38,16 @@ use crate::runner::threads::StopSignal;
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
 #[derive(Clone)]
-pub struct Client(Arc<ClientState>);
+pub struct Client(Arc<ClientState>, Arc<Destination>);
 
+/// What the clients of all queues share.
 struct ClientState {
-    backend: Backend,
     group: String,
-    queue: Queue,
+    main: Arc<Destination>,
+    /// The runner's other queues, for their options.
+    added_queues: Vec<Queue>,
+    /// By the name that was asked for.
+    others: Mutex<HashMap<String, Arc<Destination>>>,
     tasks: Arc<TasksByName<AnyTask>>,
     call_limit: Duration,
     /// How many replicas must confirm a dispatch.
@@ -44,6 +55,21 @@ struct ClientState {
     /// Ends all calls when the client's task runner stops.
     stop: Arc<StopSignal>,
     max_connections: u32,
+}
+
+/// One queue of the group.
+struct Destination {
+    backend: Backend,
+    queue: Queue,
+    name: Arc<str>,
+    /// When the queue was last registered, and what the registry had then.
+    registered: Mutex<Option<(Instant, Arc<Registry>)>>,
+}
+
+impl Destination {
+    fn new(backend: Backend, queue: Queue, group: &str) -> Arc<Self> {
+        Arc::new(Self { backend, name: queue.name_in(group).into(), queue, registered: Mutex::default() })
+    }
 }
 
 /// Where the tasks go.
@@ -64,7 +90,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// The queue. Defaults to the group's own, see [`Queue::default`].
+    /// The main queue, which gets the tasks that name none. Defaults to the group's own, see [`Queue::default`].
     pub fn queue(mut self, queue: Queue) -> Self {
         self.settings.queue = queue;
         self
@@ -132,6 +158,33 @@ impl Client {
         ClientBuilder { store, group: group.into(), settings: Settings::default(), tasks: Vec::new() }
     }
 
+    /// A client for another [queue](Queue::named) of the group, to cancel its tasks or read its statistics, schedules and
+    /// dead letters. It shares this client's connections and options, and creating it does no I/O.
+    ///
+    /// A task that [names a queue](crate::runner::Task::queue) still goes there, whichever client dispatches it.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](ErrorKind::Permanent) for an invalid name.
+    pub fn for_queue(&self, name: &str) -> Result<Self, Error> {
+        let others = || self.0.others.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(destination) = others().get(name) {
+            return Ok(Self(Arc::clone(&self.0), Arc::clone(destination)));
+        }
+        let (destination, mut others) = (self.destination(Queue::named(name))?, others());
+        if others.len() >= MAX_REMEMBERED {
+            others.clear();
+        }
+        others.insert(name.to_owned(), Arc::clone(&destination));
+        Ok(Self(Arc::clone(&self.0), destination))
+    }
+
+    /// The [name](Queue::named) of this client's queue.
+    #[must_use]
+    pub fn queue_name(&self) -> &str {
+        &self.1.name
+    }
+
     pub(crate) fn new(
         store: Arc<QueueStore>,
         settings: &Settings,
@@ -155,23 +208,62 @@ impl Client {
         tasks: Arc<TasksByName<AnyTask>>,
         stop: Arc<StopSignal>,
     ) -> Self {
-        let (queue, call_limit, replicas) =
-            (settings.queue.clone(), settings.call_limit, settings.wait_for_replicas);
-        Self(Arc::new(ClientState {
-            backend,
+        let main = Destination::new(backend, settings.queue.clone(), &group);
+        let state = ClientState {
             group,
-            queue,
+            main: Arc::clone(&main),
+            added_queues: settings.added_queues.clone(),
+            others: Mutex::default(),
             tasks,
-            call_limit,
-            replicas,
+            call_limit: settings.call_limit,
+            replicas: settings.wait_for_replicas,
             stop,
             max_connections: settings.max_connections,
-        }))
+        };
+        Self(Arc::new(state), main)
+    }
+
+    fn destination(&self, queue: Queue) -> Result<Arc<Destination>, Error> {
+        let ClientState { group, main, added_queues, .. } = &*self.0;
+        let name = queue.name_in(group);
+        if name == *main.name {
+            return Ok(Arc::clone(main));
+        }
+        let queue = added_queues.iter().find(|added| added.name_in(group) == name).cloned().unwrap_or(queue);
+        let backend = match &main.backend {
+            Backend::Redis(store) => Backend::Redis(Arc::new(store.sibling(&queue)?)),
+            Backend::Test(tasks) => queue.check(group).map(|()| Backend::Test(Arc::clone(tasks)))?,
+        };
+        Ok(Destination::new(backend, queue, group))
+    }
+
+    /// The group's queues. Unless it has done so lately, this registers the client's queue, within `limit`.
+    pub(super) fn registry(
+        &self,
+        store: &QueueStore,
+        connection: &mut BoundedConnection,
+        limit: Duration,
+    ) -> Result<Arc<Registry>, Error> {
+        let registered = || self.1.registered.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, registry)) = registered().as_ref().filter(|(at, _)| at.elapsed() < REGISTER_EVERY) {
+            return Ok(Arc::clone(registry));
+        }
+        let registry = Arc::new(store.register(connection, limit)?);
+        *registered() = Some((Instant::now(), Arc::clone(&registry)));
+        Ok(registry)
+    }
+
+    pub(super) fn is_main_queue(&self) -> bool {
+        Arc::ptr_eq(&self.0.main, &self.1)
+    }
+
+    pub(super) fn shared_queue_name(&self) -> &Arc<str> {
+        &self.1.name
     }
 
     /// A task that was declared. A test client needs no declarations.
     pub(super) fn task(&self, name: &str) -> Result<AnyTask, Error> {
-        match (self.0.tasks.get(name), &self.0.backend) {
+        match (self.0.tasks.get(name), &self.1.backend) {
             (Some(task), _) => Ok(task.clone()),
             (None, Backend::Test(_)) => Ok(name.into()),
             (None, Backend::Redis(_)) => {
@@ -184,7 +276,7 @@ impl Client {
     }
 
     pub(super) fn backend(&self) -> &Backend {
-        &self.0.backend
+        &self.1.backend
     }
 
     pub(super) fn group(&self) -> &str {
@@ -196,19 +288,19 @@ impl Client {
     }
 
     pub(super) fn stream(&self) -> &str {
-        match &self.0.backend {
+        match &self.1.backend {
             Backend::Redis(store) => &store.keys.stream,
-            Backend::Test(_) => "test",
+            Backend::Test(_) => &self.1.name,
         }
     }
 
     pub(super) fn queue(&self) -> &Queue {
-        &self.0.queue
+        &self.1.queue
     }
 
     /// The server, unless the client has been stopped, or is a test client.
     pub(super) fn store(&self) -> Result<&QueueStore, Error> {
-        match &self.0.backend {
+        match &self.1.backend {
             _ if self.0.stop.is_set() => Err(Error::stopped()),
             Backend::Redis(store) => Ok(store),
             Backend::Test(_) => Err(Error::options(
@@ -228,10 +320,10 @@ impl Client {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ClientState { group, queue, tasks, call_limit, .. } = &*self.0;
+        let ClientState { group, tasks, call_limit, .. } = &*self.0;
         f.debug_struct("Client")
             .field("group", group)
-            .field("queue", queue)
+            .field("queue", self.queue())
             .field("tasks", &tasks.len())
             .field("call_limit", call_limit)
             .finish_non_exhaustive()

@@ -1,59 +1,114 @@
-//! Turning a payload into the message that is stored, with its lock and id.
+//! Turning a payload into the message that is stored, with its lock, id and headers.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
+use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, PreparedTask, UniqueLock};
+use crate::runner::model::{AnyTask, PreparedTask, UniqueLock, millis};
+use crate::runner::store::DelayedDraft;
 
-impl PreparedTask {
-    /// A task that needs a unique lock with this name, for this long.
-    pub(super) fn with_lock(
-        stream: &str,
-        task: &AnyTask,
-        (name, lasts): (String, Duration),
-        payload: &RawValue,
-    ) -> Result<Self, Error> {
-        let lock = UniqueLock::new(stream, task.name(), name, &random_bytes()?);
-        let message =
-            check_size(task.name(), task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
-        Ok(Self { message, lock: Some((lock, lasts)) })
-    }
-}
+const MAX_HEADERS: usize = 32;
+/// Of all names and values together.
+const MAX_HEADER_BYTES: usize = 8 << 10;
 
-/// Prepares tasks of one name. The messages of those without a lock differ only in their payloads.
+/// Prepares tasks of one name for a client's queue. The messages of those without a lock differ only in their payloads.
 pub(super) struct Preparer<'a> {
-    stream: &'a str,
+    client: &'a Client,
     task: &'a AnyTask,
+    headers: Option<Arc<str>>,
     before_payload: String,
 }
 
 impl<'a> Preparer<'a> {
-    pub(super) fn new(stream: &'a str, task: &'a AnyTask) -> Self {
+    pub(super) fn new(client: &'a Client, task: &'a AnyTask, headers: Option<Arc<str>>) -> Self {
         let mut before_payload = task.message(None, RawValue::NULL).to_json();
         before_payload.truncate(before_payload.len() - "null}".len());
-        Self { stream, task, before_payload }
+        Self { client, task, headers, before_payload }
     }
 
     pub(super) fn prepare(&self, payload: &(impl Serialize + ?Sized)) -> Result<PreparedTask, Error> {
         if self.task.is_unique() {
             let payload = to_json(self.task.name(), payload)?;
-            let lock = self.task.lock(&payload)?.expect("the task is unique");
-            return PreparedTask::with_lock(self.stream, self.task, lock, &payload);
+            return self.with_lock(self.task.lock(&payload)?.expect("the task is unique"), &payload);
         }
-        let message = write_between(self.task.name(), &self.before_payload, payload, "}")?;
-        Ok(PreparedTask { message, lock: None })
+        Ok(self.with_message(write_between(self.task.name(), &self.before_payload, payload, "}")?))
+    }
+
+    /// A task that needs a unique lock with this name, for this long.
+    pub(super) fn with_lock(
+        &self,
+        (name, lasts): (String, Duration),
+        payload: &RawValue,
+    ) -> Result<PreparedTask, Error> {
+        let task = self.task;
+        let lock = UniqueLock::new(self.client.stream(), task.name(), name, &random_bytes()?);
+        let message =
+            check_size(task.name(), task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
+        Ok(PreparedTask { lock: Some((lock, lasts)), ..self.with_message(message) })
+    }
+
+    pub(super) fn with_message(&self, message: String) -> PreparedTask {
+        let queue = Arc::clone(self.client.shared_queue_name());
+        PreparedTask { message, lock: None, queue, headers: self.headers.clone() }
+    }
+
+    /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock.
+    pub(super) fn draft(
+        &self,
+        payload: &(impl Serialize + ?Sized),
+        with_lock: bool,
+    ) -> Result<DelayedDraft, Error> {
+        let name = &**self.task.name();
+        let payload = to_json(name, payload)?;
+        let headers =
+            self.headers.as_ref().map(|headers| format!(r#","headers":{headers}"#)).unwrap_or_default();
+        let lock = if with_lock { self.task.lock(&payload)? } else { None };
+        let lock = lock
+            .map(|(lock, lasts)| format!(r#","lock":{}"#, json!([lock, millis(lasts)])))
+            .unwrap_or_default();
+        let queue = json!(self.client.queue_name());
+        let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
+        Ok(DelayedDraft {
+            before_time: format!(
+                r#"{}","task":{},"time":"#,
+                &uuid["00000000-0000-0000-".len()..],
+                json!(name)
+            ),
+            after_time: check_size(
+                name,
+                format!(r#","queue":{queue}{headers}{lock},"payload":{payload}}}"#),
+            )?,
+        })
     }
 }
 
-/// The id of a delayed task.
-pub(super) fn uuid() -> Result<String, Error> {
-    Ok(uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string())
+/// Checks the headers and writes them as JSON. `None` if there are none.
+pub(super) fn encode_headers(
+    task: &AnyTask,
+    headers: &BTreeMap<String, String>,
+) -> Result<Option<Arc<str>>, Error> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let problem = match headers.len() {
+        0 => return Ok(None),
+        count if count > MAX_HEADERS => format!("{count} headers; the limit is {MAX_HEADERS}"),
+        _ if bytes > MAX_HEADER_BYTES => {
+            format!(
+                "{bytes} bytes of headers; the limit is {MAX_HEADER_BYTES}, so put the data into the payload"
+            )
+        }
+        _ if headers.contains_key("") => "a header with an empty name".to_owned(),
+        _ => return Ok(Some(json!(headers).to_string().into())),
+    };
+    Err(Error::new(ErrorKind::Payload, format!("task {:?} has {problem}", task.name())))
 }
 
 fn random_bytes() -> Result<[u8; 16], Error> {

@@ -4,12 +4,13 @@ use std::iter;
 use std::time::Duration;
 
 use super::handle::Client;
+use super::prepare::Preparer;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, PreparedTask, ScheduleInfo, StoredSchedule, Task};
+use crate::runner::model::{AnyTask, ScheduleInfo, StoredSchedule, Task};
 use crate::runner::store::QueueStore;
 
 impl Client {
-    /// Lists the schedules of the group's [periodic tasks](crate::runner::Builder::periodic), by name.
+    /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name.
     ///
     /// # Errors
     ///
@@ -34,14 +35,10 @@ impl Client {
         let heartbeats = Duration::from_nanos(message.reservation_timeout.try_into().unwrap_or(0));
         let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
         let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
+        let preparer = Preparer::new(self, &task, None);
         let prepared = match message.unique {
-            true => PreparedTask::with_lock(
-                self.stream(),
-                &task,
-                (message.unique_key.into_owned(), lasts),
-                message.payload,
-            ),
-            false => Ok(PreparedTask { message: schedule.message.clone(), lock: None }),
+            true => preparer.with_lock((message.unique_key.into_owned(), lasts), message.payload),
+            false => Ok(preparer.with_message(schedule.message.clone())),
         };
         let id = self.add_all(&task, iter::once(prepared)).swap_remove(0)?;
         // The task is in the queue even if this fails.
@@ -74,9 +71,9 @@ impl Client {
     }
 
     fn no_schedule(&self, name: &str) -> Error {
-        let group = self.group();
+        let (group, queue) = (self.group(), self.queue_name());
         let what = format!(
-            "there is no schedule {name:?} in group {group:?}; `taskrunner queue schedules` lists them"
+            "there is no schedule {name:?} in group {group:?}, queue {queue:?}; `taskrunner queue schedules` lists them"
         );
         Error::new(ErrorKind::UnknownTask, what)
     }

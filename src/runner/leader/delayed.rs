@@ -4,16 +4,19 @@
 //! stays where it is, and delays no other task.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::closures::CHECK_EVERY;
-use super::planner::Planner;
+use super::planner::{Planner, Router};
 use super::term::{Chores, LeaderTerm};
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::timings::RunTimes;
-use crate::runner::store::{BoundedConnection, ChoreError, MoveResult, MoveTarget, PlannedMove, Postponed};
+use crate::runner::store::{
+    BoundedConnection, ChoreError, DelayedSet, MoveResult, MoveTarget, PlannedMove, Postponed,
+};
 
 /// How many bytes one call reads or writes. A single entry can have more.
 pub(super) const MAX_BYTES: usize = 1 << 20;
@@ -26,7 +29,7 @@ const MARGIN: Duration = Duration::from_micros(50);
 /// For how long entries that stay are skipped. Then others may have come before them, or some of them may be gone.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
 /// A call that took some time and failed is repeated after this many times that time, since other tasks wait meanwhile.
-const PAUSE_FACTOR: u32 = 10;
+pub(super) const PAUSE_FACTOR: u32 = 10;
 /// How often a task that is too large for any call is postponed before it becomes a dead letter. Each leader counts
 /// from 0.
 pub(super) const MAX_POSTPONEMENTS: usize = 5;
@@ -36,6 +39,7 @@ const MAX_REMEMBERED: usize = 1000;
 /// What the leader remembers between two parts of a pass.
 #[derive(Default)]
 pub(super) struct DelayedScheduler {
+    set: DelayedSet,
     planner: Planner,
     /// The pauses between checks for unique keys that are slow to compute.
     key_pause: Duration,
@@ -53,6 +57,8 @@ pub(super) struct DelayedScheduler {
     unreadable: RefusedKind,
     /// On a cluster, the tasks that need a lock.
     unique: RefusedKind,
+    /// The tasks of other queues, by name.
+    others: BTreeMap<Arc<str>, RefusedKind>,
 }
 
 /// A kind of entries that the server may refuse to move while it moves all others.
@@ -75,6 +81,35 @@ impl RefusedKind {
         !self.is_skipped && self.retry_at.take().is_some()
     }
 
+    /// Moves entries of this kind, and reports a failure instead of returning it. Returns how many stay.
+    fn move_entries(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<usize, ChoreError> {
+        if self.is_skipped {
+            return Ok(moves.len());
+        }
+        let began = Instant::now();
+        let (left, error) = match term.fenced.move_entries(connection, moves) {
+            Ok(report) => {
+                report_moves(term, moves, &report.results);
+                (report.left(), report.error)
+            }
+            Err(ChoreError::Failed(error)) => {
+                // The other ones would fail, too, and each call might take as long.
+                self.is_skipped = true;
+                (moves.len(), Some(error))
+            }
+            Err(ChoreError::NotLeader) => return Err(ChoreError::NotLeader),
+        };
+        if let Some(error) = error {
+            self.report(term.chores, began, error);
+        }
+        Ok(left)
+    }
+
     /// The server refused them, in an attempt that began at `began`. Reports this once in a pass.
     fn report(&mut self, chores: &Chores, began: Instant, error: Error) {
         if self.refused(began, Instant::now()) && !chores.ending.is_set() {
@@ -94,6 +129,10 @@ impl RefusedKind {
 }
 
 impl DelayedScheduler {
+    pub(super) fn of(set: DelayedSet) -> Self {
+        Self { set, ..Self::default() }
+    }
+
     /// Moves one part of what is due. Returns when to run again.
     pub(super) fn run(
         &mut self,
@@ -131,16 +170,19 @@ impl DelayedScheduler {
         }
         self.begin(began);
         let max_bytes = self.max_bytes();
-        let due = term.chores.store.read_due(connection, self.skipped, max_bytes)?;
+        let due = term.store().read_due(connection, (self.set, self.skipped), max_bytes)?;
         let count = due.entries.len();
-        let moves = self.planner.plan_all(term.chores, due.entries);
+        let moves = match count {
+            0 => Vec::new(),
+            _ => self.planner.plan_all(term.chores, Router::new(term, connection, self.set)?, due.entries),
+        };
         let left = count - moves.len() + self.move_all(term, connection, moves)?;
         if left < count {
             times.add(began.elapsed());
         }
         let has_more = due.next == Some(Duration::ZERO);
         self.end(left, !has_more);
-        let longest = term.chores.store.unless_polled(LONGEST_PAUSE);
+        let longest = term.unless_polled(LONGEST_PAUSE);
         let pause = match due.next {
             _ if has_more => Duration::ZERO,
             Some(next) => next.saturating_add(MARGIN).min(longest),
@@ -161,15 +203,44 @@ impl DelayedScheduler {
         connection: &mut BoundedConnection,
         moves: Vec<PlannedMove>,
     ) -> Result<usize, ChoreError> {
+        let (moves, others) =
+            moves.into_iter().partition::<Vec<_>, _>(|planned| planned.other_queue.is_none());
         let (unreadable, readable): (Vec<_>, Vec<_>) =
             moves.into_iter().partition(PlannedMove::is_unreadable);
-        let mut left = 0;
+        let mut left = self.move_to_other_queues(term, connection, others)?;
         for moves in chunks(readable, self.max_bytes()) {
             left += self.move_readable(term, connection, moves)?;
         }
         // Last, so that they cannot delay other tasks.
         for moves in chunks(unreadable, self.max_bytes()) {
-            left += self.move_unreadable(term, connection, &moves)?;
+            left += self.unreadable.move_entries(term, connection, &moves)?;
+        }
+        Ok(left)
+    }
+
+    /// Moves entries of the shared set that belong to other queues. Returns how many stay.
+    fn move_to_other_queues(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        mut moves: Vec<PlannedMove>,
+    ) -> Result<usize, ChoreError> {
+        let (mut left, max_bytes) = (0, self.max_bytes());
+        while let Some(queue) = moves.first().and_then(|first| first.other_queue.clone()) {
+            let (is_unreadable, alike) = (moves[0].is_unreadable(), std::mem::take(&mut moves));
+            let (alike, rest) = alike.into_iter().partition(|planned| {
+                planned.is_unreadable() == is_unreadable
+                    && planned.other_queue.iter().all(|it| it.name == queue.name)
+            });
+            let term = LeaderTerm { chores: term.chores, fenced: term.fenced.for_queue(&queue) };
+            for chunk in chunks(alike, max_bytes) {
+                left += self
+                    .others
+                    .entry(Arc::clone(&queue.name))
+                    .or_default()
+                    .move_entries(&term, connection, &chunk)?;
+            }
+            moves = rest;
         }
         Ok(left)
     }
@@ -179,7 +250,9 @@ impl DelayedScheduler {
         if self.is_midway {
             return;
         }
-        let is_retrying = self.unreadable.begin(now) | self.unique.begin(now);
+        self.others.retain(|_, kind| kind.retry_at.is_some());
+        let kinds = [&mut self.unreadable, &mut self.unique].into_iter().chain(self.others.values_mut());
+        let is_retrying = kinds.fold(false, |is_any, kind| kind.begin(now) | is_any);
         if is_retrying || self.skipped_until.is_none_or(|until| until <= now) {
             self.skipped = 0;
             self.skipped_until = Some(now + SKIPPED_FOR);
@@ -201,7 +274,12 @@ impl DelayedScheduler {
     /// When to try again what was refused.
     fn retry_at(&self) -> Instant {
         let kinds = [&self.unreadable, &self.unique];
-        kinds.into_iter().filter_map(|refused| refused.retry_at).min().unwrap_or(Instant::NEVER)
+        kinds
+            .into_iter()
+            .chain(self.others.values())
+            .filter_map(|refused| refused.retry_at)
+            .min()
+            .unwrap_or(Instant::NEVER)
     }
 
     /// Moves entries to the stream. Returns how many stay.
@@ -221,7 +299,7 @@ impl DelayedScheduler {
         }
         let began = Instant::now();
         let report = term.fenced.move_entries(connection, &moves)?;
-        report_moves(term.chores, &moves, &report.results);
+        report_moves(term, &moves, &report.results);
         let left = skipped + report.left();
         match report.error {
             // Only the node of this lock refuses it.
@@ -231,35 +309,6 @@ impl DelayedScheduler {
             }
             Some(error) => return Err(error.into()),
             None => {}
-        }
-        Ok(left)
-    }
-
-    /// Moves entries to the dead letters. Returns how many stay.
-    fn move_unreadable(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        moves: &[PlannedMove],
-    ) -> Result<usize, ChoreError> {
-        if self.unreadable.is_skipped {
-            return Ok(moves.len());
-        }
-        let began = Instant::now();
-        let (left, error) = match term.fenced.move_entries(connection, moves) {
-            Ok(report) => {
-                report_moves(term.chores, moves, &report.results);
-                (report.left(), report.error)
-            }
-            Err(ChoreError::Failed(error)) => {
-                // The other ones would fail, too, and each call might take as long.
-                self.unreadable.is_skipped = true;
-                (moves.len(), Some(error))
-            }
-            Err(ChoreError::NotLeader) => return Err(ChoreError::NotLeader),
-        };
-        if let Some(error) = error {
-            self.unreadable.report(term.chores, began, error);
         }
         Ok(left)
     }
@@ -275,13 +324,19 @@ impl DelayedScheduler {
              put its name into the payload"
         );
         let too_often = self.postponed_too_often();
-        let postponed =
-            term.fenced.postpone(connection, self.skipped, self.max_bytes(), pause, &why, too_often);
+        let postponed = term.fenced.postpone(
+            connection,
+            (self.set, self.skipped),
+            self.max_bytes(),
+            pause,
+            &why,
+            too_often,
+        );
         // If this fails, the next part of the pass reports why.
         let Ok(Some(Postponed { size, beginning, is_dead_letter })) = postponed else { return error };
         if is_dead_letter {
             self.postponed.retain(|other| *other != beginning);
-            let list = term.chores.store.keys.dead_letter_command("list");
+            let list = term.store().keys.dead_letter_command("list");
             let what = format!("a delayed task of {size} bytes is a dead letter now, see `{list}`: {why}");
             return Error::with(ErrorKind::Lost, what, error);
         }
@@ -320,7 +375,7 @@ fn chunks(moves: Vec<PlannedMove>, max_bytes: usize) -> Vec<Vec<PlannedMove>> {
 }
 
 /// Reports entries that did not go to the stream.
-fn report_moves(chores: &Chores, moves: &[PlannedMove], results: &[MoveResult]) {
+fn report_moves(term: &LeaderTerm<'_>, moves: &[PlannedMove], results: &[MoveResult]) {
     for (planned, result) in moves.iter().zip(results) {
         let shown = || String::from_utf8_lossy(&planned.entry).chars().take(200).collect::<String>();
         let error = match (result, &planned.target) {
@@ -333,13 +388,13 @@ fn report_moves(chores: &Chores, moves: &[PlannedMove], results: &[MoveResult]) 
                 ),
             ),
             (MoveResult::Moved, MoveTarget::DeadLetters(why)) => {
-                let list = chores.store.keys.dead_letter_command("list");
+                let list = term.store().keys.dead_letter_command("list");
                 let what = format!("a delayed task is a dead letter now, see `{list}`: {why}: {:?}", shown());
                 Error::new(ErrorKind::Lost, what)
             }
             _ => continue,
         };
-        chores.callbacks.report(error);
+        term.chores.callbacks.report(error);
     }
 }
 

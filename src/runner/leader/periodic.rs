@@ -61,7 +61,7 @@ impl PeriodicScheduler {
         let reconcile_at = self.reconciled_at.map_or(began, |at| at + RECONCILE_PAUSE);
         let ((now, schedules), mut next) = if began < reconcile_at {
             // The end of an instance may have prompted this look, so the check is only put off.
-            (term.chores.store.read_schedules(connection)?, reconcile_at.saturating_duration_since(began))
+            (term.store().read_schedules(connection)?, reconcile_at.saturating_duration_since(began))
         } else {
             let current = term.fenced.current_schedules(connection)?;
             self.reconciled_at = Some(Instant::now());
@@ -97,7 +97,7 @@ impl PeriodicScheduler {
         }
         let longest = if schedules.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
         // Counted from before the read, so that no task is late for the time that this took.
-        Ok(began + next.min(term.chores.store.unless_polled(longest)))
+        Ok(began + next.min(term.unless_polled(longest)))
     }
 
     /// Adds the tasks of one schedule that are due, or some of them if there are many. Returns when to look at it again.
@@ -153,7 +153,7 @@ fn remove(
     connection: &mut BoundedConnection,
     schedule: &StoredSchedule,
 ) -> Result<(), ChoreError> {
-    let (group, name) = (&term.chores.store.keys.group, &schedule.name);
+    let (group, name) = (&term.store().keys.group, &schedule.name);
     if term.fenced.remove_schedule(connection, schedule)? {
         log::warn!(
             "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"

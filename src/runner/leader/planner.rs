@@ -1,14 +1,16 @@
 //! Turns a delayed task that is due into the message for the stream, which may need the user's closure for its unique key.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sha1::{Digest, Sha1};
 
 use super::closures::PendingCalls;
-use super::term::Chores;
+use super::term::{Chores, LeaderTerm};
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, DelayedMessage, Retried, TasksByName, UniqueLock};
-use crate::runner::store::{MoveTarget, PlannedMove};
+use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TasksByName, UniqueLock};
+use crate::runner::store::{BoundedConnection, DelayedSet, MoveTarget, PlannedMove, QueueStore};
 
 /// Plans moves, and keeps track of the one batch that is waiting for closures.
 #[derive(Default)]
@@ -21,7 +23,12 @@ pub(super) struct Planner {
 
 impl Planner {
     /// Plans these entries in order, leaving out those whose unique key is not known yet.
-    pub(super) fn plan_all(&mut self, chores: &Chores, entries: Vec<Vec<u8>>) -> Vec<PlannedMove> {
+    pub(super) fn plan_all(
+        &mut self,
+        chores: &Chores,
+        mut router: Router,
+        entries: Vec<Vec<u8>>,
+    ) -> Vec<PlannedMove> {
         let has_closures = chores.tasks.values().any(AnyTask::has_key_closure);
         let (mut planned, mut keyed, mut names) = (Vec::new(), Vec::new(), Vec::new());
         for (position, entry) in entries.into_iter().enumerate() {
@@ -30,13 +37,13 @@ impl Planner {
                 names.push(Arc::clone(task.name()));
                 keyed.push((position, entry));
             } else {
-                planned.push((position, plan(&chores.store.keys.stream, &chores.tasks, entry)));
+                planned.push((position, router.plan(&chores.tasks, entry)));
             }
         }
         if !keyed.is_empty() && !self.is_waiting() {
-            let (stream, tasks) = (chores.store.keys.stream.clone(), Arc::clone(&chores.tasks));
+            let tasks = Arc::clone(&chores.tasks);
             let calls =
-                keyed.into_iter().map(move |(position, entry)| (position, plan(&stream, &tasks, entry)));
+                keyed.into_iter().map(move |(position, entry)| (position, router.plan(&tasks, entry)));
             *self = Self { pending: Some(chores.key_thread.start(calls)), names };
             planned.extend(self.take(chores));
             planned.sort_by_key(|(position, _)| *position);
@@ -68,15 +75,70 @@ impl Planner {
     }
 }
 
-/// Decides where to move an entry. The message is built here, since a script would change numbers in the payload.
-pub(super) fn plan(stream: &str, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
-    let mut retry = String::new();
-    let target = DelayedMessage::parse(&entry).and_then(|delayed| {
-        // Spaces separate the parts of the field, and another producer's id can be any text.
-        retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
-        plan_task(stream, tasks, &delayed, &entry).map_err(|error| error.to_string())
-    });
-    PlannedMove { entry, retry, target: target.unwrap_or_else(MoveTarget::DeadLetters) }
+/// Finds the queue of each entry of one set.
+pub(super) struct Router {
+    set: DelayedSet,
+    main: Arc<QueueStore>,
+    /// The name and the stream of the queue whose chore reads the set.
+    own: (Arc<str>, String),
+    /// The queue of the entries that name none.
+    default: Arc<str>,
+    others: HashMap<String, Arc<QueueStore>>,
+}
+
+impl Router {
+    pub(super) fn new(
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        set: DelayedSet,
+    ) -> Result<Self, Error> {
+        let (store, mut router) = (term.store(), Self::of(term.chores, term.store(), set));
+        // Such entries come from older producers, which cannot have meant this leader's queue if the group has another.
+        if set == DelayedSet::Shared && !store.options.may_have_older_leader(&store.keys.group) {
+            let registry = store.read_registry(connection)?;
+            router.default = registry.main_queues().first().map_or(router.default, |name| (*name).into());
+        }
+        Ok(router)
+    }
+
+    pub(super) fn of(chores: &Chores, store: &QueueStore, set: DelayedSet) -> Self {
+        let own = (Arc::clone(&store.name), store.keys.stream.clone());
+        Self {
+            set,
+            main: Arc::clone(&chores.store),
+            own,
+            default: Arc::clone(&store.name),
+            others: HashMap::new(),
+        }
+    }
+
+    /// Decides where to move an entry. The message is built here, since a script would change numbers in the payload.
+    pub(super) fn plan(&mut self, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
+        let (mut retry, mut headers, mut other_queue) = (String::new(), String::new(), None);
+        let target = DelayedMessage::parse(&entry).and_then(|delayed| {
+            // Spaces separate the parts of the field, and another producer's id can be any text.
+            retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
+            if !delayed.headers.is_empty() {
+                headers = serde_json::json!(delayed.headers).to_string();
+            }
+            other_queue = self.other_queue(&delayed.queue).map_err(|error| error.to_string())?;
+            let stream = other_queue.as_ref().map_or(&self.own.1, |queue| &queue.keys.stream);
+            plan_task(stream, tasks, &delayed, &entry).map_err(|error| error.to_string())
+        });
+        let target = target.unwrap_or_else(MoveTarget::DeadLetters);
+        PlannedMove { entry, source: self.set, other_queue, headers, retry, target }
+    }
+
+    fn other_queue(&mut self, name: &str) -> Result<Option<Arc<QueueStore>>, Error> {
+        let name = if name.is_empty() { &self.default } else { name };
+        if self.set == DelayedSet::Own || name == &*self.own.0 {
+            return Ok(None);
+        }
+        if !self.others.contains_key(name) {
+            self.others.insert(name.to_owned(), Arc::new(self.main.sibling(&name.into())?));
+        }
+        Ok(self.others.get(name).cloned())
+    }
 }
 
 fn plan_task(
@@ -85,12 +147,23 @@ fn plan_task(
     delayed: &DelayedMessage<'_>,
     entry: &[u8],
 ) -> Result<MoveTarget, Error> {
-    // A task that is not declared here has the default options.
-    let undeclared = AnyTask::from(&*delayed.task);
-    let task = tasks.get(&*delayed.task).unwrap_or(&undeclared);
+    // A task that is not declared here has the default options, and the lock that its entry names.
+    let undeclared;
+    let (task, lock) = match (tasks.get(&*delayed.task), &delayed.lock) {
+        (Some(task), lock) if task.is_unique() || lock.is_none() => (task, task.lock(delayed.payload)?),
+        (_, lock) => {
+            let lock = lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
+            let task = Task::<()>::new(&*delayed.task);
+            undeclared = AnyTask::from(if let Some((_, lasts)) = lock { task.unique(lasts) } else { task });
+            if lock.is_some() {
+                undeclared.check()?;
+            }
+            (&undeclared, lock)
+        }
+    };
     // The value is made from the entry, so that every later attempt recognises the lock.
     let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
-    let lock = task.lock(delayed.payload)?.map(|(name, lasts)| (new_lock(name), lasts));
+    let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
     let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
     Ok(MoveTarget::Stream { message: task.message(named, delayed.payload).to_json(), lock })
 }

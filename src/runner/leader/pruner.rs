@@ -34,6 +34,12 @@ impl Pruner {
         }
     }
 
+    pub(super) fn set_retention(&mut self, retention: Retention) {
+        if retention != self.retention {
+            (self.retention, self.cursor) = (retention, PruneCursor::default());
+        }
+    }
+
     /// Deletes one batch, and reports all batches after the last. Returns when to run again.
     pub(super) fn run(
         &mut self,
@@ -72,7 +78,7 @@ impl Pruner {
         let what = format!(
             "deleted {} from {:?}, which keeps {}: {}",
             counted(deleted.values().sum::<u64>(), "dead letter"),
-            term.chores.store.keys.dead_letters,
+            term.store().keys.dead_letters,
             self.retention.describe(),
             by_task.collect::<Vec<_>>().join(", "),
         );

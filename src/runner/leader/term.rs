@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::closures::ClosureThread;
-use crate::election::{Group, InstanceId};
+use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::model::{AnyTask, Load, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
@@ -42,8 +43,24 @@ impl fmt::Debug for Chores {
     }
 }
 
-/// One term of this leader.
+/// One term of this leader, for one queue.
 pub(super) struct LeaderTerm<'a> {
     pub(super) chores: &'a Chores,
     pub(super) fenced: FencedStore<'a>,
+}
+
+impl<'a> LeaderTerm<'a> {
+    pub(super) fn new(chores: &'a Chores, store: &'a QueueStore, leadership: &'a Leadership) -> Self {
+        let (group, id) = chores.identity.wait();
+        Self { chores, fenced: FencedStore::new(store, leadership, group, id) }
+    }
+
+    pub(super) fn store(&self) -> &'a QueueStore {
+        self.fenced.store
+    }
+
+    /// How long a chore without work sleeps. The instance's poll covers only the main queue.
+    pub(super) fn unless_polled(&self, pause: Duration) -> Duration {
+        if self.store().name == self.chores.store.name { self.store().unless_polled(pause) } else { pause }
+    }
 }

@@ -20,10 +20,10 @@ use sha1::{Digest, Sha1};
 use super::capacity::{self, CollectedTimings, PublishedCapacity};
 use super::closures::ClosureThread;
 use super::delayed::{DelayedScheduler, MAX_POSTPONEMENTS};
-use super::move_retries;
 use super::periodic::{self, PeriodicScheduler};
 use super::planner;
 use super::pruner::Pruner;
+use super::queues::move_retries;
 use super::term::{CapacityPolicy, Chores, LeaderTerm};
 use crate::clock::Instant;
 use crate::election::{Elector, Leadership, MemoryStore, RedisStore};
@@ -38,8 +38,8 @@ use crate::runner::shared::context::Context;
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{
-    ADD_TASKS, BoundedConnection, ChoreError, DELETE_TIMINGS, FencedStore, MAX_ENTRIES, MoveReport,
-    MoveResult, PlannedMove, QueueStore,
+    ADD_TASKS, BoundedConnection, ChoreError, DELETE_TIMINGS, DelayedSet, FencedStore, MAX_ENTRIES,
+    MoveReport, MoveResult, PlannedMove, QueueStore,
 };
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
@@ -74,7 +74,7 @@ fn open(url: &str) -> Arc<QueueStore> {
 }
 
 fn plan(chores: &Chores, entry: Vec<u8>) -> PlannedMove {
-    planner::plan(STREAM, &chores.tasks, entry)
+    planner::Router::of(chores, &chores.store, DelayedSet::Shared).plan(&chores.tasks, entry)
 }
 
 impl Leader {
@@ -173,7 +173,12 @@ impl Leader {
     /// Moves what is due, all of which can be read or none, and calls `between` between the read and the move.
     fn move_due(&mut self, is_cluster: bool, between: impl FnOnce()) -> Option<Vec<MoveResult>> {
         let report = self.with_term(is_cluster, |term, connection| {
-            let due = term.chores.store.read_due(connection, 0, 1 << 20).expect("an answer").entries;
+            let due = term
+                .chores
+                .store
+                .read_due(connection, (DelayedSet::Shared, 0), 1 << 20)
+                .expect("an answer")
+                .entries;
             let moves: Vec<_> = due.into_iter().map(|due| plan(term.chores, due)).collect();
             between();
             term.fenced.move_entries(connection, &moves)

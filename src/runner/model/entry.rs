@@ -1,5 +1,6 @@
 //! An entry of a stream, and what its fields say about its task.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::counts::{COUNTS_FIELD, Counts};
@@ -17,6 +18,15 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// The field with a task's headers, as a JSON object of strings. It follows the message.
+    pub(crate) const HEADERS_FIELD: &str = "headers";
+
+    /// Parses the headers. Anybody can write a field that has another form, which is ignored.
+    pub(crate) fn headers(&self) -> BTreeMap<String, String> {
+        let found = self.fields.iter().find(|(field, _)| field == Self::HEADERS_FIELD.as_bytes());
+        found.and_then(|(_, value)| serde_json::from_slice(value).ok()).unwrap_or_default()
+    }
+
     /// The task's message, which is not parsed. Its field has the name `payload`.
     pub(crate) fn message(&self) -> Option<&[u8]> {
         let found = self.fields.iter().find(|(field, _)| field == FIELD.as_bytes());

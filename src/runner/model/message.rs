@@ -1,6 +1,9 @@
 //! The JSON that the task queue stores in Redis, and shares with the Go TaskRunner.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base32::Alphabet::Rfc4648;
@@ -151,6 +154,14 @@ pub(crate) struct DelayedMessage<'a> {
     /// Unix seconds, rounded up. The score has the exact time.
     #[serde(default, deserialize_with = "or_zero")]
     pub(crate) time: i64,
+    /// Its queue's name. Go and older releases write none, and ignore it.
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) queue: Cow<'a, str>,
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) headers: BTreeMap<String, String>,
+    /// The name of its unique lock and for how many ms that lasts, for a leader that does not know the task.
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) lock: Option<(String, NonZeroU64)>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
 }
@@ -165,11 +176,9 @@ impl<'a> DelayedMessage<'a> {
         }
     }
 
-    /// The JSON before and after the time, which only the server knows.
-    pub(crate) fn around_time(id: &str, task: &str, payload: &RawValue) -> (String, String) {
-        let quoted = |text: &str| serde_json::to_string(text).expect("text is JSON");
-        let before = format!(r#"{{"id":{},"task":{},"time":"#, quoted(id), quoted(task));
-        (before, format!(r#","payload":{payload}}}"#))
+    /// Whether it names this queue, or none.
+    pub(crate) fn belongs_to(&self, queue: &str) -> bool {
+        self.queue.is_empty() || self.queue == queue
     }
 }
 
@@ -191,6 +200,11 @@ fn or_zero<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) ->
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
+/// For names that another producer may already use for values of another type.
+fn or_ignored<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_str(<&RawValue>::deserialize(from)?.get()).unwrap_or_default())
+}
+
 fn or_empty<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Cow<'a, str>, D::Error> {
     /// Borrows the text if it has no escapes, which a plain `Cow` does not.
     #[derive(Deserialize)]
@@ -204,6 +218,9 @@ pub(crate) struct PreparedTask {
     pub(crate) message: String,
     /// The unique lock that it needs, and for how long.
     pub(crate) lock: Option<(UniqueLock, Duration)>,
+    pub(crate) queue: Arc<str>,
+    /// As a JSON object.
+    pub(crate) headers: Option<Arc<str>>,
 }
 
 #[cfg(test)]
@@ -291,8 +308,7 @@ mod tests {
         let member = r#"{"id":"0b3f5bb0-7a5b-4b5e-9a53-9a6e6f1f3c2d","task":"mail","time":1790000000,"payload":{"n":1790000000000001,"a":[]}}"#;
         let delayed = DelayedMessage::parse(member.as_bytes()).expect("a delayed task");
         assert_eq!((&*delayed.task, delayed.time), ("mail", 1_790_000_000));
-        let (before, after) = DelayedMessage::around_time(&delayed.id, &delayed.task, delayed.payload);
-        assert_eq!(format!("{before}{}{after}", delayed.time), member);
+        assert_eq!(delayed.payload.get(), r#"{"n":1790000000000001,"a":[]}"#);
         assert!(DelayedMessage::parse(b"{}").expect_err("no task").contains("names no task"));
         assert!(DelayedMessage::parse(b"\xff").expect_err("no text").contains("UTF-8"));
     }

@@ -53,12 +53,17 @@ impl QueueStore {
         })
     }
 
-    /// Whether the instance with this id has recorded itself as a task runner of the group.
-    pub(crate) fn is_runner(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
+    /// Whether the task runner with this id knows about several queues. `None` if no runner has recorded that id.
+    pub(crate) fn knows_queues(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+    ) -> Result<Option<bool>, Error> {
         let key = &self.keys.instances;
         let record = connection.send(key, cmd("HGET").arg(key).arg(id));
-        Ok(text(&record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?)
-            .is_some())
+        let record = record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?;
+        // Older releases record no stream after their host.
+        Ok(text(&record).map(|record| record.contains('\t')))
     }
 
     /// The instance records as JSON, on a cluster, where the script cannot read them. Schedules must keep running while

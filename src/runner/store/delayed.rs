@@ -1,6 +1,7 @@
 //! Reading the delayed tasks that are due, and moving them to the stream or the dead letters.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Value, cmd};
@@ -8,7 +9,7 @@ use redis::{Value, cmd};
 use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::{LOCK_RULES, LockRequest};
 use super::fence::{ChoreError, FencedStore};
-use super::keys::QueueKeys;
+use super::keys::{DelayedSet, QueueKeys};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, malformed, text};
 use super::scripts::{self, Script};
@@ -21,8 +22,8 @@ const APPEND_TASK: &str = include_str!("scripts/append_task.lua");
 const MOVE_DUE: Script = Script(&[APPEND_TASK, LOCK_RULES, include_str!("scripts/leader/move_due.lua")]);
 pub(crate) const ADD_TASKS: Script = Script(&[APPEND_TASK, include_str!("scripts/leader/add_tasks.lua")]);
 
-/// How many entries one call reads. Moving one takes up to eight arguments, and a command must have fewer than 3,000.
-pub(crate) const MAX_ENTRIES: usize = 350;
+/// How many entries one call reads. Moving one takes up to nine arguments, and a command must have fewer than 3,000.
+pub(crate) const MAX_ENTRIES: usize = 320;
 
 /// Entries that are due, as many as fit into one call.
 #[derive(Debug, PartialEq)]
@@ -35,6 +36,11 @@ pub(crate) struct DueEntries {
 /// An entry, and where to move it.
 pub(crate) struct PlannedMove {
     pub(crate) entry: Vec<u8>,
+    pub(crate) source: DelayedSet,
+    /// The entry's queue, if that is not the one whose chore has read it.
+    pub(crate) other_queue: Option<Arc<QueueStore>>,
+    /// As JSON, or empty.
+    pub(crate) headers: String,
     /// The field with which the task keeps its id. Every group of the stream runs it.
     pub(crate) retry: String,
     pub(crate) target: MoveTarget,
@@ -54,7 +60,7 @@ impl PlannedMove {
 
     pub(crate) fn size(&self) -> usize {
         let (MoveTarget::Stream { message: text, .. } | MoveTarget::DeadLetters(text)) = &self.target;
-        self.entry.len() + text.len()
+        self.entry.len() + text.len() + self.headers.len()
     }
 
     pub(crate) fn lock(&self) -> Option<&(UniqueLock, Duration)> {
@@ -121,10 +127,10 @@ impl QueueStore {
     pub(crate) fn read_due(
         &self,
         connection: &mut BoundedConnection,
-        skipped: usize,
+        (set, skipped): (DelayedSet, usize),
         max_bytes: usize,
     ) -> Result<DueEntries, Error> {
-        let key = &self.keys.delayed;
+        let key = &self.keys.delayed_set(set);
         let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
         let eval = scripts::READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]);
         let reply = connection.send(key, &eval).map_err(failed)?;
@@ -133,7 +139,7 @@ impl QueueStore {
 }
 
 impl FencedStore<'_> {
-    /// Moves entries that all have the same target. After an error of the call, each of them may have been moved.
+    /// Moves entries that all have the same source and target. After an error of the call, each of them may have been moved.
     pub(crate) fn move_entries(
         &self,
         connection: &mut BoundedConnection,
@@ -145,10 +151,11 @@ impl FencedStore<'_> {
         let keys = self.keys();
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
+        let source = source_key(keys, moves);
         // Only the keys that are needed, since the user may lack access to others.
-        let all = [&keys.delayed, target_key(keys, moves)].into_iter().chain(&locks).map(String::as_str);
+        let all = [&source, target_key(keys, moves)].into_iter().chain(&locks).map(String::as_str);
         let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
-        for PlannedMove { entry, retry, target } in moves {
+        for PlannedMove { entry, retry, headers, target, .. } in moves {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),
                 MoveTarget::Stream { message, lock: Some(lock) } => ("unique", message, Some(lock)),
@@ -159,9 +166,10 @@ impl FencedStore<'_> {
                 Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
                 None => eval.arg("").arg(""),
             };
+            eval.arg(headers);
         }
         let failed = |error| Error::call(moving(keys, moves), error);
-        let reply = self.send(connection, &keys.delayed, &eval, || moving(keys, moves))?;
+        let reply = self.send(connection, &source, &eval, || moving(keys, moves))?;
         let replies = list(reply).filter(|replies| replies.len() == moves.len());
         let mut error = None;
         let results = replies.ok_or_else(|| failed(malformed()))?.into_iter().map(|reply| match reply {
@@ -184,13 +192,13 @@ impl FencedStore<'_> {
     pub(crate) fn postpone(
         &self,
         connection: &mut BoundedConnection,
-        skipped: usize,
+        (set, skipped): (DelayedSet, usize),
         max_bytes: usize,
         pause: Duration,
         why: &str,
         too_often: Vec<Vec<u8>>,
     ) -> Result<Option<Postponed>, ChoreError> {
-        let QueueKeys { delayed, dead_letters, .. } = self.keys();
+        let (delayed, dead_letters) = (&self.keys().delayed_set(set), &self.keys().dead_letters);
         // On a cluster the keys can be on different nodes, so it is postponed again and again.
         let given_up = if self.keys().is_cluster { Vec::new() } else { too_often };
         // A user without access to the dead letters can still postpone entries.
@@ -215,9 +223,10 @@ impl FencedStore<'_> {
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
         let keys = self.keys();
+        let source = source_key(keys, moves);
         // Entries that cannot be removed would be added again and again.
-        let check = self.eval(scripts::CHECK_REMOVAL, &[&keys.delayed]);
-        self.send(connection, &keys.delayed, &check, || moving(keys, moves))?;
+        let check = self.eval(scripts::CHECK_REMOVAL, &[&source]);
+        self.send(connection, &source, &check, || moving(keys, moves))?;
         let LockReport { mut results, taken, named, error } = self.take_locks(connection, moves)?;
         let (ids, add_error) = match self.add_moved(connection, moves, &named, &mut results) {
             Ok(added) => added,
@@ -316,7 +325,7 @@ impl FencedStore<'_> {
             match &planned.target {
                 MoveTarget::Stream { message, .. } => {
                     let renamed = named.get(&position).map(|lock| lock.put_into(message));
-                    add.arg(renamed.as_deref().unwrap_or(message)).arg(&planned.retry)
+                    add.arg(renamed.as_deref().unwrap_or(message)).arg(&planned.retry).arg(&planned.headers)
                 }
                 MoveTarget::DeadLetters(why) => add.arg(&planned.entry).arg(why),
             };
@@ -352,10 +361,11 @@ impl FencedStore<'_> {
             return Ok(report);
         }
         let keys = self.keys();
-        let mut remove = self.eval(scripts::REMOVE_DELAYED, &[&keys.delayed]);
+        let source = source_key(keys, moves);
+        let mut remove = self.eval(scripts::REMOVE_DELAYED, &[&source]);
         let removed = moves.iter().zip(&report.results).filter(|(_, result)| **result != MoveResult::Refused);
         removed.for_each(|(planned, _)| _ = remove.arg(&planned.entry));
-        let Err(error) = self.send(connection, &keys.delayed, &remove, || moving(keys, moves)) else {
+        let Err(error) = self.send(connection, &source, &remove, || moving(keys, moves)) else {
             return Ok(report);
         };
         // The entries are moved again, here or by the next leader. So the tasks that were added are deleted, unless the
@@ -386,6 +396,11 @@ fn parse_due(reply: Value) -> Option<DueEntries> {
             .map_or(Duration::MAX, |due| due.saturating_sub(Duration::from_micros(now_micros)))
     };
     Some(DueEntries { entries, next: next.map(until) })
+}
+
+/// The key of the set that these entries come from.
+fn source_key(keys: &QueueKeys, moves: &[PlannedMove]) -> String {
+    keys.delayed_set(moves.first().map(|planned| planned.source).unwrap_or_default())
 }
 
 /// The key of the stream that these entries go to.

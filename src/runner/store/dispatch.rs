@@ -1,19 +1,19 @@
 //! Adding tasks to the queue, one or many at once.
 
 use std::iter;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use redis::{Cmd, Value};
 
 use super::connection::BoundedConnection;
 use super::keys::{LOCK_PREFIX, QueueKeys};
 use super::queue::QueueStore;
-use super::reply::{bytes, list, malformed, text, unexpected};
+use super::reply::{bytes, list, malformed, text};
 use super::scripts::{self, Script};
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome, Reply, Request};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, FIELD, PreparedTask, UniqueLock, millis};
+use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, UniqueLock, millis};
 
 /// The functions that every script needs which takes a unique lock.
 pub(super) const LOCK_RULES: &str = include_str!("scripts/lock_rules.lua");
@@ -48,83 +48,52 @@ impl QueueStore {
             };
             return tasks.map(add_one).collect();
         }
-        let (mut tasks, mut results) = (tasks.fuse(), Vec::new());
-        let mut part = Part::next(&mut tasks, keys);
-        while !part.tasks.is_empty() {
-            let mut prepare = || Part::next(&mut tasks, keys);
-            let (replies, next) = match replicas {
-                // While the server adds these tasks, the next ones are prepared.
-                0 => connection.send_and(&part.request, prepare),
-                _ => (connection.send_durably(connection.call_limit(), &part.request, replicas), prepare()),
-            };
-            let added = part.results(task, replies);
-            let failed = added.iter().filter_map(|added| error_of_later(task, added.as_ref().err()?)).next();
-            results.extend(added);
-            if let Some(error) = failed {
-                let later = next.tasks.len() + tasks.count();
-                results.extend(iter::repeat_n(Err(error), later));
-                break;
-            }
-            part = next;
-        }
-        results
+        let commands = tasks.map(|task| {
+            let task = task?;
+            let bytes = task.message.len() + task.headers.as_deref().map_or(0, str::len);
+            Ok((task.command(keys), bytes, task.lock.map(|(lock, _)| lock.name)))
+        });
+        send_in_parts(connection, replicas, task, &keys.stream, commands, |lock, reply| {
+            entry_id(task, reply)?.ok_or_else(|| duplicate(task, &lock.unwrap_or_default()))
+        })
     }
+}
 
-    /// Adds a task that is due after `delay` by the server's clock. The server puts that time between the two halves of
-    /// the entry. Returns the time and the whole entry.
-    pub(crate) fn dispatch_after(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        task: &AnyTask,
-        delay: Duration,
-        (before, after): (&str, &str),
-    ) -> Result<(SystemTime, String), Error> {
-        let keys = &self.keys;
-        let micros = delay.as_micros().to_string();
-        let arguments = [micros.as_str(), before, after, &keys.delayed_channel()];
-        let eval = scripts::DISPATCH_DELAYED.eval_with(&[&keys.delayed], &arguments);
-        let reply = self.send_delayed(connection, replicas, task, &eval)?;
-        let time = match &reply {
-            Value::Array(parts) => match &parts[..] {
-                [seconds, score] => {
-                    text(seconds).zip(text(score).and_then(|score| score.parse::<f64>().ok()))
-                }
-                _ => None,
-            },
-            _ => None,
+/// The command that adds one task, the task's size, and what is needed to read the reply.
+pub(super) type TaskCommand<T> = Result<(Cmd, usize, T), Error>;
+
+/// Sends commands about one key in pipelines, and stops after a failure that would affect the rest.
+pub(super) fn send_in_parts<T, R>(
+    connection: &mut BoundedConnection,
+    replicas: u32,
+    task: &AnyTask,
+    key: &str,
+    commands: impl Iterator<Item = TaskCommand<T>>,
+    read: impl Fn(T, Reply) -> Result<R, Error>,
+) -> Vec<Result<R, Error>> {
+    let (mut commands, mut results) = (commands.fuse(), Vec::new());
+    let mut part = Part::next(&mut commands, key);
+    while !part.tasks.is_empty() {
+        let mut prepare = || Part::next(&mut commands, key);
+        let (replies, next) = match replicas {
+            // While the server adds these tasks, the next ones are prepared.
+            0 => connection.send_and(&part.request, prepare),
+            _ => (connection.send_durably(connection.call_limit(), &part.request, replicas), prepare()),
         };
-        let (seconds, score) = time.ok_or_else(|| Error::call(dispatching(task), unexpected(&reply)))?;
-        let due = UNIX_EPOCH + Duration::from_micros((score * 1e6).round() as u64);
-        Ok((due, format!("{before}{seconds}{after}")))
+        let (first, mut replies) = (results.len(), replies.into_iter());
+        let result = |sent: Result<T, Error>| {
+            read(sent?, replies.next().expect("a reply for each task that was sent"))
+        };
+        results.extend(part.tasks.into_iter().map(result));
+        if let Some(error) =
+            results[first..].iter().find_map(|added| error_of_later(task, added.as_ref().err()?))
+        {
+            results.extend(iter::repeat_n(error, next.tasks.len() + commands.count()).map(Err));
+            break;
+        }
+        part = next;
     }
-
-    /// Adds a task that is due at a Unix time in microseconds.
-    pub(crate) fn dispatch_at(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        task: &AnyTask,
-        micros: u64,
-        entry: &str,
-    ) -> Result<(), Error> {
-        let score = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
-        let arguments = [score.as_str(), entry, &self.keys.delayed_channel()];
-        let eval = scripts::DISPATCH_AT.eval_with(&[&self.keys.delayed], &arguments);
-        self.send_delayed(connection, replicas, task, &eval).map(drop)
-    }
-
-    fn send_delayed(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        task: &AnyTask,
-        command: &Cmd,
-    ) -> Result<Value, Error> {
-        let request = Request::one(&self.keys.delayed, command);
-        let mut replies = connection.send_durably(connection.call_limit(), &request, replicas);
-        replies.swap_remove(0).map_err(|error| Error::call(dispatching(task), error))
-    }
+    results
 }
 
 /// The error for the tasks after one that failed, if its error says something about them.
@@ -139,35 +108,25 @@ fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
 }
 
 /// Tasks that are sent together.
-struct Part {
+struct Part<T> {
     request: Request,
-    /// For each task the name of its lock, or why it is not sent.
-    tasks: Vec<Result<Option<String>, Error>>,
+    /// An error stands for a task that is not sent.
+    tasks: Vec<Result<T, Error>>,
 }
 
-impl Part {
+impl<T> Part<T> {
     /// Takes as many tasks as fit.
-    fn next(tasks: &mut impl Iterator<Item = Result<PreparedTask, Error>>, keys: &QueueKeys) -> Self {
-        let (mut part, mut bytes) = (Self { request: Request::about(&keys.stream), tasks: Vec::new() }, 0);
+    fn next(commands: &mut impl Iterator<Item = TaskCommand<T>>, key: &str) -> Self {
+        let (mut part, mut bytes) = (Self { request: Request::about(key), tasks: Vec::new() }, 0);
         while part.tasks.len() < MAX_TASKS_IN_PART && bytes < MAX_BYTES_IN_PART {
-            let Some(task) = tasks.next() else { break };
-            part.tasks.push(task.map(|task| {
-                bytes += task.message.len();
-                part.request.add(&task.command(keys));
-                task.lock.map(|(lock, _)| lock.name)
+            let Some(command) = commands.next() else { break };
+            part.tasks.push(command.map(|(command, size, task)| {
+                bytes += size;
+                part.request.add(&command);
+                task
             }));
         }
         part
-    }
-
-    /// Each task's id, or why it was not added.
-    fn results(self, task: &AnyTask, replies: Vec<Reply>) -> Vec<Result<String, Error>> {
-        let mut replies = replies.into_iter();
-        let result = |lock: Result<Option<String>, Error>| {
-            let (lock, reply) = (lock?, replies.next().expect("a reply for each task that was sent"));
-            entry_id(task, reply)?.ok_or_else(|| duplicate(task, &lock.unwrap_or_default()))
-        };
-        self.tasks.into_iter().map(result).collect()
     }
 }
 
@@ -207,7 +166,7 @@ fn add_unique_on_cluster(
             return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
         }
     };
-    let add = Request::one(&keys.stream, &xadd(&keys.stream, &message));
+    let add = Request::one(&keys.stream, &prepared.xadd(&keys.stream, &message));
     let added = connection.send_durably(quarters(3), &add, replicas).swap_remove(0);
     if added.as_ref().is_err_and(|error| !is_unknown(error)) {
         // If this fails, the lock expires.
@@ -266,19 +225,24 @@ impl PreparedTask {
     fn command(&self, keys: &QueueKeys) -> Cmd {
         let stream = &keys.stream;
         match &self.lock {
-            None => xadd(stream, &self.message),
+            None => self.xadd(stream, &self.message),
             Some((lock, lasts)) => {
                 let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
                 let millis = millis(*lasts).to_string();
-                DISPATCH_UNIQUE.eval_with(&[&shared, &scoped, stream], &[&lock.value, &millis, &self.message])
+                let mut eval = DISPATCH_UNIQUE.eval(&[&shared, &scoped, stream]);
+                eval.arg(&lock.value).arg(millis).arg(&self.message).arg(self.headers_field()).take()
             }
         }
     }
-}
 
-fn xadd(stream: &str, message: &str) -> Cmd {
-    let mut command = Cmd::with_capacity(5, stream.len() + message.len() + 16);
-    command.arg("XADD").arg(stream).arg("*").arg(FIELD).arg(message).take()
+    fn xadd(&self, stream: &str, message: &str) -> Cmd {
+        let mut command = Cmd::with_capacity(5, stream.len() + message.len() + 16);
+        command.arg("XADD").arg(stream).arg("*").arg(FIELD).arg(message).arg(self.headers_field()).take()
+    }
+
+    fn headers_field(&self) -> Option<(&str, &str)> {
+        Some((Entry::HEADERS_FIELD, self.headers.as_deref()?))
+    }
 }
 
 /// The id in the reply to a command that adds a task. `None` if another task holds the lock.
@@ -301,6 +265,6 @@ pub(crate) fn duplicate(task: &AnyTask, lock: &str) -> Error {
 }
 
 /// What was being done, for errors.
-fn dispatching(task: &AnyTask) -> String {
+pub(super) fn dispatching(task: &AnyTask) -> String {
     format!("dispatch task {:?}", task.name())
 }

@@ -30,7 +30,7 @@ impl From<Error> for ChoreError {
 
 /// The leader's operations on a queue, for one term.
 pub(crate) struct FencedStore<'a> {
-    pub(super) store: &'a QueueStore,
+    pub(crate) store: &'a QueueStore,
     leadership: &'a Leadership,
     group: &'a Group,
     pub(super) id: &'a InstanceId,
@@ -58,6 +58,11 @@ impl<'a> FencedStore<'a> {
             refused_until: Cell::default(),
             read_records_at: Cell::new(Instant::now()),
         }
+    }
+
+    /// The same term, for another queue of the group.
+    pub(crate) fn for_queue<'b>(&'b self, store: &'b QueueStore) -> FencedStore<'b> {
+        FencedStore::new(store, self.leadership, self.group, self.id)
     }
 
     pub(super) fn keys(&self) -> &'a QueueKeys {

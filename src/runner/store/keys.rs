@@ -9,6 +9,16 @@ use crate::runner::error::Error;
 /// What the key of a unique lock has in front of its name.
 pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";
 
+/// The two sorted sets in which a queue's delayed tasks can wait.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DelayedSet {
+    /// The group's set, which Go and older releases use, too.
+    #[default]
+    Shared,
+    /// The queue's set, which they do not know.
+    Own,
+}
+
 /// The names that belong to one consumer group and its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueueKeys {
@@ -18,7 +28,7 @@ pub(crate) struct QueueKeys {
     pub(crate) stream: String,
     /// The stream of the dead letters, which all groups of the queue share.
     pub(crate) dead_letters: String,
-    /// The sorted set of delayed tasks, by Unix seconds.
+    /// The group's shared sorted set of delayed tasks, by Unix seconds.
     pub(super) delayed: String,
     /// The hash of the timings since the leader last collected them.
     pub(crate) metrics: String,
@@ -92,6 +102,23 @@ impl QueueKeys {
         self.beside_stream("cancelled")
     }
 
+    /// This queue's sorted set of delayed tasks, by Unix seconds. It is in the stream's slot.
+    pub(super) fn own_delayed(&self) -> String {
+        self.beside_stream("delayed")
+    }
+
+    pub(super) fn delayed_set(&self, set: DelayedSet) -> String {
+        match set {
+            DelayedSet::Shared => self.delayed.clone(),
+            DelayedSet::Own => self.own_delayed(),
+        }
+    }
+
+    /// The hash of the group's queues.
+    pub(super) fn registry(&self) -> String {
+        format!("taskrunner:{}:queues", self.group)
+    }
+
     /// The key that exists while the queue is paused. It is in the stream's slot.
     pub(super) fn paused(&self) -> String {
         self.beside_stream("paused")
@@ -159,8 +186,16 @@ impl QueueKeys {
     }
 
     /// The channel that announces new delayed tasks. The message is the time at which the task is due.
-    pub(super) fn delayed_channel(&self) -> String {
-        format!("{}:wake", self.delayed)
+    pub(super) fn delayed_channel(&self, set: DelayedSet) -> String {
+        match set {
+            DelayedSet::Shared => format!("{}:wake", self.delayed),
+            DelayedSet::Own => format!("taskrunner:{}:delayed:wake", self.group),
+        }
+    }
+
+    /// The channel that announces new queues.
+    pub(super) fn registry_channel(&self) -> String {
+        format!("{}:wake", self.registry())
     }
 
     /// The channel that announces cancelled tasks. The message is the task's id.

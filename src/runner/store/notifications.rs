@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::connection::USAGE;
+use super::keys::DelayedSet;
 use super::queue::QueueStore;
 use crate::redis::{CallError, PubSubEvent, Subscription};
 use crate::runner::error::Error;
@@ -11,7 +12,11 @@ use crate::runner::threads::StopSignal;
 /// What a notification announces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Topic {
+    /// To the shared set.
     DelayedAdded,
+    /// To the set of any queue.
+    OwnDelayedAdded,
+    QueuesChanged,
     /// A failed task is due soon.
     RetryAdded,
     SchedulesChanged,
@@ -23,8 +28,10 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::DelayedAdded,
+        Self::OwnDelayedAdded,
+        Self::QueuesChanged,
         Self::RetryAdded,
         Self::SchedulesChanged,
         Self::CapacityChanged,
@@ -58,7 +65,9 @@ impl QueueStore {
         let subscription =
             subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
         let channels = Topic::ALL.map(|topic| match topic {
-            Topic::DelayedAdded => self.keys.delayed_channel(),
+            Topic::DelayedAdded => self.keys.delayed_channel(DelayedSet::Shared),
+            Topic::OwnDelayedAdded => self.keys.delayed_channel(DelayedSet::Own),
+            Topic::QueuesChanged => self.keys.registry_channel(),
             Topic::RetryAdded => self.keys.retries_channel(),
             Topic::SchedulesChanged => self.keys.schedules_channel(),
             Topic::CapacityChanged => self.keys.capacity_channel(),

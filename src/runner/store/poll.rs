@@ -12,6 +12,7 @@ use super::connection::BoundedConnection;
 use super::keys::replication;
 use super::notifications::Topic;
 use super::queue::QueueStore;
+use super::registry::REGISTER_QUEUES;
 use super::reply::{int, list, malformed, text, texts};
 use super::scripts::{self, Script};
 use super::stats::INSTANCE_LASTS;
@@ -29,6 +30,7 @@ const POLL: Script = Script(&[
     "\nend local function other_groups(KEYS, ARGV)\n",
     OTHER_GROUPS.0[0],
     "end\n",
+    REGISTER_QUEUES,
     include_str!("scripts/poll.lua"),
 ]);
 
@@ -49,6 +51,8 @@ pub(crate) struct PollRequest<'a> {
     pub(crate) host: &'a str,
     pub(crate) workers: u32,
     pub(crate) served: &'a [&'a QueueStore],
+    /// See [`QueueStore::registration`].
+    pub(crate) queues: &'a str,
     pub(crate) is_leader: bool,
     /// Whether to check the schedules, which takes longer than the rest.
     pub(crate) with_schedules: bool,
@@ -84,10 +88,12 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &PollRequest<'_>,
     ) -> Result<PollReply, Error> {
-        let (keys, &PollRequest { id, host, workers, served, is_leader, with_schedules }) =
+        let (keys, &PollRequest { id, host, workers, served, queues, is_leader, with_schedules }) =
             (&self.keys, request);
         if keys.is_cluster {
             self.record_instance(connection, id, host, workers, served)?;
+            // The leader reports what is wrong with the registry.
+            self.register_runner(connection, queues).ok();
             // The fetchers report what is wrong with the stream's node.
             let groups = served.iter().map_while(|Self { keys, .. }| {
                 connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
@@ -98,30 +104,46 @@ impl QueueStore {
         let of_served = Vec::from_iter(
             served.iter().flat_map(|Self { keys, .. }| [keys.stream.clone(), keys.retries(), keys.paused()]),
         );
-        let all = [&keys.instances, &go_record, &retries, &keys.delayed, &keys.capacity, &schedules];
+        let (own_delayed, registry) = (keys.own_delayed(), keys.registry());
+        let all = [
+            &keys.instances,
+            &go_record,
+            &retries,
+            &keys.delayed,
+            &keys.capacity,
+            &schedules,
+            &own_delayed,
+            &registry,
+        ];
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
         eval.arg(id).arg(self.recorded_names(host, served)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
-        eval.arg(millis(ORIGIN.elapsed()));
+        eval.arg(millis(ORIGIN.elapsed())).arg(queues).arg(keys.registry_channel());
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
         if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
             self.record_instance(connection, id, host, workers, served)?;
+            self.register_runner(connection, queues)?;
         }
         reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
     }
 }
 
 fn parse(reply: Value) -> Option<PollReply> {
-    let [pending, retries, delayed, capacity, schedules, paused, groups] =
-        <[Value; 7]>::try_from(list(reply)?).ok()?;
-    let due =
-        [(Topic::EntriesReturned, pending), (Topic::RetryAdded, retries), (Topic::DelayedAdded, delayed)];
+    let [pending, retries, delayed, capacity, schedules, paused, groups, own_delayed, queues] =
+        <[Value; 9]>::try_from(list(reply)?).ok()?;
+    let due = [
+        (Topic::EntriesReturned, pending),
+        (Topic::RetryAdded, retries),
+        (Topic::DelayedAdded, delayed),
+        (Topic::OwnDelayedAdded, own_delayed),
+    ];
     let versions = [
         (Topic::CapacityChanged, capacity),
         (Topic::SchedulesChanged, schedules),
         (Topic::PauseChanged, paused),
+        (Topic::QueuesChanged, queues),
     ];
     Some(PollReply {
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),

@@ -19,7 +19,6 @@ macro_rules! script {
 
 // Clients
 pub(crate) const DISPATCH_DELAYED: Script = script!("dispatch_delayed");
-pub(crate) const DISPATCH_AT: Script = script!("dispatch_at");
 pub(crate) const LIST_DELAYED: Script = script!("list_delayed");
 pub(crate) const LIST_FAILING: Script = script!("list_failing");
 pub(crate) const RETRY_NOW: Script = script!("retry_now");

@@ -41,9 +41,11 @@ impl PollState {
         }
         let with_schedules = is_leader && self.schedules_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
         let (id, host, workers) = (&*instance.id, &*instance.host, instance.pool.target());
+        let queues =
+            &store.registration(&instance.settings, instance.schedules.iter().map(|(queue, _)| &*queue.name));
         let reply = store.poll(
             connection,
-            &PollRequest { id, host, workers, served: &instance.stores(), is_leader, with_schedules },
+            &PollRequest { id, host, workers, served: &instance.stores(), queues, is_leader, with_schedules },
         );
         // If the poll fails, each chore has to check for itself.
         let reply = reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)))?;

@@ -153,8 +153,13 @@ fn two_schedulers_of_one_term_move_each_entry_once() {
     let mut leader = Leader::new(&server).holds(&server);
     add(&server, "1", &member(1, "plain", "1"));
     let moved = leader.with(|term, connection| {
-        let both =
-            [(); 2].map(|()| term.chores.store.read_due(connection, 0, 1 << 20).expect("an answer").entries);
+        let both = [(); 2].map(|()| {
+            term.chores
+                .store
+                .read_due(connection, (DelayedSet::Shared, 0), 1 << 20)
+                .expect("an answer")
+                .entries
+        });
         both.map(|entries| {
             let moves: Vec<_> = entries.into_iter().map(|due| plan(term.chores, due)).collect();
             term.fenced.move_entries(connection, &moves).expect("it leads").results
@@ -191,7 +196,7 @@ fn what_is_due_to_the_microsecond_is_moved_in_order_and_the_rest_is_waited_for()
     leader.run().expect("an answer");
     assert_eq!(payloads(&server), ["1", "2"]);
     let due = leader
-        .with(|term, connection| term.chores.store.read_due(connection, 0, 1 << 20))
+        .with(|term, connection| term.chores.store.read_due(connection, (DelayedSet::Shared, 0), 1 << 20))
         .expect("an answer");
     assert!(due.entries.is_empty());
     let next = due.next.expect("there is one");

@@ -60,7 +60,7 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let mut add = |number: u32| {
         leader.with_term(true, |term, connection| {
             let mut add = term.fenced.eval(ADD_TASKS, &[STREAM]);
-            add.arg(number).arg("");
+            add.arg(number).arg("").arg("");
             answered(term.fenced.send(connection, STREAM, &add, || "add".to_owned())).expect("an answer")
         })
     };

@@ -1,11 +1,12 @@
 -- Renews an instance's records, and checks which chores have work. A key that cannot be read counts as work, so that its
 -- chore reports the error.
--- KEYS: instances, the record for Go, retries, delayed tasks, capacity, schedules; then the stream, the retries and the
--- pause key of each queue that is served.
+-- KEYS: instances, the record for Go, retries, shared delayed tasks, capacity, schedules, own delayed tasks, registry;
+-- then the stream, the retries and the pause key of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
--- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms.
+-- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms, the queues to register,
+-- the channel that announces new ones.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
--- the schedules and the pauses; and each stream's other groups.
+-- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; a digest of the queues.
 record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
 record({KEYS[1]}, {ARGV[1], ARGV[2], ARGV[3], ARGV[4], '0'})
 local time, ahead = redis.call('TIME'), tonumber(ARGV[6])
@@ -33,11 +34,17 @@ if ARGV[7] == '1' then
   schedules = digest(all)
 end
 local may_reclaim, paused, groups = false, {}, {}
-for i = 7, #KEYS, 3 do
+for i = 9, #KEYS, 3 do
   may_reclaim = may_reclaim or any(redis.pcall('XPENDING', KEYS[i], ARGV[5], '-', '+', 1)) or any_due(KEYS[i + 1], now)
   paused[#paused + 1] = redis.pcall('GET', KEYS[i + 2])
   groups[#groups + 1] = other_groups({KEYS[i]}, {ARGV[5]})
 end
+-- The leader reports a registry that cannot be read.
+local names = {}
+pcall(function()
+  local all = register_queues(KEYS[8], ARGV[9], ARGV[10])[2]
+  for i = 1, #all, 2 do names[#names + 1] = all[i] end
+end)
 return {
   may_reclaim,
   ahead > 0 and any_due(KEYS[3], now + ahead),
@@ -46,4 +53,6 @@ return {
   schedules,
   digest(paused),
   groups,
+  ahead > 0 and any_due(KEYS[7], (now + ahead) / 1000),
+  digest(names),
 }

@@ -1,8 +1,8 @@
 -- Moves delayed tasks that are still there to a stream.
 -- KEYS[3..]: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), then both keys of
 -- the lock of each unique task.
--- ARGV[3..], six for each task: 'plain', 'unique' or 'dead'; the entry; its message, or what is wrong with it; the field
--- `retry`, which has its id; the value of its lock, and for how many ms it lasts.
+-- ARGV[3..], seven for each task: 'plain', 'unique' or 'dead'; the entry; its message, or what is wrong with it; the field
+-- `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
 -- Returns for each task 'moved'; 'held' if another task holds the lock, in which case the entry is dropped; 'gone' if
 -- it was cancelled or moved before; or the error with which the server refuses it, in which case it stays.
 if not leads() then return redis.status_reply('NOTLEADER') end
@@ -19,13 +19,13 @@ local none = ''
 while redis.call('ZSCORE', KEYS[3], none) do none = none .. '-' end
 redis.call('ZREM', KEYS[3], none)
 
-local function add(kind, member, message, retry)
+local function add(kind, member, message, retry, headers)
   if kind == 'dead' then return redis.pcall('XADD', KEYS[4], '*', 'delayed', member, 'format', 2, 'error', message) end
-  return append_task(KEYS[4], {'payload', message}, retry)
+  return append_task(KEYS[4], headers == '' and {'payload', message} or {'payload', message, 'headers', headers}, retry)
 end
 
 local outcomes, next_lock = {}, 5
-for i = 3, #ARGV, 6 do
+for i = 3, #ARGV, 7 do
   local kind, member, message, lock, is_own = ARGV[i], ARGV[i + 1], ARGV[i + 2], nil, false
   if kind == 'unique' then
     lock, is_own = choose_lock(KEYS[next_lock], KEYS[next_lock + 1], ARGV[i + 4])
@@ -39,7 +39,7 @@ for i = 3, #ARGV, 6 do
     else
       -- Sets nothing, since there is no such lock. It only shows whether the server would refuse it.
       local added = lock and redis.pcall('SET', lock, ARGV[i + 4], 'XX', 'PX', ARGV[i + 5])
-      if type(added) ~= 'table' then added = add(kind, member, message, ARGV[i + 3]) end
+      if type(added) ~= 'table' then added = add(kind, member, message, ARGV[i + 3], ARGV[i + 6]) end
       if type(added) == 'table' then
         outcome = added
       else

@@ -1,0 +1,170 @@
+//! The options of one dispatch: its queue, its time and its headers.
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
+
+use super::receipt::Dispatched;
+use super::send::{DispatchOptions, Dispatcher, due_at, fail_all};
+use crate::runner::client::handle::Client;
+use crate::runner::error::Error;
+use crate::runner::model::{AnyTask, Task};
+use crate::runner::store::DueTime;
+
+/// A dispatch with options, from [`Task::prepare`] or [`Client::prepare`]. It can send any number of tasks.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::runner::{Task, TestClient};
+///
+/// let (mail, client) = (Task::<String>::new("mail"), TestClient::new());
+/// let sent = mail.prepare(&client).queue("urgent").delay(Duration::from_secs(60)).header("tenant", "7").send("ada")?;
+/// client.for_queue(sent.queue())?.cancel(sent.id())?;
+/// # Ok::<(), taskrunner::runner::Error>(())
+/// ```
+#[must_use = "nothing is dispatched before send()"]
+pub struct Dispatch<'a, T> {
+    client: &'a Client,
+    task: Result<AnyTask, Error>,
+    options: DispatchOptions,
+    due: Option<DueTime>,
+    kind: PhantomData<fn() -> T>,
+}
+
+impl<P> Task<P> {
+    /// Begins a dispatch with options. The client need not declare the task.
+    pub fn prepare<'a>(&self, client: &'a Client) -> Dispatch<'a, Self> {
+        Dispatch::new(client, Ok(self.as_ref().clone()))
+    }
+}
+
+impl Client {
+    /// Begins a dispatch with options, of a task that was [declared](crate::runner::ClientBuilder::task).
+    pub fn prepare(&self, task: &str) -> Dispatch<'_, AnyTask> {
+        Dispatch::new(self, self.task(task))
+    }
+}
+
+impl<'a, T> Dispatch<'a, T> {
+    /// The [name](crate::runner::Queue::named) of the queue.
+    ///
+    /// Defaults to [the task's queue](Task::queue), or else the client's.
+    pub fn queue(mut self, name: impl Into<String>) -> Self {
+        self.options.queue = Some(name.into());
+        self
+    }
+
+    /// Delays each task, like [`Client::dispatch_after`]. Replaces an earlier delay or time.
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.due = Some(DueTime::After(delay));
+        self
+    }
+
+    /// Delays each task until this time, like [`Client::dispatch_at`]. Replaces an earlier delay or time.
+    pub fn at(mut self, time: SystemTime) -> Self {
+        self.due = Some(due_at(time));
+        self
+    }
+
+    /// Sets a header, which the task keeps through delays, retries and requeues. Names are case-sensitive and must not
+    /// be empty. A task can have 32 headers, with 8 KiB of names and values together.
+    pub fn header(self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.headers([(name, value)])
+    }
+
+    /// Sets several headers, like [`header`](Self::header).
+    pub fn headers(
+        mut self,
+        headers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        self.options.headers.extend(headers.into_iter().map(|(name, value)| (name.into(), value.into())));
+        self
+    }
+
+    fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
+        Self { client, task, options: DispatchOptions::default(), due: None, kind: PhantomData }
+    }
+
+    fn send_all<B: Serialize + ?Sized>(
+        &self,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+    ) -> Vec<Result<Dispatched, Error>> {
+        let task = self.task.as_ref().map_err(Error::clone);
+        match (task.and_then(|task| Dispatcher::new(self.client, task, &self.options)), self.due) {
+            (Err(error), _) => fail_all(payloads, &error),
+            (Ok(dispatcher), Some(due)) => {
+                dispatcher.later(due, payloads).into_iter().map(|task| task.map(Dispatched::later)).collect()
+            }
+            (Ok(dispatcher), None) => dispatcher
+                .now(payloads)
+                .into_iter()
+                .map(|id| Ok(Dispatched::now(dispatcher.queue(), id?)))
+                .collect(),
+        }
+    }
+}
+
+impl<P> Dispatch<'_, Task<P>> {
+    /// Dispatches one task.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Task::dispatch`] or [`Task::dispatch_after`]; [`Payload`](crate::runner::ErrorKind::Payload) for
+    /// invalid headers, and [`Permanent`](crate::runner::ErrorKind::Permanent) for an invalid queue name.
+    pub fn send<B>(&self, payload: &B) -> Result<Dispatched, Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        self.send_all::<B>([payload]).swap_remove(0)
+    }
+
+    /// Dispatches a task for each payload in bulk, like [`Task::dispatch_many`].
+    #[must_use = "it says which tasks were not dispatched"]
+    pub fn send_many(
+        &self,
+        payloads: impl IntoIterator<Item = impl Borrow<P>>,
+    ) -> Vec<Result<Dispatched, Error>>
+    where
+        P: Serialize,
+    {
+        self.send_all::<P>(payloads)
+    }
+}
+
+impl Dispatch<'_, AnyTask> {
+    /// Dispatches one task.
+    ///
+    /// # Errors
+    ///
+    /// The same as for a typed task, and [`UnknownTask`](crate::runner::ErrorKind::UnknownTask) if it was not declared.
+    pub fn send<B: Serialize + ?Sized>(&self, payload: &B) -> Result<Dispatched, Error> {
+        self.send_all::<B>([payload]).swap_remove(0)
+    }
+
+    /// Dispatches a task for each payload in bulk, like [`Client::dispatch_many`].
+    #[must_use = "it says which tasks were not dispatched"]
+    pub fn send_many<B: Serialize>(
+        &self,
+        payloads: impl IntoIterator<Item = B>,
+    ) -> Vec<Result<Dispatched, Error>> {
+        self.send_all::<B>(payloads)
+    }
+}
+
+impl<T> fmt::Debug for Dispatch<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dispatch")
+            .field("task", &self.task.as_ref().map(AnyTask::name))
+            .field("queue", &self.options.queue)
+            .field("due", &self.due)
+            // A value can be a credential.
+            .field("headers", &self.options.headers.keys())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,91 @@
+//! What a dispatch returns.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+#[cfg(doc)]
+use crate::runner::Client;
+
+/// A task that was dispatched. Its queue and its id together identify it for life.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dispatched {
+    queue: Arc<str>,
+    id: String,
+    delayed: Option<DelayedTask>,
+}
+
+impl Dispatched {
+    /// Its id. A task in another queue can have the same one.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The name of its queue, for [`Client::for_queue`].
+    #[must_use]
+    pub fn queue(&self) -> &str {
+        &self.queue
+    }
+
+    /// Its due time and entry, if it was delayed.
+    #[must_use]
+    pub fn delayed(&self) -> Option<&DelayedTask> {
+        self.delayed.as_ref()
+    }
+
+    pub(super) fn now(queue: &Arc<str>, id: String) -> Self {
+        Self { queue: Arc::clone(queue), id, delayed: None }
+    }
+
+    pub(super) fn later(task: DelayedTask) -> Self {
+        Self { queue: Arc::clone(&task.queue), id: task.id.clone(), delayed: Some(task) }
+    }
+}
+
+/// A delayed task that was dispatched.
+#[derive(Clone, PartialEq, Eq)]
+pub struct DelayedTask {
+    queue: Arc<str>,
+    id: String,
+    due: SystemTime,
+    entry: String,
+}
+
+impl DelayedTask {
+    /// Its id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// When it is due, by the server's clock, to the microsecond.
+    #[must_use]
+    pub fn due(&self) -> SystemTime {
+        self.due
+    }
+
+    /// Its whole entry, as JSON. A program can store it and cancel the task later with [`Client::cancel_entry`].
+    #[must_use]
+    pub fn entry(&self) -> &str {
+        &self.entry
+    }
+
+    /// The name of its queue, for [`Client::for_queue`].
+    #[must_use]
+    pub fn queue(&self) -> &str {
+        &self.queue
+    }
+
+    pub(super) fn new(queue: &Arc<str>, due_micros: u64, entry: String) -> Self {
+        let id = entry[r#"{"id":""#.len()..][..uuid::fmt::Hyphenated::LENGTH].to_owned();
+        Self { queue: Arc::clone(queue), id, due: UNIX_EPOCH + Duration::from_micros(due_micros), entry }
+    }
+}
+
+impl fmt::Debug for DelayedTask {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The rest of the entry is the user's payload.
+        f.debug_struct("DelayedTask").field("id", &self.id).field("due", &self.due).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,167 @@
+//! The path that every dispatch takes: it checks the options, picks the queue, and sends the tasks.
+
+use std::borrow::{Borrow, Cow};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::Serialize;
+
+use super::receipt::DelayedTask;
+use crate::clock::Instant;
+use crate::runner::client::handle::{Backend, Client};
+use crate::runner::client::prepare::{Preparer, encode_headers};
+use crate::runner::client::test_queue::TestQueue;
+use crate::runner::error::Error;
+use crate::runner::model::{AnyTask, PreparedTask};
+use crate::runner::store::{DelayedDraft, DelayedSet, DueTime};
+
+/// The longest delay. Up to this time a score, and an integer in Lua, are exact to the microsecond.
+const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
+
+#[derive(Default)]
+pub(super) struct DispatchOptions {
+    pub(super) queue: Option<String>,
+    pub(super) headers: BTreeMap<String, String>,
+}
+
+/// Dispatches tasks of one name to one queue.
+pub(super) struct Dispatcher<'a> {
+    /// The client of that queue.
+    client: Cow<'a, Client>,
+    task: &'a AnyTask,
+    headers: Option<Arc<str>>,
+}
+
+impl<'a> Dispatcher<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        task: &'a AnyTask,
+        options: &DispatchOptions,
+    ) -> Result<Self, Error> {
+        task.check()?;
+        let client = match options.queue.as_deref().or(task.queue()) {
+            Some(name) => Cow::Owned(client.for_queue(name)?),
+            None => Cow::Borrowed(client),
+        };
+        Ok(Self { client, task, headers: encode_headers(task, &options.headers)? })
+    }
+
+    pub(super) fn queue(&self) -> &Arc<str> {
+        self.client.shared_queue_name()
+    }
+
+    /// Adds tasks to the stream, and returns their ids.
+    pub(super) fn now<B: Serialize + ?Sized>(
+        &self,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+    ) -> Vec<Result<String, Error>> {
+        let preparer = self.preparer();
+        self.client.add_all(self.task, payloads.into_iter().map(|payload| preparer.prepare(payload.borrow())))
+    }
+
+    /// Adds delayed tasks.
+    pub(super) fn later<B: Serialize + ?Sized>(
+        &self,
+        due: DueTime,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+    ) -> Vec<Result<DelayedTask, Error>> {
+        let (client, preparer, mut payloads) = (&*self.client, self.preparer(), payloads.into_iter());
+        if let Err(error) = check(due) {
+            return fail_all(payloads, &error);
+        }
+        if let Backend::Test(queue) = client.backend() {
+            let drafts = payloads.map(|payload| preparer.draft(payload.borrow(), false));
+            return drafts.map(|draft| Ok(self.add_for_test(queue, due, &draft?))).collect();
+        }
+        let added = client.with_store(|store, connection| {
+            let limit = connection.call_limit();
+            // A single dispatch shares its call limit with the registration.
+            let is_single = payloads.size_hint().1 == Some(1);
+            let (began, registry) = (Instant::now(), client.registry(store, connection, limit));
+            let left = limit.saturating_sub(began.elapsed());
+            // In a group with several queues, the leader may not know the task.
+            let with_lock = registry.as_ref().is_ok_and(|it| it.names().any(|name| name != &*store.name))
+                || !client.is_main_queue();
+            let mut drafts =
+                payloads.by_ref().map(|payload| preparer.draft(payload.borrow(), with_lock)).peekable();
+            let set = match (registry, &self.headers) {
+                (Ok(registry), None) => store.set_for_plain_tasks(&registry, client.is_main_queue()),
+                (Ok(_), Some(_)) => DelayedSet::Own,
+                (Err(error), _) => {
+                    let error = error.and(&format!(", so task {:?} was not dispatched", self.task.name()));
+                    return Ok(drafts.map(|draft| draft.and(Err(error.clone()))).collect());
+                }
+            };
+            if is_single && drafts.peek().is_some() {
+                connection.set_deadline(Instant::now() + left);
+            }
+            Ok(store.dispatch_delayed(connection, client.replicas(), self.task, (set, due), drafts))
+        });
+        let added = added.unwrap_or_else(|error| fail_all(payloads, &error)).into_iter();
+        added
+            .map(|added| added.map(|(micros, entry)| DelayedTask::new(self.queue(), micros, entry)))
+            .collect()
+    }
+
+    fn add_for_test(&self, queue: &TestQueue, due: DueTime, draft: &DelayedDraft) -> DelayedTask {
+        let time = match due {
+            DueTime::At(time) => time,
+            DueTime::After(delay) => UNIX_EPOCH.elapsed().unwrap_or_default() + delay,
+        };
+        let micros = u64::try_from(time.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
+        let delayed = DelayedTask::new(self.queue(), micros, draft.entry(micros));
+        queue.add_delayed(delayed.entry(), delayed.due());
+        if let DueTime::After(delay) = due {
+            queue.set_delay(delayed.id(), delay);
+        }
+        delayed
+    }
+
+    fn preparer(&self) -> Preparer<'_> {
+        Preparer::new(&self.client, self.task, self.headers.clone())
+    }
+}
+
+impl Client {
+    /// Adds tasks to this client's queue, and returns for each its id or why it was not added.
+    pub(in crate::runner::client) fn add_all(
+        &self,
+        task: &AnyTask,
+        mut tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
+    ) -> Vec<Result<String, Error>> {
+        if let Backend::Test(queue) = self.backend() {
+            return tasks.map(|prepared| queue.add(task, &prepared?)).collect();
+        }
+        let added = self.with_store(|store, connection| {
+            let began = Instant::now();
+            let added = store.dispatch(connection, self.replicas(), task, tasks.by_ref());
+            if added.iter().any(Result::is_ok) {
+                let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
+                // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.
+                self.registry(store, connection, connection.call_limit().saturating_sub(spent)).ok();
+            }
+            Ok(added)
+        });
+        added.unwrap_or_else(|error| fail_all(tasks, &error))
+    }
+}
+
+/// A time before 1970 is simply in the past.
+pub(super) fn due_at(time: SystemTime) -> DueTime {
+    DueTime::At(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(super) fn fail_all<T>(payloads: impl IntoIterator, error: &Error) -> Vec<Result<T, Error>> {
+    payloads.into_iter().map(|_| Err(error.clone())).collect()
+}
+
+fn check(due: DueTime) -> Result<(), Error> {
+    Err(Error::options(match due {
+        DueTime::At(time) | DueTime::After(time) if time <= MAX_DELAY => return Ok(()),
+        DueTime::At(time) => {
+            format!("the time is {time:?} after 1970; it must not be more than {MAX_DELAY:?}")
+        }
+        DueTime::After(delay) => format!("the delay ({delay:?}) must not be longer than {MAX_DELAY:?}"),
+    }))
+}

@@ -1,0 +1,248 @@
+//! The chores of each queue. Every queue but the leader's main one has a thread for them, so that a cluster node that
+//! hangs holds up only its own queues. The threads share the runner's connections.
+
+use std::collections::HashSet;
+use std::thread::{self, Scope};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+
+use super::delayed::{DelayedScheduler, PAUSE_FACTOR};
+use super::periodic::PeriodicScheduler;
+use super::pruner::Pruner;
+use super::term::{Chores, LeaderTerm};
+use crate::clock::Instant;
+use crate::election::Leadership;
+use crate::panics::caught;
+use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::Retention;
+use crate::runner::settings::Queue;
+use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
+use crate::runner::shared::timings::RunTimes;
+use crate::runner::store::{BoundedConnection, ChoreError, DelayedSet, QueueStore, Topic};
+
+/// How often consumers that are gone are deleted, and unused queues forgotten.
+const CLEAN_UP_EVERY: Duration = Duration::from_secs(60);
+/// How long a consumer without pending entries has to be idle before it is deleted.
+const CONSUMER_IDLE: Duration = Duration::from_secs(10 * 60);
+/// How often the registry is read, in case a notification was lost.
+const READ_REGISTRY_EVERY: Duration = Duration::from_secs(5);
+/// How long an empty queue stays in the registry after its last use.
+const FORGET_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a queue is watched after the registry has lost it: longer than a client believes it to be registered.
+const WATCH_LOST_FOR: Duration = Duration::from_secs(15);
+const WATCH_LOST_EVERY: Duration = Duration::from_secs(1);
+/// Beyond this many threads, a queue gets one only once a runner serves it. Until then its tasks could not run anyway.
+const MAX_THREADS: usize = 100;
+
+/// What the chores of one queue remember during a term.
+pub(super) struct QueueChores<'a> {
+    pub(super) term: &'a LeaderTerm<'a>,
+    pub(super) connection: &'a mut BoundedConnection,
+    /// The time spent moving delayed tasks.
+    pub(super) schedule_times: &'a RunTimes,
+    pub(super) pruner: Pruner,
+    delayed: DelayedScheduler,
+    periodic: PeriodicScheduler,
+    /// Since when the registry has lacked this queue.
+    lost_at: Option<Instant>,
+    is_forgotten: bool,
+}
+
+impl AsMut<Self> for QueueChores<'_> {
+    fn as_mut(&mut self) -> &mut Self {
+        self
+    }
+}
+
+impl<'a> QueueChores<'a> {
+    pub(super) fn new(
+        term: &'a LeaderTerm<'a>,
+        connection: &'a mut BoundedConnection,
+        schedule_times: &'a RunTimes,
+    ) -> Self {
+        Self {
+            term,
+            connection,
+            schedule_times,
+            pruner: Pruner::new(term.chores.settings.retention),
+            delayed: DelayedScheduler::of(DelayedSet::Own),
+            periodic: PeriodicScheduler::default(),
+            lost_at: None,
+            is_forgotten: false,
+        }
+    }
+
+    /// The chores of a term that begins now, in the order in which they run.
+    pub(super) fn chores<S: AsMut<Self>>() -> Vec<Chore<S>> {
+        let (now, chore) = (Instant::now(), Chore::<S>::new);
+        vec![
+            chore(now, |state| {
+                let Self { term, connection, delayed, schedule_times, .. } = state.as_mut();
+                delayed.run(term, connection, schedule_times)
+            })
+            .woken_by(Topic::OwnDelayedAdded),
+            chore(now, |state| move_retries(state.as_mut().term, state.as_mut().connection))
+                .woken_by(Topic::RetryAdded),
+            chore(now, |state| {
+                let Self { term, connection, periodic, .. } = state.as_mut();
+                periodic.run(term, connection)
+            })
+            .woken_by(Topic::SchedulesChanged),
+            chore(now + CLEAN_UP_EVERY, |state| {
+                state.as_mut().term.fenced.delete_idle_consumers(state.as_mut().connection, CONSUMER_IDLE)?;
+                Ok(Instant::now() + CLEAN_UP_EVERY)
+            }),
+            chore(now, |state| state.as_mut().prune()),
+        ]
+    }
+
+    /// Applies the retention of the runners that serve the queue. If none ever did, its dead letters stay.
+    fn prune(&mut self) -> Result<Instant, ChoreError> {
+        let (store, settings) = (self.term.store(), &self.term.chores.settings);
+        if !settings.queues().any(|queue| queue.weight > 0 && queue.name_in(&store.keys.group) == *store.name)
+        {
+            let registered = store.read_registry(self.connection)?.retention(&store.name);
+            self.pruner.set_retention(registered.unwrap_or(Retention::unlimited()));
+        }
+        Ok(self.pruner.run(self.term, self.connection)?.min(Instant::now() + CLEAN_UP_EVERY))
+    }
+
+    /// Restores the queue's entry in the registry if it was lost, and removes it once the queue is empty and unused.
+    fn keep_registered(&mut self) -> Result<Instant, ChoreError> {
+        let (store, connection) = (self.term.store(), &mut *self.connection);
+        let registry = store.read_registry(connection)?;
+        let Some(unused_for) = registry.unused_for(&store.name) else {
+            // Set first, so that an operator can also remove a queue that the leader cannot read.
+            self.is_forgotten = self.lost_at.get_or_insert_with(Instant::now).elapsed() > WATCH_LOST_FOR;
+            if !store.is_unused(connection)? {
+                store.register(connection, connection.call_limit())?;
+            }
+            return Ok(Instant::now() + WATCH_LOST_EVERY);
+        };
+        self.lost_at = None;
+        if unused_for > FORGET_AFTER && store.is_unused(connection)? {
+            self.is_forgotten = self.term.fenced.forget_queue(connection, &registry)?;
+        }
+        Ok(Instant::now() + CLEAN_UP_EVERY)
+    }
+}
+
+/// The threads of one term. Dropping this ends them.
+pub(super) struct QueueThreads<'scope, 'env> {
+    scope: &'scope Scope<'scope, 'env>,
+    chores: &'env Chores,
+    leadership: &'env Leadership,
+    schedule_times: &'env RunTimes,
+    /// The queues that need no new thread.
+    known: HashSet<String>,
+    /// The queues whose threads have ended.
+    ended: (Sender<String>, Receiver<String>),
+    /// Disconnects when this is dropped.
+    alive: (Sender<()>, Receiver<()>),
+}
+
+impl<'scope, 'env> QueueThreads<'scope, 'env> {
+    pub(super) fn new(
+        scope: &'scope Scope<'scope, 'env>,
+        chores: &'env Chores,
+        leadership: &'env Leadership,
+        schedule_times: &'env RunTimes,
+    ) -> Self {
+        let known = HashSet::from([chores.store.name.to_string()]);
+        Self { scope, chores, leadership, schedule_times, known, ended: unbounded(), alive: bounded(0) }
+    }
+
+    /// Starts a thread for each queue that has none. Returns when to run again.
+    pub(super) fn start_missing(
+        &mut self,
+        connection: &mut BoundedConnection,
+    ) -> Result<Instant, ChoreError> {
+        let Chores { store, settings, .. } = self.chores;
+        self.ended.1.try_iter().for_each(|name| _ = self.known.remove(&name));
+        // These do not depend on the registry.
+        settings.queues().try_for_each(|queue| self.start(queue))?;
+        let began = Instant::now();
+        let registry = match store.read_registry(connection) {
+            Ok(registry) => registry,
+            // A cluster node that hangs must not take most of this thread's time.
+            Err(error) if began.elapsed() >= connection.call_limit() => {
+                self.chores.callbacks.report(error);
+                return Ok(began + began.elapsed() * PAUSE_FACTOR);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mut pause = store.unless_polled(READ_REGISTRY_EVERY);
+        for (name, queue) in registry.names().zip(registry.queues()) {
+            match self.known.len() <= MAX_THREADS || registry.retention(name).is_some() {
+                true => self.start(&queue)?,
+                false => pause = READ_REGISTRY_EVERY,
+            }
+        }
+        Ok(Instant::now() + pause)
+    }
+
+    fn start(&mut self, queue: &Queue) -> Result<(), Error> {
+        let Self { chores, leadership, schedule_times, .. } = *self;
+        let name = queue.name_in(&chores.store.keys.group);
+        if !self.known.insert(name.clone()) {
+            return Ok(());
+        }
+        // An invalid name stays known, so it is reported once.
+        let store = chores.store.sibling(queue)?;
+        let (ended, alive) = (self.ended.0.clone(), self.alive.1.clone());
+        let body = move || {
+            if let Err(panic) = caught(|| run(chores, &store, leadership, schedule_times, &alive)) {
+                let what = format!(
+                    "the chores of queue {:?} panicked, so this instance steps down: {panic}",
+                    store.name
+                );
+                chores.callbacks.report(Error::new(ErrorKind::System, what));
+                return leadership.step_down();
+            }
+            // The queue may have been registered again just now.
+            if ended.send(store.name.to_string()).is_ok() {
+                chores.wakeups.wake(Topic::QueuesChanged);
+            }
+        };
+        thread::Builder::new().name("tr-chores".to_owned()).spawn_scoped(self.scope, body).map(drop).map_err(
+            |error| {
+                self.known.remove(&name);
+                Error::system(&format!("a thread for the chores of queue {name:?}"), error)
+            },
+        )
+    }
+}
+
+/// Does the chores of one queue, until it is forgotten or `alive` disconnects.
+fn run(chores: &Chores, store: &QueueStore, leadership: &Leadership, times: &RunTimes, alive: &Receiver<()>) {
+    let Chores { settings, callbacks, ending, .. } = chores;
+    let (term, wakeups) = (LeaderTerm::new(chores, store, leadership), chores.wakeups.branch());
+    let mut connection = store.connection(ending, settings.call_limit);
+    let mut state = QueueChores::new(&term, &mut connection, times);
+    let mut chores = ChoreLoop { chores: QueueChores::chores(), wakeups: &wakeups, callbacks, ending };
+    chores
+        .chores
+        .push(Chore::new(Instant::now(), QueueChores::keep_registered).woken_by(Topic::QueuesChanged));
+    // One chore at a time, so that a node that hangs delays the end of the term by only one call.
+    while !state.is_forgotten && matches!(chores.wait(alive), WakeReason::Chore) {
+        if !leadership.is_valid() {
+            alive.recv().ok();
+            break;
+        }
+        chores.run_most_overdue(&mut state);
+    }
+    state.pruner.report(&term);
+}
+
+/// Moves failed tasks whose next attempt is due back to the stream. Returns when to look again.
+pub(super) fn move_retries(
+    term: &LeaderTerm<'_>,
+    connection: &mut BoundedConnection,
+) -> Result<Instant, ChoreError> {
+    let began = Instant::now();
+    let next = term.fenced.move_retries(connection, LOOK_FOR_RETRIES_EVERY)?;
+    // Counted from before the call, so that no task is late for the time that it took.
+    Ok(began + next.unwrap_or(term.unless_polled(LOOK_FOR_RETRIES_EVERY)))
+}
