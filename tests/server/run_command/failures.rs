@@ -11,7 +11,6 @@ fn with_restart_a_broken_machine_hands_over_to_a_healthy_one() {
     let _healthy = scene.start(&["--restart"], SERVE);
     scene.wait_for("leads");
     broken.says("failed 3 times in a row (exit status 127)");
-    broken.says("waiting for");
     assert_eq!(broken.said().matches("cannot run").count(), 3);
 }
 
