@@ -19,6 +19,9 @@ use crate::election::store::membership::{MemberEntry, MembershipReply, Membershi
 
 /// The shortest pause between rounds, so that a burst of changes causes only a few.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
+/// How many shards one round starts to contend for. Thousands of attempts at once would time out in the queue, and
+/// their renewals would all be due together.
+const STARTS_PER_ROUND: usize = 256;
 
 /// What to do with a shard's election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -269,7 +272,7 @@ impl Balancer {
         let mut spare = (members[me].capacity as usize).saturating_sub(assigned);
         let active = self.shards.values().filter(|shard| shard.is_active()).count();
         // Enforces the maximum whatever the assignment says, counting shards that are still being handed over.
-        let mut room = (self.capacity() as usize).saturating_sub(active);
+        let mut room = (self.capacity() as usize).saturating_sub(active).min(STARTS_PER_ROUND);
         // Strict mode may park a lease, which is no fault of the assignee.
         let open_after = self.timing.ttl + self.timing.strict.map_or(Duration::ZERO, |strict| strict.longest);
         for (name, shard) in &mut self.shards {
