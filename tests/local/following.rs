@@ -41,6 +41,8 @@ fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
     let ((sender, held_to_the_end), leases) = (unbounded(), store.clone());
     let builder = api(&store).wait(10 * MS).lead(move |leadership| {
         leadership.lost().recv().ok();
+        // Gives a premature release time to happen.
+        std::thread::sleep(100 * MS);
         Ok(sender.send(inspect(&leases, "api")?.leader.is_some())?)
     });
     let one = builder.start().expect("valid options");

@@ -32,7 +32,10 @@ fn hold(instances: &[&Shards], each: usize) {
 
 /// Two instances share the shards before a fault, and the record and the leases work again after it.
 fn share_across(builder: impl Fn() -> ShardsBuilder, fault: impl FnOnce()) {
-    let [one, two] = [(); 2].map(|()| start(builder().ttl(800 * MS).wait(100 * MS)));
+    let join = || start(builder().ttl(800 * MS).wait(100 * MS));
+    let one = join();
+    hold(&[&one], 10);
+    let two = join();
     hold(&[&one, &two], 5);
     fault();
     for name in ["new", "newer"] {

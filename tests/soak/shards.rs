@@ -107,7 +107,7 @@ fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
             leadership.sleep(STEP).ok();
         }
         if lingers {
-            thread::sleep(3 * STEP);
+            thread::sleep(10 * STEP);
             Some(now_us()).filter(|at| *at < deadline).map(write).transpose()?;
         }
         Ok(())
