@@ -26,6 +26,8 @@ const SHARDS: usize = 100;
 const TTL: Duration = Duration::from_secs(1);
 /// How often the work writes.
 const STEP: Duration = Duration::from_millis(20);
+/// How long work that lingers takes to return.
+const LINGER: Duration = Duration::from_millis(200);
 /// Makes a test act as one instance: the URL, a space and the ledger's path.
 const INSTANCE: &str = "TASKRUNNER_TEST_SHARDS";
 
@@ -107,7 +109,7 @@ fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
             leadership.sleep(STEP).ok();
         }
         if lingers {
-            thread::sleep(10 * STEP);
+            thread::sleep(LINGER);
             Some(now_us()).filter(|at| *at < deadline).map(write).transpose()?;
         }
         Ok(())
@@ -171,17 +173,17 @@ impl Fleet {
 
     /// Waits until all shards have been running on even shares for a while, and returns the shares, sorted.
     fn balanced(&mut self) -> Vec<usize> {
+        let from = now_us();
         eventually(CAP, || {
-            let from = now_us();
-            thread::sleep(10 * STEP);
+            thread::sleep(2 * STEP);
             self.read();
-            let running =
-                || self.terms.values().filter(|it| it.first < from && it.last > from + us(5 * STEP));
+            let (moves, last_move) = self.moves_since(from);
+            let running = || self.terms.values().filter(|it| it.last > last_move + us(LINGER + 2 * STEP));
             let pids = self.instances.iter().map(|(process, _)| u64::from(process.0.id()));
             let mut shares: Vec<_> = pids.map(|pid| running().filter(|it| it.pid == pid).count()).collect();
             shares.sort_unstable();
             let is_even = shares.iter().sum::<usize>() == SHARDS && shares[shares.len() - 1] <= shares[0] + 1;
-            if is_even { Ok(shares) } else { Err(shares) }
+            if is_even { Ok(shares) } else { Err(format!("{shares:?} after {moves} moves")) }
         })
     }
 
