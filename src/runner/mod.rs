@@ -60,13 +60,14 @@ mod threads;
 mod worker;
 
 pub use builder::Builder;
-pub use client::{Client, ClientBuilder, DelayedTask, TestClient};
+pub use client::{Client, ClientBuilder, DelayedTask, Dispatch, Dispatched, Inspector, TestClient};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Error, ErrorKind};
 pub use model::{
-    AnyTask, Cancellation, DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailedTask, FailingTask, Load,
-    Measurement, Missed, Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskTiming,
+    AnyTask, Cancellation, DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailedTask, FailingTask,
+    InstanceInfo, Load, Measurement, Missed, QueueInfo, Requeued, Retention, Retry, Schedule, ScheduleInfo,
+    Stats, Task, TaskInfo, TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use shared::context::Context;

@@ -58,7 +58,7 @@ impl Client {
     /// queue is due at once.
     ///
     /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
-    /// process dies in between. Other clients skip that dead letter meanwhile, for at most five call limits.
+    /// process dies in between. Other clients skip that dead letter meanwhile, for at most six call limits.
     ///
     /// # Errors
     ///

@@ -5,6 +5,7 @@ mod dispatch;
 mod failures;
 mod handle;
 mod inspect;
+mod inspector;
 mod migration;
 mod payload;
 mod prepare;
@@ -12,8 +13,9 @@ mod schedules;
 mod test_queue;
 mod testing;
 
-pub use dispatch::DelayedTask;
+pub use dispatch::{DelayedTask, Dispatch, Dispatched};
 pub use handle::{Client, ClientBuilder};
+pub use inspector::Inspector;
 pub use testing::TestClient;
 
 pub(crate) use payload::to_json;

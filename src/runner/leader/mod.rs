@@ -13,6 +13,7 @@ mod periodic;
 mod planner;
 mod pruner;
 mod queues;
+mod sweeper;
 pub(crate) mod term;
 #[cfg(test)]
 mod tests;

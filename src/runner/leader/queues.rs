@@ -10,6 +10,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use super::delayed::{DelayedScheduler, PAUSE_FACTOR};
 use super::periodic::PeriodicScheduler;
 use super::pruner::Pruner;
+use super::sweeper::Sweeper;
 use super::term::{Chores, LeaderTerm};
 use crate::clock::Instant;
 use crate::election::Leadership;
@@ -45,6 +46,7 @@ pub(super) struct QueueChores<'a> {
     pub(super) pruner: Pruner,
     delayed: DelayedScheduler,
     periodic: PeriodicScheduler,
+    sweeper: Sweeper,
     /// Since when the registry has lacked this queue.
     lost_at: Option<Instant>,
     is_forgotten: bool,
@@ -69,6 +71,7 @@ impl<'a> QueueChores<'a> {
             pruner: Pruner::new(term.chores.settings.retention),
             delayed: DelayedScheduler::of(DelayedSet::Own),
             periodic: PeriodicScheduler::default(),
+            sweeper: Sweeper::default(),
             lost_at: None,
             is_forgotten: false,
         }
@@ -95,6 +98,10 @@ impl<'a> QueueChores<'a> {
                 Ok(Instant::now() + CLEAN_UP_EVERY)
             }),
             chore(now, |state| state.as_mut().prune()),
+            chore(now, |state| {
+                let Self { term, connection, sweeper, .. } = state.as_mut();
+                sweeper.run(&term.fenced, connection)
+            }),
         ]
     }
 

@@ -80,6 +80,7 @@ pub struct DeadLetter {
 pub struct DeadLetterFilter {
     pub(crate) ids: Option<Vec<String>>,
     pub(crate) task: Option<String>,
+    pub(crate) task_ids: HashSet<String>,
     pub(crate) newer_than: Option<Duration>,
     pub(crate) older_than: Option<Duration>,
 }
@@ -87,7 +88,7 @@ pub struct DeadLetterFilter {
 impl DeadLetterFilter {
     /// All dead letters of the queue.
     pub fn all() -> Self {
-        Self { ids: None, task: None, newer_than: None, older_than: None }
+        Self { ids: None, task: None, task_ids: HashSet::new(), newer_than: None, older_than: None }
     }
 
     /// The dead letters with these [ids](DeadLetter::id).
@@ -100,6 +101,12 @@ impl DeadLetterFilter {
     /// Only those of the task with this name.
     pub fn task(mut self, name: impl Into<String>) -> Self {
         self.task = Some(name.into());
+        self
+    }
+
+    /// Only those of the task that got this id when it was dispatched. Call it again to select several tasks.
+    pub fn task_id(mut self, id: impl Into<String>) -> Self {
+        self.task_ids.insert(id.into());
         self
     }
 

@@ -4,6 +4,7 @@
 
 mod counts;
 mod entry;
+mod inspection;
 mod lifecycle;
 mod listing;
 mod message;
@@ -14,6 +15,7 @@ mod task;
 mod time;
 mod turns;
 
+pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
 pub use retention::Retention;

@@ -6,11 +6,12 @@ use std::{iter, vec};
 use redis::{Cmd, Value, cmd};
 
 use super::connection::BoundedConnection;
+use super::index::index_member;
 use super::keys::unique_lock;
 use super::queue::QueueStore;
 use super::scripts;
 use crate::redis::{CallError, Reply};
-use crate::runner::model::UniqueLock;
+use crate::runner::model::{Entry, UniqueLock};
 
 /// The result of each command of a pipeline, in order.
 pub(crate) type Confirmations = iter::Map<vec::IntoIter<Reply>, fn(Reply) -> Result<(), CallError>>;
@@ -25,14 +26,15 @@ pub(crate) struct Acknowledged {
 
 impl QueueStore {
     /// Acknowledges entries. The same round trip deletes them if asked to, and releases `locks` where possible. The
-    /// tasks in `task_ids` are then removed from the cancelled ones: this instance may not have heard of them all.
+    /// tasks in `ended` are removed from the index, and from the cancelled ones: this instance may not have heard of
+    /// them all.
     pub(crate) fn acknowledge<'a>(
         &self,
         connection: &mut BoundedConnection,
         ids: impl Iterator<Item = &'a str> + Clone,
         deletes: bool,
         locks: impl Iterator<Item = &'a UniqueLock>,
-        task_ids: impl Iterator<Item = &'a str>,
+        ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {
         let keys = &self.keys;
         let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
@@ -42,15 +44,26 @@ impl QueueStore {
         if !keys.is_cluster {
             commands.extend(locks.map(release_command));
         }
+        let confirmed = commands.len();
+        let moved =
+            ended.clone().filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id)));
+        let moved = Vec::from_iter(moved);
+        if !moved.is_empty() {
+            // If this fails, the leader sweeps them.
+            commands.push(cmd("ZREM").arg(keys.stream_index()).arg(moved).take());
+        }
         let cancelled = keys.cancelled();
         commands.push(cmd("EXISTS").arg(&cancelled).take());
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
+        replies.truncate(confirmed);
         let mut replies = confirmations(replies);
         replies.next().transpose()?;
         if has_cancelled {
             // An id that stays there does no harm, and expires.
-            connection.send(&cancelled, &with_ids(cmd("ZREM").arg(&cancelled).arg(""), task_ids)).ok();
+            connection
+                .send(&cancelled, &with_ids(cmd("ZREM").arg(&cancelled).arg(""), ended.map(Entry::task_id)))
+                .ok();
         }
         let deleted = if deletes { replies.next() } else { None };
         Ok(Acknowledged { deleted, unlocked: replies })

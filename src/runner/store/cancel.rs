@@ -6,9 +6,9 @@ use std::time::Duration;
 use redis::{Value, cmd};
 
 use super::connection::BoundedConnection;
-use super::keys::{QueueKeys, unique_lock};
+use super::keys::unique_lock;
 use super::queue::QueueStore;
-use super::reply::{int, list, malformed, text, texts, unexpected};
+use super::reply::{list, malformed, text, texts};
 use super::scripts;
 use crate::log;
 use crate::redis::CallError;
@@ -29,15 +29,20 @@ impl QueueStore {
         }
         let failed = |error| Error::call(format!("cancel the task {id}"), error);
         // First, because a delayed task goes from here to the queue.
-        if cancel_delayed(connection, keys, id).map_err(failed)? {
-            return Ok(Cancellation::Removed);
+        for key in [&keys.delayed, &keys.own_delayed()] {
+            if cancel_delayed(connection, self, key, id).map_err(failed)? {
+                return Ok(Cancellation::Removed);
+            }
         }
         let (retries, cancelled) = (keys.retries(), keys.cancelled());
         let (channel, kept_for) = (keys.cancel_channel(), millis(KEPT_FOR).to_string());
         let mut from = String::new();
         loop {
             let arguments = [keys.group.as_str(), id, &channel, &kept_for, &from];
-            let eval = scripts::CANCEL.eval_with(&[&keys.stream, &retries, &cancelled], &arguments);
+            let eval = scripts::CANCEL.eval_with(
+                &[&keys.stream, &retries, &cancelled, &keys.stream_index(), &keys.retries_index()],
+                &arguments,
+            );
             let mut reply =
                 texts::<Vec<_>>(connection.send(&keys.stream, &eval).map_err(failed)?).into_iter();
             let (outcome, more) = (reply.next().unwrap_or_default(), reply.next().unwrap_or_default());
@@ -54,18 +59,6 @@ impl QueueStore {
         }
     }
 
-    /// Removes this entry from the delayed tasks. Returns whether it was there.
-    pub(crate) fn cancel_entry(
-        &self,
-        connection: &mut BoundedConnection,
-        entry: &str,
-    ) -> Result<bool, Error> {
-        let (key, action) = (&self.keys.delayed, "cancel a delayed task");
-        let reply = connection.send(key, cmd("ZREM").arg(key).arg(entry));
-        let reply = reply.map_err(|error| Error::call(action, error))?;
-        int(&reply).map(|removed| removed > 0).ok_or_else(|| Error::call(action, unexpected(&reply)))
-    }
-
     /// Reads the ids of the tasks that were cancelled and have not ended.
     pub(crate) fn read_cancelled(
         &self,
@@ -80,7 +73,12 @@ impl QueueStore {
 }
 
 /// Removes a delayed task. Returns false if it is not there.
-fn cancel_delayed(connection: &mut BoundedConnection, keys: &QueueKeys, id: &str) -> Result<bool, CallError> {
+fn cancel_delayed(
+    connection: &mut BoundedConnection,
+    store: &QueueStore,
+    key: &str,
+    id: &str,
+) -> Result<bool, CallError> {
     // Only the ids of tasks that were dispatched without a delay are those of entries.
     if id
         .split_once('-')
@@ -88,14 +86,16 @@ fn cancel_delayed(connection: &mut BoundedConnection, keys: &QueueKeys, id: &str
     {
         return Ok(false);
     }
-    let (key, mut cursor) = (&keys.delayed, "0".to_owned());
+    let mut cursor = "0".to_owned();
     loop {
         let mut scan = cmd("ZSCAN");
         scan.arg(key).arg(&cursor).arg("MATCH").arg(format!(r#"{{"id":"{id}"*"#));
         let reply = connection.send(key, scan.arg("COUNT").arg(DELAYED_AT_ONCE))?;
         let reply = list(reply).and_then(|reply| <[Value; 2]>::try_from(reply).ok());
         let [next, found] = reply.ok_or_else(malformed)?;
-        if let Some(Value::BulkString(entry)) = list(found).ok_or_else(malformed)?.first() {
+        if let Some(Value::BulkString(entry)) = list(found).ok_or_else(malformed)?.first()
+            && !store.is_for_other_queue(entry)
+        {
             let removed = connection.send(key, cmd("ZREM").arg(key).arg(entry))?;
             // Otherwise the leader has moved it to the queue just now.
             return Ok(removed == Value::Int(1));

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::{Duration, UNIX_EPOCH};
 
-use redis::{Cmd, Value, cmd};
+use redis::{Value, cmd};
 
 use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::{LOCK_RULES, LockRequest};
+use super::index::{INDEX, index_entry, index_member};
 use super::keys::{QueueKeys, unique_lock};
 use super::queue::QueueStore;
 use super::reply::{list, lossy, malformed, text, unsigned};
@@ -24,8 +25,12 @@ use crate::runner::model::{
 };
 
 /// Only if all keys are on one server.
-const REQUEUE: Script =
-    Script(&[LOCK_RULES, include_str!("scripts/append_task.lua"), include_str!("scripts/requeue.lua")]);
+const REQUEUE: Script = Script(&[
+    LOCK_RULES,
+    INDEX,
+    include_str!("scripts/append_task.lua"),
+    include_str!("scripts/requeue.lua"),
+]);
 
 /// How many dead letters one call reads, moves or deletes at most.
 const MAX_ENTRIES: usize = 100;
@@ -82,7 +87,7 @@ impl QueueStore {
         let mut delete_all = || {
             while let Some(entries) = parts.next(connection)? {
                 if !entries.is_empty() {
-                    let reply = connection.send(key, &delete_command(keys, &entries));
+                    let reply = delete(connection, keys, &entries);
                     let reply = reply
                         .map_err(|error| Error::call(format!("delete dead letters in {key:?}"), error))?;
                     deleted += unsigned(&reply).unwrap_or(0);
@@ -141,10 +146,12 @@ fn requeue_by_script(
     }
     let locks: Vec<_> = entries.iter().map(|entry| needed_lock(entry, keys)).collect();
     let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
-    let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(lock_keys);
+    let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed()];
+    let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&others).chain(lock_keys);
     let mut eval = REQUEUE.eval(&all.map(String::as_str).collect::<Vec<_>>());
     for (entry, lock) in entries.iter().zip(&locks) {
-        eval.arg(&*entry.id).arg(2 * own_fields(entry).len()).arg(retry_field(entry, keys));
+        eval.arg(&*entry.id).arg(task_id(entry)).arg(2 * own_fields(entry).len());
+        eval.arg(delayed(entry).map_or_else(|| retry_field(entry, keys), |member| delayed_set(member, keys)));
         match lock {
             Some(NeededLock { stored, lasts, .. }) => {
                 eval.arg(&stored.value).arg(millis(*lasts)).arg(unique_lock(&stored.name))
@@ -174,8 +181,8 @@ fn requeue_by_copy(
     done: &mut Requeued,
 ) -> Result<(), CallError> {
     let (claim, value) = (keys.requeue_claim(&entry.id), rand::random::<u64>());
-    // Long enough for this call and the four of the copy.
-    let lasts = millis(5 * connection.call_limit());
+    // Long enough for this call and the five of the copy.
+    let lasts = millis(6 * connection.call_limit());
     let copied =
         match connection.send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts)) {
             Ok(Value::Nil) => return Ok(()),
@@ -214,23 +221,38 @@ fn copy_and_delete(
         }
     }
     if let (Some(delayed), true) = (delayed(entry), own.is_empty()) {
-        connection.send(&keys.delayed, cmd("ZADD").arg(&keys.delayed).arg(0).arg(delayed))?;
+        let key = delayed_set(delayed, keys);
+        connection.send(&key, cmd("ZADD").arg(&key).arg(0).arg(delayed))?;
     } else {
         let mut add = cmd("XADD");
         add.arg(&keys.stream).arg("*");
         own.iter().for_each(|(field, value)| _ = add.arg(field).arg(value));
-        connection.send(&keys.stream, add.arg(RETRY_FIELD).arg(retry_field(entry, keys)))?;
+        let id = connection.send(&keys.stream, add.arg(RETRY_FIELD).arg(retry_field(entry, keys)))?;
+        index_entry(
+            connection,
+            &keys.stream,
+            &keys.stream_index(),
+            &task_id(entry),
+            text(&id).unwrap_or_default(),
+        );
     }
-    connection.send(&keys.dead_letters, &delete_command(keys, [entry]))?;
+    delete(connection, keys, [entry])?;
     done.tasks += 1;
     Ok(())
 }
 
-fn delete_command<'a>(keys: &QueueKeys, entries: impl IntoIterator<Item = &'a Entry>) -> Cmd {
-    let mut delete = cmd("XDEL");
-    delete.arg(&keys.dead_letters);
-    entries.into_iter().for_each(|entry| _ = delete.arg(&*entry.id));
-    delete
+/// Deletes dead letters and their index entries. The reply is the number of letters.
+fn delete<'a>(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> Result<Value, CallError> {
+    let (ids, members): (Vec<_>, Vec<_>) =
+        entries.into_iter().map(|entry| (&*entry.id, index_member(&task_id(entry), &entry.id))).unzip();
+    let deleted = connection.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(ids))?;
+    // If this fails, the leader sweeps them.
+    connection.send(&keys.dead_letters, cmd("ZREM").arg(keys.dead_index()).arg(members)).ok();
+    Ok(deleted)
 }
 
 /// Reads the selected dead letters in parts.
@@ -288,6 +310,7 @@ impl<'a> DeadLetterParts<'a> {
         let is_selected = |entry: &Entry| {
             died_at(entry).is_none_or(|at| self.died.contains(&at))
                 && (self.filter.task.is_none() || task_name(entry) == self.filter.task)
+                && (self.filter.task_ids.is_empty() || self.filter.task_ids.contains(&task_id(entry)))
         };
         Ok(Some(entries.into_iter().filter(is_selected).collect()))
     }
@@ -328,8 +351,23 @@ fn added<'a>(entry: &'a Entry, name: &str) -> Option<&'a [u8]> {
 }
 
 /// The entry in the sorted set of delayed tasks, if the task never got from there to the queue.
-fn delayed(entry: &Entry) -> Option<&[u8]> {
+pub(super) fn delayed(entry: &Entry) -> Option<&[u8]> {
     if entry.message().is_some() { None } else { added(entry, "delayed") }
+}
+
+/// The set to which a delayed task returns. In the shared one, an older leader would drop its queue and headers.
+fn delayed_set(member: &[u8], keys: &QueueKeys) -> String {
+    let names_queue =
+        DelayedMessage::parse(&without_cut_payload(member)).is_ok_and(|task| !task.queue.is_empty());
+    if names_queue { keys.own_delayed() } else { keys.delayed.clone() }
+}
+
+/// The id that a dead letter's task got when it was dispatched, or else the letter's own.
+pub(super) fn task_id(entry: &Entry) -> String {
+    let of_delayed =
+        || Some(DelayedMessage::parse(&without_cut_payload(delayed(entry)?)).ok()?.id.into_owned());
+    let id = added(entry, "id").map(lossy).or_else(of_delayed);
+    id.filter(|id| !id.is_empty()).unwrap_or_else(|| entry.id.to_string())
 }
 
 /// The fields that the task had in the queue. A delayed task had none.
@@ -354,7 +392,7 @@ fn retry_field(entry: &Entry, keys: &QueueKeys) -> String {
 }
 
 /// A message that can be parsed for all but its payload, which comes last, if it was cut when it was read.
-fn without_cut_payload(message: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn without_cut_payload(message: &[u8]) -> Cow<'_, [u8]> {
     const PAYLOAD: &[u8] = br#""payload":"#;
     let begins = || message.windows(PAYLOAD.len()).position(|part| part == PAYLOAD);
     match if message.len() == MAX_BYTES { begins() } else { None } {
@@ -389,7 +427,7 @@ pub(super) fn task_name(entry: &Entry) -> Option<String> {
 }
 
 impl DeadLetter {
-    fn new(entry: &Entry) -> Self {
+    pub(super) fn new(entry: &Entry) -> Self {
         let (message, delayed) = (entry.message(), delayed(entry));
         let payload = match (message.map(TaskMessage::parse), delayed.map(DelayedMessage::parse)) {
             (Some(Ok(read)), _) => Some(read.payload),

@@ -9,6 +9,7 @@ use redis::{Value, cmd};
 use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::{LOCK_RULES, LockRequest};
 use super::fence::{ChoreError, FencedStore};
+use super::index::INDEX;
 use super::keys::{DelayedSet, QueueKeys};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, malformed, text};
@@ -19,8 +20,10 @@ use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, millis};
 
 const APPEND_TASK: &str = include_str!("scripts/append_task.lua");
-const MOVE_DUE: Script = Script(&[APPEND_TASK, LOCK_RULES, include_str!("scripts/leader/move_due.lua")]);
-pub(crate) const ADD_TASKS: Script = Script(&[APPEND_TASK, include_str!("scripts/leader/add_tasks.lua")]);
+const MOVE_DUE: Script =
+    Script(&[INDEX, APPEND_TASK, LOCK_RULES, include_str!("scripts/leader/move_due.lua")]);
+pub(crate) const ADD_TASKS: Script =
+    Script(&[INDEX, APPEND_TASK, include_str!("scripts/leader/add_tasks.lua")]);
 
 /// How many entries one call reads. Moving one takes up to nine arguments, and a command must have fewer than 3,000.
 pub(crate) const MAX_ENTRIES: usize = 320;
@@ -152,8 +155,9 @@ impl FencedStore<'_> {
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
         let source = source_key(keys, moves);
+        let index = keys.stream_index();
         // Only the keys that are needed, since the user may lack access to others.
-        let all = [&source, target_key(keys, moves)].into_iter().chain(&locks).map(String::as_str);
+        let all = [&source, target_key(keys, moves), &index].into_iter().chain(&locks).map(String::as_str);
         let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
         for PlannedMove { entry, retry, headers, target, .. } in moves {
             let (kind, text, lock) = match target {
@@ -316,8 +320,10 @@ impl FencedStore<'_> {
     ) -> Result<AddReport, ChoreError> {
         let keys = self.keys();
         let target = target_key(keys, moves);
-        let script = if *target == keys.dead_letters { scripts::ADD_DEAD_LETTERS } else { ADD_TASKS };
-        let mut add = self.eval(script, &[target]);
+        let mut add = match *target == keys.dead_letters {
+            true => self.eval(scripts::ADD_DEAD_LETTERS, &[target]),
+            false => self.eval(ADD_TASKS, &[target, &keys.stream_index()]),
+        };
         let mut added = Vec::with_capacity(moves.len());
         for ((position, planned), result) in
             moves.iter().enumerate().zip(results).filter(|(_, result)| **result == MoveResult::Moved)

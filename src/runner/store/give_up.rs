@@ -4,6 +4,7 @@ use redis::{Value, cmd};
 
 use super::acknowledge::release_command;
 use super::connection::BoundedConnection;
+use super::index::{index_entry, index_member};
 use super::keys::unique_lock;
 use super::queue::QueueStore;
 use super::reply::{list, text, unsigned};
@@ -82,9 +83,13 @@ impl QueueStore {
         if self.options.delete_on_ack {
             commands.push(cmd("XDEL").arg(&keys.stream).arg(&*entry.id).take());
         }
+        let required = commands.len();
+        commands
+            .push(cmd("ZREM").arg(keys.stream_index()).arg(index_member(entry.task_id(), &entry.id)).take());
         connection
             .send_all(&keys.stream, &commands)
             .into_iter()
+            .take(required)
             .collect::<Result<Vec<_>, _>>()
             .map_err(failed)?;
         Ok(dead_letter.copied_to.take())
@@ -122,7 +127,9 @@ impl QueueStore {
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
         add.arg("group").arg(&keys.group).arg("error").arg(error);
         let id = connection.send(&keys.dead_letters, &add)?;
-        Ok(text(&id).unwrap_or_default().to_owned())
+        let id = text(&id).unwrap_or_default();
+        index_entry(connection, &keys.dead_letters, &keys.dead_index(), entry.task_id(), id);
+        Ok(id.to_owned())
     }
 
     /// Whether an entry is still pending by the delivery that this instance has got.
@@ -153,9 +160,12 @@ impl QueueStore {
     ) -> Result<Moved, CallError> {
         let keys = &self.keys;
         let lock_key = lock.map(|lock| unique_lock(&lock.name));
-        let cancelled = keys.cancelled();
-        let all =
-            [&keys.stream, &keys.dead_letters, &cancelled].into_iter().chain(&lock_key).map(String::as_str);
+        let others = [keys.cancelled(), keys.stream_index(), keys.dead_index()];
+        let all = [&keys.stream, &keys.dead_letters]
+            .into_iter()
+            .chain(&others)
+            .chain(&lock_key)
+            .map(String::as_str);
         let mut eval = scripts::MOVE_DEAD_LETTER.eval(&all.collect::<Vec<_>>());
         let deletes = u8::from(self.options.delete_on_ack);
         eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error).arg(attempts);

@@ -23,15 +23,34 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         limit: u32,
     ) -> Result<Vec<DelayedTaskInfo>, Error> {
-        let keys = &self.keys;
-        let failed = |error| Error::call(format!("read the delayed tasks in {:?}", keys.delayed), error);
+        let mut found = Vec::new();
+        for key in self.delayed_sets(&self.read_registry(connection)?) {
+            found.extend(self.delayed_in(connection, &key, limit)?);
+        }
+        found.sort_by_key(|task| (task.due.is_none(), task.due));
+        found.truncate(limit as usize);
+        Ok(found)
+    }
+
+    /// Whether a member of the group's shared set of delayed tasks names another queue.
+    pub(super) fn is_for_other_queue(&self, member: &[u8]) -> bool {
+        DelayedMessage::parse(member).is_ok_and(|message| !message.belongs_to(&self.name))
+    }
+
+    fn delayed_in(
+        &self,
+        connection: &mut BoundedConnection,
+        key: &str,
+        limit: u32,
+    ) -> Result<Vec<DelayedTaskInfo>, Error> {
+        let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
         let mut found = Vec::new();
         // The score of the last entry, and how many entries with that score have been read.
         let (mut last_score, mut with_score) = (f64::NEG_INFINITY, 0);
         while let Some(count) = next_count(&found, limit) {
             let arguments = [count, REPLY_BYTES.to_string(), last_score.to_string(), with_score.to_string()];
-            let eval = scripts::LIST_DELAYED.eval_with(&[&keys.delayed], &arguments);
-            let reply = connection.send(&keys.delayed, &eval).map_err(failed)?;
+            let eval = scripts::LIST_DELAYED.eval_with(&[key], &arguments);
+            let reply = connection.send(key, &eval).map_err(failed)?;
             let entries = scored(reply).ok_or_else(|| failed(malformed()))?;
             if entries.is_empty() {
                 break;
@@ -39,7 +58,10 @@ impl QueueStore {
             for (member, score) in entries {
                 with_score = if score == last_score { with_score + 1 } else { 1 };
                 last_score = score;
-                found.push(DelayedTaskInfo::new(member, score).ok_or_else(|| failed(malformed()))?);
+                let task = DelayedTaskInfo::new(member, score).ok_or_else(|| failed(malformed()))?;
+                if !self.is_for_other_queue(task.entry.as_bytes()) {
+                    found.push(task);
+                }
             }
         }
         Ok(found)
@@ -91,8 +113,9 @@ impl QueueStore {
         let (mut done, mut from) = (0, [String::new(), "0".to_owned()]);
         loop {
             let arguments = [name, &keys.retries_channel(), &from[0], &from[1]];
-            let reply =
-                connection.send(&key, &scripts::RETRY_NOW.eval_with(&[&key], &arguments)).map_err(failed)?;
+            let reply = connection
+                .send(&key, &scripts::RETRY_NOW.eval_with(&[&key, &keys.retries_index()], &arguments))
+                .map_err(failed)?;
             let reply = list(reply).unwrap_or_default();
             done += reply.first().and_then(unsigned).ok_or_else(|| failed(malformed()))?;
             let [_, at, skipped] = &reply[..] else { return Ok(done) };
@@ -143,13 +166,13 @@ impl FailingTask {
     /// Reads `[id, [field, value, ...], error, due]`.
     fn from_value(value: Value) -> Option<Self> {
         let [id, fields, error, due] = <[Value; 4]>::try_from(list(value)?).ok()?;
-        let entry = Entry::from_value(Value::Array(vec![id, fields]))?;
+        let entry = Entry { deliveries: 0, ..Entry::from_value(Value::Array(vec![id, fields]))? };
         let message = entry.message().and_then(|message| TaskMessage::parse(message).ok());
         let due: f64 = text(&due)?.parse().ok()?;
         Some(Self {
             id: entry.id.to_string(),
             task: task_name(&entry),
-            attempts: entry.earlier_attempts(),
+            attempts: entry.attempt(),
             error: lossy(&bytes(error)?),
             due: due_time(due / 1000.0),
             payload: message.map(|message| message.payload.get().to_owned()),

@@ -34,7 +34,7 @@ impl FencedStore<'_> {
         cursor: &mut PruneCursor,
     ) -> Result<(bool, Vec<String>), ChoreError> {
         let (key, Retention { max_age, max_count, spares_format_1 }) = (&self.keys().dead_letters, retention);
-        let mut eval = self.eval(scripts::DROP_DEAD_LETTERS, &[key]);
+        let mut eval = self.eval(scripts::DROP_DEAD_LETTERS, &[key, &self.keys().dead_index()]);
         eval.arg(max_age.map_or(u64::MAX, millis)).arg(max_count.unwrap_or(u64::MAX));
         eval.arg(u8::from(spares_format_1)).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
         let action = || format!("delete old dead letters in {key:?}");

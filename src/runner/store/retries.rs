@@ -89,7 +89,13 @@ impl QueueStore {
         // On a cluster the locks can be on other nodes.
         let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
         let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
-        let all = [keys.stream.clone(), keys.retries(), keys.cancelled()];
+        let all = [
+            keys.stream.clone(),
+            keys.retries(),
+            keys.cancelled(),
+            keys.stream_index(),
+            keys.retries_index(),
+        ];
         let all: Vec<_> = all.into_iter().chain(locks).collect();
         let mut eval = scripts::SCHEDULE_RETRIES.eval(&all.iter().map(String::as_str).collect::<Vec<_>>());
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
@@ -151,7 +157,8 @@ fn move_due<E>(
 ) -> Result<Option<Duration>, E> {
     let (retries, stream) = (keys.retries(), &keys.stream);
     let action = || format!("move failed tasks from {retries:?} back to the stream {stream:?}");
-    Ok(unsigned(&send(&[&retries, stream], &action)?).map(Duration::from_millis))
+    Ok(unsigned(&send(&[&retries, stream, &keys.retries_index(), &keys.stream_index()], &action)?)
+        .map(Duration::from_millis))
 }
 
 /// Extends the locks of unique tasks that wait for their next attempt, on a cluster. A lock that is not extended expires,

@@ -48,11 +48,13 @@ pub(crate) const READ_CLAIMED: Script = script!("read_claimed");
 pub(crate) const HEARTBEAT: Script = script!("heartbeat");
 pub(crate) const RETURN_ENTRIES: Script = script!("return_entries");
 pub(crate) const RETURN_UNRECEIVED: Script = script!("return_unreceived");
-pub(crate) const SCHEDULE_RETRIES: Script = script!("schedule_retries");
+pub(crate) const SCHEDULE_RETRIES: Script =
+    Script(&[include_str!("scripts/index.lua"), include_str!("scripts/schedule_retries.lua")]);
 /// Only in a cluster. On one server `SCHEDULE_RETRIES` extends the locks.
 pub(crate) const EXTEND_LOCK: Script = script!("extend_lock");
 /// Only if both streams are on one server.
-pub(crate) const MOVE_DEAD_LETTER: Script = script!("move_dead_letter");
+pub(crate) const MOVE_DEAD_LETTER: Script =
+    Script(&[include_str!("scripts/index.lua"), include_str!("scripts/move_dead_letter.lua")]);
 pub(crate) const DELETE_CONSUMER: Script = script!("delete_consumer");
 pub(crate) const REPORT_TIMINGS: Script = script!("report_timings");
 pub(crate) const RECORD_INSTANCE: Script = script!("record_instance");
@@ -71,14 +73,20 @@ pub(crate) const NO_FENCE: Script = Script(&["local function leads() return true
 /// that is out of memory lets it finish.
 pub(crate) const NO_FENCE_WITH_WRITE: Script =
     Script(&["local function leads() redis.call('DEL', KEYS[1]) return true end\n"]);
-pub(crate) const MOVE_RETRIES: Script =
-    Script(&[include_str!("scripts/append_task.lua"), include_str!("scripts/leader/move_retries.lua")]);
+pub(crate) const MOVE_RETRIES: Script = Script(&[
+    include_str!("scripts/append_task.lua"),
+    include_str!("scripts/index.lua"),
+    include_str!("scripts/leader/move_retries.lua"),
+]);
 pub(crate) const POSTPONE: Script = script!("leader/postpone");
 pub(crate) const COLLECT_TIMINGS: Script = script!("leader/collect_timings");
 pub(crate) const DELETE_TIMINGS: Script = script!("leader/delete_timings");
 pub(crate) const PUBLISH_CAPACITY: Script = script!("leader/publish_capacity");
 pub(crate) const DELETE_IDLE_CONSUMERS: Script = script!("leader/delete_idle_consumers");
-pub(crate) const DROP_DEAD_LETTERS: Script = script!("leader/drop_dead_letters");
+pub(crate) const DROP_DEAD_LETTERS: Script = Script(&[
+    include_str!("scripts/inspect/streams.lua"),
+    include_str!("scripts/leader/drop_dead_letters.lua"),
+]);
 pub(crate) const REMOVE_SCHEDULE: Script = script!("leader/remove_schedule");
 
 // The leader in a cluster, where the keys of one move can be on several nodes

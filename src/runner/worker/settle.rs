@@ -16,7 +16,7 @@ use super::settlement::{Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
-use crate::runner::model::{Entry, UniqueLock, is_retry_of_other_group};
+use crate::runner::model::{UniqueLock, is_retry_of_other_group};
 use crate::runner::shared::held::HeldEntry;
 use crate::runner::store::{
     Acknowledged, BoundedConnection, PendingDeadLetter, RetryRequest, retries_per_call,
@@ -171,11 +171,9 @@ impl Settler<'_> {
         let locks =
             self.acknowledgements.iter().filter_map(|(_, lock)| lock.as_ref().filter(|_| unlocks_now));
         let entries = self.acknowledgements.iter().map(|(held, _)| held.entry());
-        let task_ids = entries
-            .filter(|entry| !is_retry_of_other_group(entry, &store.keys.group, deletes))
-            .map(Entry::task_id);
+        let ended = entries.filter(|entry| !is_retry_of_other_group(entry, &store.keys.group, deletes));
         let Acknowledged { deleted, unlocked } =
-            match store.acknowledge(self.connection, ids, deletes_now, locks, task_ids) {
+            match store.acknowledge(self.connection, ids, deletes_now, locks, ended) {
                 Ok(acknowledged) => acknowledged,
                 Err(error) => {
                     self.acknowledgements.failed(Instant::now());

@@ -3,6 +3,7 @@
 mod bulk;
 mod election;
 mod fenced_writes;
+mod inspecting;
 mod limits;
 mod periodic;
 mod queues;
@@ -90,6 +91,7 @@ fn run_one() -> Result<(), Box<dyn Error>> {
         Ok("bulk") => bulk::main(),
         Ok("election") => election::main(),
         Ok("fenced_writes") => fenced_writes::main(),
+        Ok("inspecting") => inspecting::main(),
         Ok("limits") => limits::main(),
         Ok("periodic") => periodic::main(),
         Ok("queues") => queues::main(),
@@ -143,6 +145,13 @@ fn of_three_election_programs_one_leads_and_another_follows_a_killed_and_a_termi
     let last = next_leader();
     last.signal(Signal::INT);
     last.end();
+}
+
+#[test]
+fn the_inspecting_program_finds_lists_and_purges_its_task() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
+    let printed = Program::start("inspecting", &server.url(), &dir, 0).end();
+    assert!(["is waiting", "March", "deleted 1"].iter().all(|part| printed.contains(part)), "{printed}");
 }
 
 #[test]

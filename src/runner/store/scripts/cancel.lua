@@ -1,5 +1,5 @@
 -- Cancels a task that is in the queue, waits for a retry, or runs. Looks at a part of them, and is called again for the rest.
--- KEYS: stream, retries, cancelled tasks.
+-- KEYS: stream, retries, cancelled tasks, the indexes of the first two.
 -- ARGV: group, the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and where
 -- to go on (empty at the first call).
 -- Returns 'removed', and the beginning of its message, which has its lock; 'requested' if an instance has the task, and has to
@@ -58,6 +58,7 @@ local function cancel(entry)
   end
   if #redis.call('XRANGE', stream, '(' .. last_delivered(), entry[1], 'COUNT', 1) > 0 then
     redis.call('XDEL', stream, entry[1])
+    redis.pcall('ZREM', KEYS[4], id .. ' ' .. entry[1])
     return removed(entry[2])
   end
 end
@@ -78,6 +79,7 @@ if place == 'retries' then
   local task = found[2][1]
   if task then
     redis.call('ZREM', retries, task)
+    redis.pcall('ZREM', KEYS[5], id)
     local _, fields = cmsgpack.unpack(task)
     return removed(fields)
   end

@@ -1,12 +1,13 @@
 -- Moves dead letters back to the queue, or to the delayed tasks if they come from there. The server copies them, so that
 -- large ones do not have to be sent.
--- KEYS: dead letters, stream, delayed tasks, then the shared and the scoped key of each unique lock.
--- ARGV, six for each: its id; how many of its values the task had in the queue, which come first (0 for a delayed task);
--- its new field `retry`; the value of its lock, for how many ms that lasts, and the key that its message names (all
--- empty if it has no lock).
+-- KEYS: dead letters, stream, the group's delayed tasks, the indexes of the first two, the queue's own delayed tasks,
+-- then both keys of each unique lock.
+-- ARGV, seven for each: its id; its task's id; how many of its values the task had in the queue, which come first (0 for
+-- a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock, for how many
+-- ms that lasts, and the key that its message names (all empty if it has no lock).
 -- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
-local dead, stream, delayed = KEYS[1], KEYS[2], KEYS[3]
+local dead, stream = KEYS[1], KEYS[2]
 -- Redis rolls nothing back, so the removal is tried first, with an id that no entry has: a missing right fails here. And
 -- after a script's first write, a server that is out of memory lets it finish.
 redis.call('XDEL', dead, '0-0')
@@ -21,13 +22,14 @@ local function rename_lock(fields, lock)
   end
 end
 
-local function requeue(id, own, retry, lock_at, value, lasts, named)
+local unindexed, moved = {}, {}
+local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
   local entry = redis.call('XRANGE', dead, id, id)[1]
   if not entry then return 'gone' end
   local fields, added = entry[2], nil
   if own == 0 then
     -- It is due at once.
-    added = redis.pcall('ZADD', delayed, 0, fields[2])
+    added = redis.pcall('ZADD', retry == KEYS[6] and KEYS[6] or KEYS[3], 0, fields[2])
   else
     local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
     if lock_at then
@@ -40,13 +42,18 @@ local function requeue(id, own, retry, lock_at, value, lasts, named)
   end
   if type(added) == 'table' then return added end
   redis.call('XDEL', dead, id)
+  unindexed[#unindexed + 1] = task_id .. ' ' .. id
+  if own > 0 then moved[#moved + 1], moved[#moved + 2] = task_id, added end
   return 'requeued'
 end
 
-local outcomes, next_lock = {}, 4
-for i = 1, #ARGV, 6 do
+local outcomes, next_lock = {}, 7
+for i = 1, #ARGV, 7 do
   local lock_at = nil
-  if ARGV[i + 3] ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
-  outcomes[#outcomes + 1] = requeue(ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], lock_at, unpack(ARGV, i + 3, i + 5))
+  if ARGV[i + 4] ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
+  outcomes[#outcomes + 1] =
+    requeue(ARGV[i], ARGV[i + 1], tonumber(ARGV[i + 2]), ARGV[i + 3], lock_at, unpack(ARGV, i + 4, i + 6))
 end
+if #unindexed > 0 then redis.pcall('ZREM', KEYS[4], unpack(unindexed)) end
+index_entries(KEYS[5], stream, moved)
 return outcomes

@@ -1,5 +1,5 @@
 -- Makes failed tasks due that wait for their next attempt. Looks at some of them, and is called again for the rest.
--- KEYS: retries.
+-- KEYS: retries, their index.
 -- ARGV: the task's name, or nothing for all tasks; the channel that notifies the leader; and where to go on: a time in
 -- Unix ms, and how many tasks that are due then to skip. The first call has no time.
 -- Returns how many it has made due, and where to go on if there are more.
@@ -27,6 +27,8 @@ for _ = 1, 1000 do
   if due ~= at then at, skipped = due, 0 end
   if name == '' or task_name(task) == name then
     redis.call('ZADD', retries, now, task)
+    local is_ours, _, id = pcall(cmsgpack.unpack_one, task)
+    if is_ours and type(id) == 'string' then redis.pcall('ZADD', KEYS[2], 'XX', now, id) end
     count = count + 1
   else
     skipped = skipped + 1

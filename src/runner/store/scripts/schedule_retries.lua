@@ -1,5 +1,5 @@
 -- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due.
--- KEYS: stream, retries, cancelled tasks, then the lock of each unique task.
+-- KEYS: stream, retries, cancelled tasks, the indexes of the first two, then the lock of each unique task.
 -- ARGV: group, whether to delete the entries from the stream (1 or 0), the channel on which to notify the leader (empty
 -- if no task is due soon), then for each entry: its id; its consumer and its number of deliveries, which show that
 -- nobody else has it; after how many ms it is due; its member of the set; how many of the entry's values the server
@@ -30,7 +30,8 @@ local function with_copy(member, id, count)
   return cmsgpack.pack(first_id, fields, why)
 end
 
-local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 4
+local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 6
+local has_index, unindexed, indexed = redis.call('EXISTS', KEYS[4]) == 1, {}, {}
 for i = 4, #ARGV, 8 do
   local id, delay, member, lock, value = ARGV[i], ARGV[i + 3], ARGV[i + 4], nil, ARGV[i + 6]
   if value ~= '' then lock, next_lock = KEYS[next_lock], next_lock + 1 end
@@ -38,15 +39,20 @@ for i = 4, #ARGV, 8 do
   -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
   if pending and pending[2] == ARGV[i + 1] and pending[4] == tonumber(ARGV[i + 2]) then
     ended[#ended + 1] = id
+    local is_long = tonumber(delay) >= SHORT_DELAY
+    local _, task_id
+    if has_index or is_long or has_cancelled then _, task_id = cmsgpack.unpack_one(member) end
+    if has_index and task_id ~= id then unindexed[#unindexed + 1] = task_id .. ' ' .. id end
     local holder = lock and redis.pcall('GET', lock)
     if ARGV[i + 5] ~= '0' then member = with_copy(member, id, tonumber(ARGV[i + 5])) end
-    if has_cancelled and redis.call('ZREM', cancelled, (cmsgpack.unpack(ARGV[i + 4]))) == 1 then
+    if has_cancelled and redis.call('ZREM', cancelled, task_id) == 1 then
       -- The instance has not heard of it in time.
       if holder == value then redis.pcall('DEL', lock) end
     elseif member then
       scores[delay] = scores[delay] or string.format('%.0f', now + delay)
       added[#added + 1] = scores[delay]
       added[#added + 1] = member
+      if is_long then indexed[#indexed + 1], indexed[#indexed + 2] = scores[delay], task_id end
       -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.
       if lock and (not holder or holder == value) then redis.pcall('SET', lock, value, 'PX', ARGV[i + 7]) end
     else
@@ -60,6 +66,8 @@ if #ended > 0 then
   redis.call('XACK', stream, group, unpack(ended))
   if deletes then redis.call('XDEL', stream, unpack(ended)) end
 end
+if #unindexed > 0 then redis.pcall('ZREM', KEYS[4], unpack(unindexed)) end
+if #indexed > 0 then redis.pcall('ZADD', KEYS[5], unpack(indexed)) end
 -- If the user may not publish, the leader finds the tasks at its next look.
 if ARGV[3] ~= '' then redis.pcall('PUBLISH', ARGV[3], 'retry') end
 return deleted

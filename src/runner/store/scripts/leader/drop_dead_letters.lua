@@ -1,6 +1,6 @@
 -- Deletes one batch of the dead letters that are too old or too many, the oldest first. Spared letters are neither
 -- deleted nor counted towards the limit.
--- KEYS[3]: dead letters.
+-- KEYS[3..]: dead letters, their index.
 -- ARGV[3..]: for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or 0); the id up
 -- to which all are spared; the id up to which spared ones are counted; their number.
 -- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new values of
@@ -40,7 +40,7 @@ if spares and excess > spared then
 end
 
 local too_old = string.format('%.0f', math.max(redis.call('TIME')[1] * 1000 - ARGV[3], 0))
-local ids, tasks = {}, {}
+local ids, tasks, indexed = {}, {}, {}
 local has_more = scan(skip_to, function() return #ids < excess - spared and '+' or too_old end, function(id, fields)
   if is_spared(fields) then
     skip_to = id
@@ -52,7 +52,11 @@ local has_more = scan(skip_to, function() return #ids < excess - spared and '+' 
     -- The name comes before the payload, which could have such a text, too.
     if key then name = string.match(fields[i + 1], '"' .. key .. '":%s*"([^"]*)"') or '' end
   end
+  indexed[#indexed + 1] = dead_letters(dead).task(id, fields) .. ' ' .. id
   ids[#ids + 1], tasks[#tasks + 1] = id, string.sub(name, 1, 100)
 end)
-if #ids > 0 then redis.call('XDEL', dead, unpack(ids)) end
+if #ids > 0 then
+  redis.call('XDEL', dead, unpack(ids))
+  redis.pcall('ZREM', KEYS[4], unpack(indexed))
+end
 return {has_more and 1 or 0, tasks, skip_to, counted_to, spared}

@@ -1,6 +1,6 @@
 -- Moves delayed tasks that are still there to a stream.
--- KEYS[3..]: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), then both keys of
--- the lock of each unique task.
+-- KEYS[3..]: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), the index of the
+-- queue's stream, then both keys of the lock of each unique task.
 -- ARGV[3..], seven for each task: 'plain', 'unique' or 'dead'; the entry; its message, or what is wrong with it; the field
 -- `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
 -- Returns for each task 'moved'; 'held' if another task holds the lock, in which case the entry is dropped; 'gone' if
@@ -24,7 +24,7 @@ local function add(kind, member, message, retry, headers)
   return append_task(KEYS[4], headers == '' and {'payload', message} or {'payload', message, 'headers', headers}, retry)
 end
 
-local outcomes, next_lock = {}, 5
+local outcomes, moved, next_lock = {}, {}, 6
 for i = 3, #ARGV, 7 do
   local kind, member, message, lock, is_own = ARGV[i], ARGV[i + 1], ARGV[i + 2], nil, false
   if kind == 'unique' then
@@ -44,6 +44,8 @@ for i = 3, #ARGV, 7 do
         outcome = added
       else
         outcome = 'moved'
+        local id = kind ~= 'dead' and string.match(ARGV[i + 3], '^%S+')
+        if id then moved[#moved + 1], moved[#moved + 2] = id, added end
         if lock then redis.call('SET', lock, ARGV[i + 4], 'NX', 'PX', ARGV[i + 5]) end
       end
     end
@@ -51,4 +53,5 @@ for i = 3, #ARGV, 7 do
   end
   outcomes[#outcomes + 1] = outcome
 end
+index_entries(KEYS[5], KEYS[4], moved)
 return outcomes

@@ -1,6 +1,6 @@
 -- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
 -- or 1 MB.
--- KEYS[3..]: retries, stream.
+-- KEYS[3..]: retries, stream, and the index of each.
 -- ARGV[3]: for how many ms to look ahead.
 -- Returns after how many ms the next one is due, or nil if none is due within that time.
 if not leads() then return redis.status_reply('NOTLEADER') end
@@ -13,9 +13,18 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local function due_by(time, count, ...)
   return redis.call('ZRANGE', retries, '-inf', string.format('%.0f', time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
+local task_ids, moved = {}, {}
 local function add(task)
-  local _, fields = cmsgpack.unpack(task)
-  assert(type(append_task(stream, fields)) == 'string')
+  local id, fields = cmsgpack.unpack(task)
+  local entry_id = type(id) == 'string' and append_task(stream, fields)
+  assert(type(entry_id) == 'string')
+  local count = #task_ids + 1
+  task_ids[count], moved[2 * count - 1], moved[2 * count] = id, id, entry_id
+end
+local function finish(result)
+  if #task_ids > 0 then redis.pcall('ZREM', KEYS[5], unpack(task_ids)) end
+  index_entries(KEYS[6], stream, moved)
+  return result
 end
 local count, tasks_left, bytes_left = 1, 500, 1048576
 while tasks_left > 0 and bytes_left > 0 do
@@ -23,14 +32,14 @@ while tasks_left > 0 and bytes_left > 0 do
   if #tasks == 0 then
     -- Tasks that are due later are not read: that takes long if they are large.
     local due = due_by(now + ARGV[3], 1, 'WITHSCORES')[2]
-    return due and due - now
+    return finish(due and due - now)
   end
   for i, task in ipairs(tasks) do
     -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
     local added = pcall(add, task) or append_task(stream, {'payload', task})
     if type(added) == 'table' then
       redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
-      return added
+      return finish(added)
     end
     bytes = bytes + #task
   end
@@ -39,4 +48,4 @@ while tasks_left > 0 and bytes_left > 0 do
   -- Several are read at once only after small ones, since a whole range could be too large.
   count = bytes < 32768 and math.min(2 * count, 16) or 1
 end
-return 0
+return finish(0)

@@ -1,0 +1,149 @@
+//! The inspector: reading and managing all queues of a group.
+
+use super::handle::Client;
+use crate::runner::error::Error;
+#[cfg(doc)]
+use crate::runner::error::ErrorKind;
+use crate::runner::model::{InstanceInfo, QueueInfo, TaskInfo, TaskPage, TaskQuery, TaskState};
+use crate::runner::settings::Queue;
+use crate::runner::store::{BoundedConnection, InspectedQueue};
+
+/// Looks into a group's queues, and pauses, resumes and purges them. It works from any process.
+///
+/// Queues are named as for [`Queue::named`], so the default queue is `"queue"`. A queue that does not exist is empty.
+/// A method can make several Redis calls, each within the client's [call limit](super::ClientBuilder::call_limit).
+///
+/// # Examples
+///
+/// ```no_run
+/// use taskrunner::runner::{Client, TaskQuery, TaskState};
+///
+/// let inspector = Client::builder("redis://127.0.0.1/", "shop").connect()?.inspector();
+/// for task in inspector.list("queue", &TaskQuery::new(TaskState::Failing))?.tasks {
+///     println!("{} has failed {} times: {:?}", task.id, task.attempts, task.error);
+/// }
+/// # Ok::<(), taskrunner::runner::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Inspector {
+    client: Client,
+}
+
+impl Client {
+    /// An inspector for this client's group. The two share their connections.
+    #[must_use]
+    pub fn inspector(&self) -> Inspector {
+        Inspector { client: self.clone() }
+    }
+}
+
+impl Inspector {
+    /// Whether the server has any trace of the group: a queue, a task, an instance or a leader. Use it to tell an idle
+    /// group from a misspelt name.
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient) or [`Unknown`](ErrorKind::Unknown) if the server does not answer.
+    /// [`Permanent`](ErrorKind::Permanent) for an invalid argument, a missing permission, a key of the wrong type or a
+    /// test client.
+    pub fn group_exists(&self) -> Result<bool, Error> {
+        self.client.with_store(|store, connection| store.group_exists(connection))
+    }
+
+    /// The group's queues, sorted by name. The client's own queue is always among them.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
+        self.client.with_store(|store, connection| store.queue_infos(connection))
+    }
+
+    /// The live instances, sorted by host. Go instances are not listed, and a killed instance stays for up to 15 s.
+    ///
+    /// It reads at most 10,000 running tasks for each queue; [`list`](Self::list) has them all.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn instances(&self) -> Result<Vec<InstanceInfo>, Error> {
+        self.client.with_store(|store, connection| store.instance_infos(connection))
+    }
+
+    /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
+    ///
+    /// Some lookups have to scan the queue; see [Inspecting tasks](crate::guide::inspecting#what-a-lookup-costs).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn task(&self, queue: &str, id: &str) -> Result<Option<TaskInfo>, Error> {
+        self.with_queue(queue, |queue, connection| queue.find(connection, id))
+    }
+
+    /// Reads one page of tasks. It examines at most 10,000, so continue until [`TaskPage::next`] is `None`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn list(&self, queue: &str, query: &TaskQuery) -> Result<TaskPage, Error> {
+        self.with_queue(queue, |queue, connection| queue.list(connection, query))
+    }
+
+    /// Stops the group from starting this queue's tasks until it is [resumed](Self::resume), even across restarts.
+    /// Running tasks finish, and dispatching still works. Returns false if it was paused already.
+    ///
+    /// Go instances and older releases ignore a pause.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
+    pub fn pause(&self, queue: &str) -> Result<bool, Error> {
+        self.with_queue(queue, |queue, connection| {
+            // So that it is listed even if nothing has used it yet.
+            queue.store.register(connection, connection.call_limit())?;
+            queue.store.pause_queue(connection, true)
+        })
+    }
+
+    /// Ends a [pause](Self::pause). Returns false if the queue was not paused.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
+    pub fn resume(&self, queue: &str) -> Result<bool, Error> {
+        self.with_queue(queue, |queue, connection| queue.store.pause_queue(connection, false))
+    }
+
+    /// Deletes the queue's tasks in these states, usually [`TaskState::QUEUED`], and releases their unique locks.
+    /// Returns how many it deleted, and passes the number so far to `progress` after each step of up to 1,000.
+    ///
+    /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Other groups that share
+    /// the stream still run its tasks.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. [`TaskState::Running`] is
+    /// refused before anything is deleted.
+    pub fn purge(
+        &self,
+        queue: &str,
+        states: &[TaskState],
+        mut progress: impl FnMut(u64),
+    ) -> Result<u64, Error> {
+        if states.contains(&TaskState::Running) {
+            return Err(Error::options("running tasks cannot be purged; cancel them instead"));
+        }
+        self.with_queue(queue, |queue, connection| queue.purge(connection, states, &mut progress))
+    }
+
+    fn with_queue<T>(
+        &self,
+        name: &str,
+        body: impl FnOnce(&InspectedQueue, &mut BoundedConnection) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.client.with_store(|store, connection| {
+            body(&store.inspect(connection, &Queue::named(name))?, connection)
+        })
+    }
+}

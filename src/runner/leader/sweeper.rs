@@ -1,0 +1,30 @@
+//! Removes the index entries of tasks that a Go instance or an older release has ended.
+
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, SweepCursor};
+
+const BETWEEN_PASSES: Duration = Duration::from_secs(5 * 60);
+/// The pause after a batch without stale entries, which keeps the cost of a large, healthy index low.
+const BETWEEN_BATCHES: Duration = Duration::from_secs(1);
+
+/// The sweeping chore of one queue.
+#[derive(Default)]
+pub(super) struct Sweeper(SweepCursor);
+
+impl Sweeper {
+    /// Checks one batch. Returns when to run again.
+    pub(super) fn run(
+        &mut self,
+        fenced: &FencedStore<'_>,
+        connection: &mut BoundedConnection,
+    ) -> Result<Instant, ChoreError> {
+        let pause = match fenced.sweep_indexes(connection, &mut self.0)? {
+            _ if self.0.is_finished() => BETWEEN_PASSES,
+            0 => BETWEEN_BATCHES,
+            _ => Duration::ZERO,
+        };
+        Ok(Instant::now() + pause)
+    }
+}

@@ -1,0 +1,72 @@
+//! Looking a task up by its id.
+
+use super::queue::{InspectedQueue, SETS};
+use crate::runner::error::Error;
+use crate::runner::model::{TaskInfo, TaskState};
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::index::{INDEX, STREAMS};
+use crate::runner::store::scripts::Script;
+
+const FIND: Script = Script(&[INDEX, STREAMS, SETS, include_str!("../scripts/inspect/find.lua")]);
+
+impl InspectedQueue {
+    pub(crate) fn find(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+    ) -> Result<Option<TaskInfo>, Error> {
+        if id.is_empty() {
+            return Ok(None);
+        }
+        let (keys, score) = (&self.store.keys, delayed_score(id));
+        let mut step = |(place, place_keys): &(&str, Vec<String>), cursor: &[u8]| {
+            let mut eval = FIND.eval(&Vec::from_iter(place_keys.iter().map(String::as_str)));
+            eval.arg(place).arg(&keys.group).arg(cursor).arg(id).arg(&score);
+            let action = || format!("look up task {id:?} in queue {:?}", self.store.name);
+            self.read_step(connection, &place_keys[0], &eval).map_err(|error| Error::call(action(), error))
+        };
+        // In the order in which tasks move, so that one that moves meanwhile is found in the next place.
+        let mut places =
+            Vec::from_iter(self.keys_of(TaskState::Delayed).into_iter().map(|key| ("delayed", vec![key])));
+        let queue =
+            ("queue", vec![keys.stream.clone(), keys.stream_index(), keys.retries(), keys.retries_index()]);
+        places.extend([queue, ("dead", vec![keys.dead_letters.clone(), keys.dead_index()])]);
+        // The places take turns, so that a long scan of one does not delay a quick hit in another.
+        let mut cursors = vec![Some(Vec::new()); places.len()];
+        while cursors.iter().any(Option::is_some) {
+            for (place, cursor) in places.iter().zip(&mut cursors) {
+                let Some(from) = cursor else { continue };
+                let mut read = step(place, from)?;
+                if let Some(task) = read.tasks.pop() {
+                    return Ok(Some(task));
+                }
+                *cursor = read.cursor;
+            }
+        }
+        // The task may have been requeued, or have moved during a scan.
+        for place in places.iter().filter(|(place, _)| *place != "delayed") {
+            if let Some(task) = step(place, &[])?.tasks.pop() {
+                return Ok(Some(task));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The due time at the start of a delayed task's id: a version 8 UUID with 48 bits of Unix ms and 12 bits of µs.
+fn due_micros_of(id: &str) -> Option<u64> {
+    let (high, _) = uuid::Uuid::try_parse(id).ok().filter(|id| id.get_version_num() == 8)?.as_u64_pair();
+    Some((high >> 16) * 1000 + (high & 0xfff))
+}
+
+/// The score that a delayed task with this id has, or `any` if the id does not say.
+fn delayed_score(id: &str) -> String {
+    let is_entry_id =
+        id.split_once('-').is_some_and(|(ms, number)| ms.parse::<u64>().and(number.parse::<u64>()).is_ok());
+    match due_micros_of(id) {
+        Some(micros) => format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000),
+        // Such a task was dispatched without a delay, so a scan would be wasted.
+        None if is_entry_id => "0".to_owned(),
+        None => "any".to_owned(),
+    }
+}

@@ -1,0 +1,48 @@
+//! A queue with all the keys that can hold its tasks.
+
+use crate::runner::error::Error;
+use crate::runner::model::TaskState;
+use crate::runner::settings::Queue;
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::queue::QueueStore;
+use crate::runner::store::registry::Registry;
+
+/// The functions for scripts that read the sorted sets.
+pub(super) const SETS: &str = include_str!("../scripts/inspect/sets.lua");
+
+pub(crate) struct InspectedQueue {
+    pub(crate) store: QueueStore,
+    delayed_sets: Vec<String>,
+}
+
+impl QueueStore {
+    /// A queue of the same group, with the options that its runners have registered.
+    pub(crate) fn inspect(
+        &self,
+        connection: &mut BoundedConnection,
+        queue: &Queue,
+    ) -> Result<InspectedQueue, Error> {
+        queue.check(&self.keys.group)?;
+        self.inspect_with(&self.read_registry(connection)?, queue)
+    }
+
+    pub(super) fn inspect_with(&self, registry: &Registry, queue: &Queue) -> Result<InspectedQueue, Error> {
+        let name = queue.name_in(&self.keys.group);
+        let unregistered = if name == *self.name { &self.options } else { queue };
+        let store = self.sibling(registry.get(&name).as_ref().unwrap_or(unregistered))?;
+        Ok(InspectedQueue { delayed_sets: store.delayed_sets(registry), store })
+    }
+}
+
+impl InspectedQueue {
+    /// The keys that hold the tasks in a state.
+    pub(super) fn keys_of(&self, state: TaskState) -> Vec<String> {
+        let keys = &self.store.keys;
+        match state {
+            TaskState::Waiting | TaskState::Running | TaskState::Unhandled => vec![keys.stream.clone()],
+            TaskState::Delayed => self.delayed_sets.clone(),
+            TaskState::Failing => vec![keys.retries()],
+            TaskState::Dead => vec![keys.dead_letters.clone()],
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Decoding the tasks that the scripts return.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use redis::{Cmd, Value};
+
+use super::queue::InspectedQueue;
+use crate::redis::CallError;
+use crate::runner::model::{DeadLetter, DelayedMessage, Entry, TaskInfo, TaskMessage, TaskState, due_time};
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::dead_letters::{delayed, task_id, task_name, without_cut_payload};
+use crate::runner::store::reply::{bytes, list, lossy, malformed, text, unsigned};
+
+/// What one call of a script has read.
+pub(super) struct ReadStep {
+    /// `None` at the end.
+    pub(super) cursor: Option<Vec<u8>>,
+    pub(super) tasks: Vec<TaskInfo>,
+}
+
+impl InspectedQueue {
+    /// Runs a script that returns a cursor and rows.
+    pub(super) fn read_step(
+        &self,
+        connection: &mut BoundedConnection,
+        key: &str,
+        eval: &Cmd,
+    ) -> Result<ReadStep, CallError> {
+        let decode = |reply| {
+            let [cursor, rows] = <[Value; 2]>::try_from(list(reply)?).ok()?;
+            let mut tasks = Vec::new();
+            for row in list(rows)? {
+                tasks.push(self.decode_row(row)?);
+            }
+            tasks.retain(|task| task.queue == *self.store.name);
+            Some(ReadStep { cursor: bytes(cursor), tasks })
+        };
+        decode(connection.send(key, eval)?).ok_or_else(malformed)
+    }
+
+    /// Reads `[kind, entry, consumer, deliveries]` from a stream, or `[kind, entry, error, score]` from a sorted set.
+    fn decode_row(&self, row: Value) -> Option<TaskInfo> {
+        let [kind, entry, detail, number] = <[Value; 4]>::try_from(list(row)?).ok()?;
+        let (entry, detail) = (Entry { deliveries: 0, ..Entry::from_value(entry)? }, lossy(&bytes(detail)?));
+        let score = || text(&number)?.parse::<f64>().ok();
+        Some(match text(&kind)? {
+            "delayed" => TaskInfo { due: due_time(score()?), ..self.describe(&entry, TaskState::Delayed) },
+            "failing" => TaskInfo {
+                due: due_time(score()? / 1000.0),
+                error: Some(detail),
+                ..self.describe(&entry, TaskState::Failing)
+            },
+            "dead" => {
+                let letter = DeadLetter::new(&entry);
+                TaskInfo {
+                    queue: self.store.name.to_string(),
+                    id: task_id(&entry),
+                    attempts: letter.attempts.unwrap_or(0),
+                    error: letter.error,
+                    since: letter.failed_at,
+                    dead_letter_id: Some(letter.id),
+                    ..self.describe(&entry, TaskState::Dead)
+                }
+            }
+            _ => {
+                let deliveries = unsigned(&number)?.try_into().unwrap_or(u32::MAX);
+                self.describe_queued(&Entry { deliveries, ..entry }, &detail)
+            }
+        })
+    }
+
+    /// An entry of the queue's stream. `consumer` is empty if nobody has fetched it.
+    fn describe_queued(&self, entry: &Entry, consumer: &str) -> TaskInfo {
+        let keys = &self.store.keys;
+        let state = match consumer {
+            _ if consumer.is_empty() || consumer == keys.returned() => TaskState::Waiting,
+            _ if consumer.starts_with(&keys.waiting_for("")) => TaskState::Unhandled,
+            _ => TaskState::Running,
+        };
+        let host = || Some(consumer.strip_prefix(&keys.group)?.strip_prefix('_')?.rsplit_once('_')?.0);
+        let added_ms = entry.id.split('-').next().and_then(|ms| ms.parse().ok());
+        TaskInfo {
+            since: added_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
+            host: (state == TaskState::Running).then(|| host().unwrap_or(consumer).to_owned()),
+            ..self.describe(entry, state)
+        }
+    }
+
+    /// What a task's own fields say about it.
+    fn describe(&self, entry: &Entry, state: TaskState) -> TaskInfo {
+        let message = entry.message().and_then(|message| TaskMessage::parse(message).ok());
+        let mut task = TaskInfo {
+            queue: self.store.name.to_string(),
+            id: entry.task_id().to_owned(),
+            state,
+            task: task_name(entry),
+            payload: message.map(|message| message.payload.get().to_owned()),
+            headers: entry.headers(),
+            attempts: entry.attempt(),
+            error: None,
+            since: None,
+            due: None,
+            host: None,
+            dead_letter_id: None,
+        };
+        if matches!(state, TaskState::Delayed | TaskState::Dead)
+            && let Some(member) = delayed(entry)
+            && let Ok(message) = DelayedMessage::parse(&without_cut_payload(member))
+        {
+            // The set that the group shares with Go can hold the tasks of several queues.
+            if !message.belongs_to(&task.queue) {
+                task.queue = message.queue.to_string();
+            }
+            task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
+            (task.id, task.headers) = (message.id.into_owned(), message.headers);
+        }
+        task
+    }
+}

@@ -1,0 +1,13 @@
+-- Writing the indexes that index.rs explains.
+
+-- A search scans this many entries in its first step, so a stream with no more needs no index.
+local SHORT_STREAM = 500
+-- Retries with a shorter delay in ms are not indexed.
+local SHORT_DELAY = 1000
+
+-- Indexes new entries, given as a list of task ids and entry ids in turn. A failure only makes a search slower.
+local function index_entries(index, stream, ids)
+  if #ids == 0 or (tonumber(redis.pcall('XLEN', stream)) or 0) <= SHORT_STREAM then return end
+  for i = 1, #ids, 2 do ids[i], ids[i + 1] = '0', ids[i] .. ' ' .. ids[i + 1] end
+  redis.pcall('ZADD', index, unpack(ids))
+end

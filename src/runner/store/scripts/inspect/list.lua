@@ -1,0 +1,26 @@
+-- Reads one step of the tasks in a state. Values are cut at 1 MiB, since they might not arrive in time.
+-- KEYS: the stream or sorted set.
+-- ARGV: state, group, cursor (empty at first), most tasks.
+-- Returns the next cursor (nil at the end) and the rows.
+local key, state, group, cursor, limit = KEYS[1], ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local rows = {}
+if state == 'delayed' or state == 'failing' then
+  cursor = walk_set(key, cursor, limit, function(member) rows[#rows + 1] = member_row(state, key, member) end)
+else
+  local stream = (state == 'dead' and dead_letters or queue_stream)(key, group)
+  local function visit(id, fields, pending)
+    local _, is_ours = stream.task(id, fields)
+    if is_ours then rows[#rows + 1] = entry_row(stream, id, fields, pending) end
+  end
+  if state == 'dead' then
+    local last, has_more = walk_stream('XREVRANGE', key, cursor == '' and '+' or '(' .. cursor, '-', limit, visit)
+    cursor = has_more and last
+  else
+    cursor = walk_queue(stream, state, cursor, '+', limit, visit)
+  end
+end
+for _, row in ipairs(rows) do
+  local fields = row[2][2]
+  for i, text in ipairs(fields) do fields[i] = string.sub(text, 1, 1048576) end
+end
+return {cursor or false, rows}

@@ -1,0 +1,55 @@
+-- Reading the sorted sets of delayed and failing tasks in bounded steps.
+
+-- Compares bytes, as sorted sets do. Lua's own `<` follows the server's locale.
+local function sorts_before(member, prefix)
+  for i = 1, #prefix do
+    local byte, other = string.byte(member, i) or -1, string.byte(prefix, i)
+    if byte ~= other then return byte < other end
+  end
+  return false
+end
+
+-- The rank of the first member that is not before this score and prefix. Any number of members can share a score.
+local function seek(key, score, prefix)
+  local low, high = redis.call('ZCOUNT', key, '-inf', '(' .. score), redis.call('ZCOUNT', key, '-inf', score)
+  while low < high do
+    local middle = math.floor((low + high) / 2)
+    if sorts_before(redis.call('ZRANGE', key, middle, middle)[1], prefix) then low = middle + 1 else high = middle end
+  end
+  return low
+end
+
+-- Visits at most `limit` members or 1 MiB. Returns the next cursor and its score, or nil at the end. Ranks shift
+-- between calls, so a cursor has the next member's score, its position among those with its prefix, and the prefix.
+local function walk_set(key, cursor, limit, visit)
+  local score, skipped, prefix = string.match(cursor, '^(%S+) (%d+) (.*)$')
+  local rank, count, bytes_left = score and seek(key, score, prefix) + skipped or 0, 1, 1048576
+  while limit > 0 and bytes_left > 0 do
+    local members, bytes = redis.call('ZRANGE', key, rank, rank + math.min(count, limit) - 1), 0
+    if #members == 0 then return nil end
+    for _, member in ipairs(members) do
+      bytes = bytes + #member
+      visit(member)
+    end
+    rank, limit, bytes_left = rank + #members, limit - #members, bytes_left - bytes
+    -- Several are read at once only after small ones, since a whole range could be too large.
+    count = bytes < 32768 and math.min(2 * count, 16) or 1
+  end
+  local next = redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')
+  if #next == 0 then return nil end
+  score, prefix = next[2], string.sub(next[1], 1, 44)
+  return score .. ' ' .. (rank - seek(key, score, prefix)) .. ' ' .. prefix, score
+end
+
+-- The id, fields and error of a failing task.
+local function unpack_failing(member)
+  local is_ours, id, fields, why = pcall(cmsgpack.unpack, member)
+  if is_ours and type(id) == 'string' and type(fields) == 'table' then return id, fields, why or '' end
+  return '', {'payload', member}, ''
+end
+
+local function member_row(state, key, member)
+  local id, fields, why = '', {'delayed', member}, ''
+  if state == 'failing' then id, fields, why = unpack_failing(member) end
+  return {state, {id, fields}, why, redis.call('ZSCORE', key, member)}
+end

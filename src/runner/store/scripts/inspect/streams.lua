@@ -1,0 +1,137 @@
+-- Reading the queue's stream and the dead letters in bounded steps.
+
+local function is_before(id, other)
+  local ms, number = string.match(id, '(%d+)-(%d+)')
+  local other_ms, other_number = string.match(other, '(%d+)-(%d+)')
+  if ms == other_ms then return tonumber(number) < tonumber(other_number) end
+  return tonumber(ms) < tonumber(other_ms)
+end
+
+local function later(id, other) return is_before(id, other) and other or id end
+
+local function newest_id(key)
+  local entry = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1]
+  return entry and entry[1] or '0-0'
+end
+
+local function to_map(list)
+  local map = {}
+  for i = 1, #list, 2 do map[list[i]] = list[i + 1] end
+  return map
+end
+
+local function size_of(fields)
+  local size = 0
+  for i = 1, #fields do size = size + #fields[i] end
+  return size
+end
+
+-- Visits at most `limit` entries or 1 MiB. Returns the last id visited, and whether there may be more.
+local function walk_stream(command, key, from, to, limit, visit)
+  local count, bytes_left, last = 1, 1048576, nil
+  while limit > 0 and bytes_left > 0 do
+    local entries, bytes = redis.call(command, key, from, to, 'COUNT', math.min(count, limit)), 0
+    if #entries == 0 then return last, false end
+    for _, entry in ipairs(entries) do
+      last, bytes = entry[1], bytes + size_of(entry[2])
+      visit(last, entry[2])
+    end
+    from, limit, bytes_left = '(' .. last, limit - #entries, bytes_left - bytes
+    -- Several are read at once only after small ones, since a whole range could be too large.
+    count = bytes < 32768 and math.min(2 * count, 16) or 1
+  end
+  return last, true
+end
+
+-- The queue's stream as one group sees it. `dead_letters` has the same functions.
+local function queue_stream(key, group)
+  local self = {key = key, group = group, kind = 'entry', delivered = '0-0'}
+  for _, info in ipairs(redis.call('EXISTS', key) == 1 and redis.call('XINFO', 'GROUPS', key) or {}) do
+    info = to_map(info)
+    if info.name == group then
+      self.has_group, self.delivered = true, info['last-delivered-id']
+    else
+      self.is_shared = true
+    end
+  end
+
+  local function pending(from, to) return self.has_group and redis.call('XPENDING', key, group, from, to, 1)[1] end
+
+  -- The id of an entry's task, and whether the task belongs to this group.
+  function self.task(id, fields)
+    if fields[#fields - 1] ~= 'retry' then return id, true end
+    local first_id, owner = string.match(fields[#fields], '^(%S+) %d+ (.*)$')
+    return first_id or id, not (self.is_shared and owner and owner ~= '' and owner ~= group)
+  end
+
+  -- Nothing if the group has acknowledged the entry. Otherwise its XPENDING row, which is empty if it was not fetched.
+  function self.open(id) return is_before(self.delivered, id) and {} or pending(id, id) end
+
+  -- Where the range of unacknowledged entries starts.
+  function self.start()
+    local first = pending('-', '+')
+    return first and first[1] or '(' .. self.delivered
+  end
+  return self
+end
+
+local function dead_letters(key, group)
+  local self = {key = key, kind = 'dead'}
+  -- Also returns whether the letter names no group.
+  function self.task(id, fields)
+    local named = to_map(fields)
+    if named.delayed and not named.id then named.id = string.match(named.delayed, '"id":%s*"([^"]+)"') end
+    return named.id or id, (named.group or group) == group, not named.group
+  end
+  function self.open() return {} end
+  function self.start() return '0-0' end
+  return self
+end
+
+-- Visits the entries in a state: those that its consumers hold, by consumer, and then the waiting ones up to `to`.
+-- Returns the next cursor, which is an id and a consumer, or nil at the end.
+local function walk_queue(queue, state, cursor, to, limit, visit)
+  local after, current = string.match(cursor, '^(%S+) (.*)$')
+  local unknown, consumers, bytes_left = queue.group .. ':unknown:', {}, 1048576
+  if queue.has_group and current ~= '' then
+    for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', queue.key, queue.group)) do
+      info = to_map(info)
+      local holds = info.name == queue.group .. ':returned' and 'waiting'
+        or string.sub(info.name, 1, #unknown) == unknown and 'unhandled' or 'running'
+      if holds == state and info.pending > 0 and info.name >= (current or '') then table.insert(consumers, info.name) end
+    end
+  end
+  table.sort(consumers)
+  for _, name in ipairs(consumers) do
+    local from = name == current and '(' .. after or '-'
+    for _, pending in ipairs(redis.call('XPENDING', queue.key, queue.group, from, to, limit, name)) do
+      -- An entry stays pending when it is trimmed from the stream.
+      local entry = redis.call('XRANGE', queue.key, pending[1], pending[1])[1] or {pending[1], {}}
+      limit, bytes_left = limit - 1, bytes_left - size_of(entry[2])
+      visit(entry[1], entry[2], pending)
+      if limit == 0 or bytes_left <= 0 then return entry[1] .. ' ' .. name end
+    end
+  end
+  if state ~= 'waiting' then return nil end
+  local from = '(' .. later(current == '' and after or '0-0', queue.delivered)
+  local last, has_more = walk_stream('XRANGE', queue.key, from, to, limit, visit)
+  return has_more and last .. ' ' or nil
+end
+
+local function entry_row(stream, id, fields, pending)
+  return {stream.kind, {id, fields}, pending and pending[2] or '', pending and pending[4] or 0}
+end
+
+-- The id up to which a stream's index is complete, if that is known.
+local function read_mark(index)
+  local mark = redis.call('ZRANGE', index, '[ 0', '( :', 'BYLEX', 'LIMIT', 0, 1)[1]
+  return mark and string.match(mark, '^ (%d+%-%d+)$')
+end
+
+-- Removes the mark once all entries before it have ended.
+local function drop_passed_mark(stream, index)
+  local mark = read_mark(index)
+  if mark and #redis.call('XRANGE', stream.key, stream.start(), mark, 'COUNT', 1) == 0 then
+    redis.call('ZREM', index, ' ' .. mark)
+  end
+end
