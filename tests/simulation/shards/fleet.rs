@@ -147,7 +147,7 @@ impl Fleet {
                 None => step(self),
                 Some((_, instance)) if instance.is_dead => {}
                 Some((_, it)) if at < it.frozen_until => {
-                    _ = self.steps.insert((it.frozen_until, number), (who, step))
+                    self.steps.insert((it.frozen_until, number), (who, step));
                 }
                 Some((who, _)) => {
                     step(self);
