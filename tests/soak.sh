@@ -22,6 +22,7 @@ failover    11  clusters, Sentinels and replicas whose primary is replaced, dies
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos        2  ten candidates, one server, and random faults of all kinds
+shards       3  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 fenced       1  fenced writes that are held back until another instance leads
@@ -55,12 +56,12 @@ run() {
         # This still has each kind of server and each fault.
         soak failover:: $( ((!short)) || echo --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped)
         ;;
-    timing | tasks | chaos) soak "$1::" ;;
     queue-model)
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server tasks::model::
         ;;
     fenced) soak fenced_writes:: ;;
+    timing | tasks | chaos | shards) soak "$1::" ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth) SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth:: ;;

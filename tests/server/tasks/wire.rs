@@ -56,10 +56,12 @@ fn a_delayed_task_is_an_entry_as_the_go_version_writes_it_with_its_time_rounded_
     let one = client.dispatch_at("hello", &1_790_000_000_000_001_u64, at).expect("it is dispatched");
     let entries = flat(&bench.server.command(&["ZRANGE", &key, "0", "-1", "WITHSCORES"]));
     let id = one.id();
-    let member = format!(r#"{{"id":"{id}","task":"hello","time":1990000001,"payload":1790000000000001}}"#);
+    let member = format!(
+        r#"{{"id":"{id}","task":"hello","time":1990000001,"queue":"tests:queue","payload":1790000000000001}}"#
+    );
     assert_eq!(entries, [member.as_str(), "1990000000.25"]);
     assert_eq!((one.entry(), one.due()), (member.as_str(), at));
-    assert_eq!((id.len(), id.matches('-').count(), &id[14..15]), (36, 4, "4"), "{id}");
+    assert_eq!((id.len(), id.matches('-').count(), &id[14..15]), (36, 4, "8"), "{id}");
 
     let (before, delay) = (SystemTime::now(), Duration::from_millis(1_234_567));
     let two = client.dispatch_after("hello", &[0_u8; 0], delay).expect("it is dispatched");
@@ -69,7 +71,7 @@ fn a_delayed_task_is_an_entry_as_the_go_version_writes_it_with_its_time_rounded_
     // The server is on the same machine, so it has the same clock.
     assert!(due >= before + delay && due <= SystemTime::now() + delay, "{due:?}");
     assert!(
-        two.entry().ends_with(&format!(r#""time":{:.0},"payload":[]}}"#, score.ceil())),
+        two.entry().ends_with(&format!(r#""time":{:.0},"queue":"tests:queue","payload":[]}}"#, score.ceil())),
         "{}",
         two.entry()
     );
