@@ -11,7 +11,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 REDIS_SERVER=$(tests/servers.sh)
-export REDIS_SERVER
+PROMTOOL=$(tests/servers.sh --promtool)
+export REDIS_SERVER PROMTOOL
 output=$(mktemp)
 trap 'rm -f "$output"' EXIT
 

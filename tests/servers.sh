@@ -5,6 +5,8 @@
 #                             PATH, else Debian's (Redis 7.0 on Debian 12)
 #   tests/servers.sh --all    prints the paths of the other tested versions: Redis 6.2, 7.2 and 8.8, and Valkey 9.1.
 #                             They come from conda-forge, so the first run needs micromamba
+#   tests/servers.sh --promtool
+#                             prints the path of promtool: $PROMTOOL, else from the PATH, else Debian's
 #
 # Exit status: 2 if a server is missing and cannot be installed.
 
@@ -68,8 +70,27 @@ install_from_conda_forge() {
     ln -sf "env/$1/bin/$program" "$dir/$1"
 }
 
+# Only unpacks the package, which would otherwise start a service. A private index avoids the need for root.
+promtool() {
+    type -P "${PROMTOOL:-promtool}" && return
+    if [ ! -x "$dir/promtool" ]; then
+        type -P apt-get >/dev/null || fail "no promtool: install Prometheus, or set PROMTOOL"
+        local apt=(apt-get -q -o "Dir::State::Lists=$dir/apt" -o "Dir::Cache=$dir/apt")
+        mkdir -p "$dir/apt/partial"
+        cd "$dir/apt"
+        # It has a package of its own after Debian 12.
+        { "${apt[@]}" update && { "${apt[@]}" download promtool 2>/dev/null || "${apt[@]}" download prometheus; }; } >&2 ||
+            fail "apt-get can't download promtool; set PROMTOOL"
+        dpkg-deb --extract prom*.deb unpacked
+        mv unpacked/usr/bin/promtool "$dir"
+        rm -rf "$dir/apt"
+    fi
+    printf '%s\n' "$dir/promtool"
+}
+
 case ${1:-} in
 '') one ;;
 --all) all ;;
+--promtool) promtool ;;
 *) fail "unknown argument $1; see the head of this file" ;;
 esac

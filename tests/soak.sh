@@ -76,7 +76,7 @@ run() {
         ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work:: formats::)
         while IFS= read -r server <&3; do
             printf '== %s\n' "${server##*/}"
-            skip=(--skip simulation:: --skip properties::)
+            skip=(--skip simulation:: --skip properties:: --skip promtool_)
             # This version lets scripts write in spite of min-replicas-to-write, so it cannot produce these tests' fault.
             [[ $server != */redis-6.2.6 ]] ||
                 skip+=(--skip too_few_replicas_to_write --skip recovery::a_fault_that_ --skip check::each_setting_that_)

@@ -10,13 +10,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::client::to_json;
+use super::client::{Context, Hooks, Next, TaskResult, to_json};
 use super::error::Error;
 use super::leader::term::CapacityPolicy;
 use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task};
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::EventCallbacks;
-use super::shared::context::Context;
 use super::worker::handler::Handler;
 use crate::election::{self, RedisStore};
 
@@ -29,6 +28,7 @@ pub struct Builder {
     group: String,
     settings: Settings,
     handlers: Vec<Handler>,
+    hooks: Hooks,
     /// Tasks that are dispatched here and run elsewhere.
     declared: Vec<AnyTask>,
     /// The periodic tasks, with their names and payloads.
@@ -48,6 +48,7 @@ impl Builder {
             group,
             settings: Settings::default(),
             handlers: Vec::new(),
+            hooks: Hooks::default(),
             declared: Vec::new(),
             periodic: Vec::new(),
             failed_task_callback: None,
@@ -108,6 +109,18 @@ impl Builder {
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
         self.handlers.push(Handler::new(task.into(), run));
+        self
+    }
+
+    /// Wraps every task in this function, which calls [`next.run()`](Next::run) to continue. What it returns is the
+    /// task's result. The middleware that is added first is the outermost.
+    ///
+    /// See [Middleware](crate::guide::middleware) for examples.
+    pub fn middleware(
+        mut self,
+        middleware: impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.middleware.push(Box::new(middleware));
         self
     }
 
@@ -238,6 +251,15 @@ impl Builder {
         self
     }
 
+    /// How long a task without a [timeout](Task::timeout), or a callback on a worker, may run before it counts as hung.
+    /// This only affects [`health`](super::TaskRunner::health) and the metrics: the task keeps running.
+    ///
+    /// Defaults to 10 minutes.
+    pub fn hung_after(mut self, time: Duration) -> Self {
+        self.settings.hung_after = time;
+        self
+    }
+
     /// Calls this for a task that is not tried again: its retries are used up, its error [says so](super::Retry::never),
     /// its message cannot be read, or no instance has known it and read its payload for an hour.
     /// If the callback returns `Ok`, the task has ended.
@@ -263,6 +285,18 @@ impl Builder {
     /// Defaults to 5.
     pub fn failed_task_tries(mut self, tries: u32) -> Self {
         self.settings.failed_task_tries = tries;
+        self
+    }
+
+    /// Calls this on a worker thread just before the worker makes a task a dead letter. Unlike
+    /// [`on_failed_task`](Self::on_failed_task) it only observes: the dead letter is stored even if it panics.
+    ///
+    /// Calls are never dropped, and a crash can repeat one. Entries that no worker receives, because they are too large
+    /// or are unreadable delayed tasks, are only reported to [`on_error`](Self::on_error).
+    ///
+    /// Defaults to no callback.
+    pub fn on_dead_letter(mut self, callback: impl Fn(&FailedTask<'_>) + Send + Sync + 'static) -> Self {
+        self.hooks.dead_letter = Some(Box::new(callback));
         self
     }
 

@@ -9,9 +9,9 @@ use crossbeam_channel::Receiver;
 
 use super::builder::Builder;
 use super::client::Client;
+use super::client::Context;
 use super::error::{Error, ErrorKind};
 use super::model::{DeadLetter, DeadLetterFilter, DelayedTaskInfo};
-use super::shared::context::Context;
 
 #[doc(hidden)]
 #[deprecated = "use `DeadLetter`"]
@@ -41,7 +41,7 @@ impl Client {
 impl Context {
     #[deprecated = "use `cancelled`, which also fires on a timeout or a cancellation"]
     pub fn stopping(&self) -> &Receiver<()> {
-        self.stopping.receiver()
+        self.scope.stopping.receiver()
     }
 }
 

@@ -60,7 +60,10 @@ mod threads;
 mod worker;
 
 pub use builder::Builder;
-pub use client::{Client, ClientBuilder, DelayedTask, Dispatch, Dispatched, Inspector, TestClient};
+pub use client::{
+    Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Next, TaskResult,
+    TestClient,
+};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Error, ErrorKind};
@@ -70,6 +73,5 @@ pub use model::{
     Stats, Task, TaskInfo, TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
-pub use shared::context::Context;
 pub use store::{LegacyQueue, Migrated};
 pub use task_runner::{Activity, TaskRunner};

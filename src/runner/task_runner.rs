@@ -1,5 +1,7 @@
 //! The public handle of a running task runner.
 
+mod health;
+mod metrics;
 mod stop;
 
 use std::fmt;
@@ -130,12 +132,14 @@ impl TaskRunner {
     /// What this instance does now, and has done since its start. It makes no call to the server.
     #[must_use]
     pub fn activity(&self) -> Activity {
-        let Instance { pool, counters, callbacks, .. } = &*self.instance;
-        let dead_letters = counters.dead_letters.load(Ordering::Relaxed);
+        let Instance { pool, counters, callbacks, handlers, .. } = &*self.instance;
+        let dead_letters =
+            counters.queues.iter().map(|queue| queue.dead_letters.load(Ordering::Relaxed)).sum();
+        let tasks = handlers.values().flat_map(|handler| handler.metrics.iter());
         Activity {
             workers: pool.target(),
             busy: pool.busy(),
-            done: counters.done.load(Ordering::Relaxed),
+            done: tasks.map(|(_, metrics)| metrics.succeeded()).sum(),
             failed: counters.failed.load(Ordering::Relaxed),
             dead_letters,
             #[expect(deprecated)]

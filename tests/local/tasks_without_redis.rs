@@ -93,7 +93,10 @@ fn a_failed_task_runs_again_at_the_next_call_until_it_is_given_up() {
         };
         assert_eq!(errors.len(), failures, "{errors:?}");
         if to == "down" {
-            let expected = format!("task \"mail\" ({}, attempt 2) failed: the server is down", ids[0]);
+            let expected = format!(
+                "task \"mail\" ({} in queue \"queue\", attempt 2) failed: the server is down",
+                ids[0]
+            );
             assert_eq!(errors[1].to_string(), expected);
         }
     }
@@ -289,4 +292,63 @@ fn a_payload_of_600_mb_is_refused_before_it_is_in_memory() {
         let peak_kb: u32 = peak.expect("the peak memory").parse().expect("a number");
         assert!(peak_kb < 300_000, "{peak_kb} kB");
     });
+}
+
+#[test]
+fn queues_and_headers_reach_the_context_and_its_follow_ups() {
+    let forward = |context: &Context, _: Mail| {
+        let next = context.client().prepare("count").queue(context.queue());
+        next.headers(context.headers()).send(&context.header("trace")).map(drop)
+    };
+    let client = TestClient::new();
+    mail().prepare(&client).queue("urgent").header("trace", "now").send(&mail_to("ada")).expect("an id");
+    mail()
+        .queue("bulk")
+        .prepare(&client)
+        .delay(HOUR)
+        .header("trace", "later")
+        .send(&mail_to("ada"))
+        .expect("an id");
+    assert_eq!(client.run(mail(), forward).expect("both succeed"), 2);
+    let context = Context::for_test(mail().queue("bulk")).with_client(&client).with_header("trace", "direct");
+    forward(&context.with_header("user", "ada"), mail_to("ada")).expect("it succeeds");
+    assert_eq!(client.dispatched_to::<String>("urgent", "count"), ["now"]);
+    assert_eq!(client.dispatched_to::<String>("bulk", "count"), ["later", "direct"]);
+    assert_eq!(
+        json!(client.dispatched_headers("count")),
+        json!([{"trace": "now"}, {"trace": "later"}, {"trace": "direct", "user": "ada"}])
+    );
+}
+
+#[test]
+fn locks_and_cancellation_apply_to_one_queue() {
+    let (client, task) = (TestClient::new(), Task::<u32>::new("count").unique(HOUR));
+    let bulk = client.for_queue("bulk").expect("a valid name");
+    let id = task.dispatch(&bulk, &1).expect("the lock is free");
+    task.dispatch(&client, &2).expect("this queue has its own lock");
+    assert_eq!(task.dispatch(&bulk, &3).expect_err("it is locked").kind(), ErrorKind::Duplicate);
+    let outcomes = [&*client, &bulk].map(|client| client.cancel(&id).expect("an outcome"));
+    assert_eq!(outcomes, [Cancellation::NotFound, Cancellation::Removed]);
+}
+
+#[test]
+fn middleware_sees_every_failure_and_on_dead_letter_only_the_last() {
+    let (log, seen) = crossbeam_channel::unbounded();
+    let log_dead = log.clone();
+    let client = TestClient::new()
+        .middleware(move |_, next| {
+            next.run().inspect_err(|error| _ = log.send(format!("{error} {}", error.is::<std::io::Error>())))
+        })
+        .on_dead_letter(move |task| _ = log_dead.send(format!("dead after {}", task.attempts())));
+    mail().dispatch(&client, &mail_to("ada")).expect("an id");
+    for _ in 0..3 {
+        client.run(mail(), |_, _| Err(std::io::Error::other("down"))).expect_err("it fails");
+    }
+    mail().dispatch(&client, &mail_to("grace")).expect("an id");
+    let panics = || client.run(mail(), |_, _| -> Result<(), Error> { panic!("a bug") });
+    assert!(catch_unwind(AssertUnwindSafe(panics)).is_err(), "a panic still fails the test");
+    assert_eq!(
+        Vec::from_iter(seen.try_iter()),
+        ["down true", "down true", "down true", "dead after 3", "a bug false"]
+    );
 }

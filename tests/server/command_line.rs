@@ -331,7 +331,7 @@ fn what_waits_is_delayed_and_dead_is_shown_as_text_and_as_json() {
     client.dispatch_after("mail", &1_790_000_000_000_000_001_u64, 2 * hour).expect("it is dispatched");
     let now = server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds");
     server.command(&["HSET", "taskrunner:example:instances", "id", &format!("{now}000 4 host")]);
-    server.command(&["HSET", "taskrunner:example:metrics", "mail_sum", "4000", "mail_count", "2"]);
+    server.command(&["HSET", "taskrunner:example:metrics", "mail_sum", "400000", "mail_count", "2"]);
     server.command(&[
         "SET",
         "taskrunner:leader:YNEZYJZJOMFH7AD67ODHNKJNZNXYUP4P",
@@ -346,14 +346,14 @@ fn what_waits_is_delayed_and_dead_is_shown_as_text_and_as_json() {
         (of("length"), of("pending"), of("failing"), of("delayed"), of("dead")),
         (Some(3), Some(1), Some(0), Some(2), Some(0))
     );
-    assert_eq!((of("instances"), of("workers"), of("average_us")), (Some(1), Some(4), Some(2_000_000)));
-    assert_eq!((of("predicted_wait_ms"), found["leader"].as_str()), (Some(1500), Some("GO\u{1b}[2J")));
+    assert_eq!((of("instances"), of("workers"), of("average_us")), (Some(1), Some(4), Some(200_000_000)));
+    assert_eq!((of("predicted_wait_ms"), found["leader"].as_str()), (Some(150_000), Some("GO\u{1b}[2J")));
     assert_eq!(found["timings"]["mail"]["count"].as_u64(), Some(2));
     assert_eq!(found["has_group"], true);
     let text = prints(&server, &["stats"]);
     assert!(text.starts_with("group           example\n"), "{text}");
     assert!(
-        text.contains("predicted wait  1500 ms\n") && text.contains("mail: 2 times, 2000.000 ms"),
+        text.contains("predicted wait  150000 ms\n") && text.contains("mail: 2 times, 200000.000 ms"),
         "{text}"
     );
     assert!(!text.contains('\u{1b}'), "{text:?}");

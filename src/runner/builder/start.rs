@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::Builder;
 use crate::election::{self, Elector};
-use crate::runner::client::Client;
+use crate::runner::client::{Client, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::leader::closures::ClosureThread;
 use crate::runner::leader::term::Chores;
@@ -20,7 +20,9 @@ use crate::runner::store::{BoundedConnection, QueueStore};
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::{StopSignal, Threads};
 use crate::runner::worker::handler::Handler;
+use crate::runner::worker::health::HealthState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
+use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
@@ -47,7 +49,8 @@ impl Builder {
             .collect::<Result<Vec<_>, _>>()?;
         let schedules = declare(self.periodic, &tasks, &self.handlers, &stores)?;
         warn_of_unserved_tasks(&self.handlers, &stores)?;
-        let handlers = self.handlers.into_iter().map(|handler| (Arc::clone(handler.task.name()), handler));
+        let handlers = with_metrics(self.handlers, &stores)?;
+        let monitored = monitored_queues(&tasks, &stores)?;
 
         let (callbacks, events) = CallbackQueue::new();
         let (stopping, ending) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
@@ -101,16 +104,31 @@ impl Builder {
         identity.set((group.clone(), id.clone())).ok();
         let id = id.as_str().to_owned();
         let host = settings.host.clone().unwrap_or_else(|| default_host(&id));
+        let interrupting = Arc::default();
+        let scope = |queue: &QueueState| TaskScope {
+            queue: Arc::clone(&queue.store.name),
+            client: client.clone(),
+            elector: Some(Arc::clone(&elector)),
+            stopping: Arc::clone(&interrupting),
+        };
+        let scopes = queues.iter().map(scope).map(Arc::new).collect();
+        let counters = TaskCounters {
+            failed: 0.into(),
+            queues: queues.iter().map(|_| QueueCounters::default()).collect(),
+        };
 
         // If anything fails from here on, dropping the task runner ends what has started.
         let runner = TaskRunner::new(
             Instance {
                 store,
                 queues,
+                scopes,
+                monitored,
                 schedules,
                 wake_fetcher: Wakeup::default(),
                 settings,
-                handlers: handlers.collect(),
+                handlers,
+                hooks: self.hooks,
                 failed_task_callback: self.failed_task_callback,
                 callbacks,
                 elector,
@@ -118,11 +136,12 @@ impl Builder {
                 timing_reporter: SharedReporter::new(&id),
                 id,
                 stopping,
-                interrupting: Arc::default(),
+                interrupting,
                 ending,
                 pool: Pool::default(),
                 wakeups,
-                counters: TaskCounters::default(),
+                counters,
+                health: HealthState::default(),
             },
             client,
         );
@@ -204,6 +223,32 @@ fn store_of(task: &AnyTask, stores: &[Arc<QueueStore>]) -> Result<Arc<QueueStore
     let Some(name) = task.queue() else { return Ok(Arc::clone(&stores[0])) };
     let store = stores[0].sibling(&name.into())?;
     Ok(stores.iter().find(|other| other.name == store.name).cloned().unwrap_or_else(|| Arc::new(store)))
+}
+
+/// Gives each handler its metrics for the queues that are served.
+fn with_metrics(handlers: Vec<Handler>, stores: &[Arc<QueueStore>]) -> Result<TasksByName<Handler>, Error> {
+    let named = handlers.into_iter().map(|mut handler| {
+        let own = store_of(&handler.task, stores)?;
+        let served = stores.iter().filter(|store| store.options.weight > 0);
+        handler.metrics = TaskMetricsByQueue::new(served.map(|store| store.name == own.name));
+        Ok((Arc::clone(handler.task.name()), handler))
+    });
+    named.collect()
+}
+
+/// The configured queues, and any other that a task names: nobody may be serving it.
+fn monitored_queues(
+    tasks: &TasksByName<AnyTask>,
+    stores: &[Arc<QueueStore>],
+) -> Result<Vec<Arc<QueueStore>>, Error> {
+    let mut monitored = stores.to_vec();
+    for task in tasks.values() {
+        let store = store_of(task, stores)?;
+        if monitored.iter().all(|other| other.name != store.name) {
+            monitored.push(store);
+        }
+    }
+    Ok(monitored)
 }
 
 /// Warns of handlers whose queue is not configured here, which is usually a typo or a missing `add_queue`.

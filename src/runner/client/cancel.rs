@@ -34,7 +34,7 @@ impl Client {
     pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
         match self.backend() {
             Backend::Redis(_) => self.with_store(|store, connection| store.cancel(connection, id)),
-            Backend::Test(queue) => Ok(queue.cancel(id)),
+            Backend::Test(queue) => Ok(queue.cancel(self.queue_name(), id)),
         }
     }
 

@@ -1,21 +1,29 @@
-//! Dispatching and inspecting tasks from any process, and the test client. It reaches Redis only through the store.
+//! Dispatching and inspecting tasks from any process, what a task's code sees, and the test client.
+//! It reaches Redis only through the store.
 
 mod cancel;
+mod context;
 mod dispatch;
 mod failures;
 mod handle;
 mod inspect;
 mod inspector;
+mod middleware;
 mod migration;
 mod payload;
 mod prepare;
 mod schedules;
+mod test_context;
 mod test_queue;
 mod testing;
 
+pub use context::Context;
 pub use dispatch::{DelayedTask, Dispatch, Dispatched};
 pub use handle::{Client, ClientBuilder};
 pub use inspector::Inspector;
+pub use middleware::{Next, TaskResult};
 pub use testing::TestClient;
 
+pub(crate) use context::TaskScope;
+pub(crate) use middleware::Hooks;
 pub(crate) use payload::to_json;

@@ -1,6 +1,6 @@
 //! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -20,6 +20,8 @@ pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>);
 #[derive(Clone, Debug)]
 pub(super) struct DispatchedTask {
     pub(super) id: String,
+    pub(super) queue: String,
+    pub(super) headers: BTreeMap<String, String>,
     pub(super) task: String,
     pub(super) payload: Box<RawValue>,
     /// The delay with which it was dispatched.
@@ -55,9 +57,11 @@ enum State {
 }
 
 impl DispatchedTask {
-    fn new(id: &str, task: &str, payload: &RawValue) -> Self {
+    fn new(queue: &str, id: &str, task: &str, payload: &RawValue) -> Self {
         Self {
             id: id.to_owned(),
+            queue: queue.to_owned(),
+            headers: BTreeMap::new(),
             task: task.to_owned(),
             payload: payload.to_owned(),
             delay: None,
@@ -108,28 +112,34 @@ impl TestQueue {
         let message = TaskMessage::parse(prepared.message.as_bytes()).expect("it was just written");
         let lock = prepared.lock.as_ref().map(|(lock, lasts)| TestLock::new((lock.name.clone(), *lasts)));
         let mut tasks = self.tasks();
-        if let Some(lock) = lock.as_ref().filter(|lock| is_held(&tasks, task, lock)) {
+        if let Some(lock) = lock.as_ref().filter(|lock| is_held(&tasks, &prepared.queue, task, lock)) {
             return Err(duplicate(task, &lock.name));
         }
         let id = format!("{}-0", tasks.len() + 1);
-        tasks.push(DispatchedTask { lock, ..DispatchedTask::new(&id, task.name(), message.payload) });
+        let headers = serde_json::from_str(prepared.headers.as_deref().unwrap_or("{}"))
+            .expect("they were just written");
+        tasks.push(DispatchedTask {
+            lock,
+            headers,
+            ..DispatchedTask::new(&prepared.queue, &id, task.name(), message.payload)
+        });
         Ok(id)
     }
 
     pub(super) fn add_delayed(&self, entry: &str, due: SystemTime) {
         let message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
-        let task = DispatchedTask::new(&message.id, &message.task, message.payload);
-        self.tasks().push(DispatchedTask { due, state: State::Delayed, ..task });
+        let task = DispatchedTask::new(&message.queue, &message.id, &message.task, message.payload);
+        self.tasks().push(DispatchedTask { due, headers: message.headers, state: State::Delayed, ..task });
     }
 
     pub(super) fn set_delay(&self, id: &str, delay: Duration) {
         self.tasks().iter_mut().filter(|task| task.id == id).for_each(|task| task.delay = Some(delay));
     }
 
-    pub(super) fn cancel(&self, id: &str) -> Cancellation {
+    pub(super) fn cancel(&self, queue: &str, id: &str) -> Cancellation {
         self.tasks()
             .iter_mut()
-            .find(|task| task.id == id)
+            .find(|task| task.queue == queue && task.id == id)
             .map_or(Cancellation::NotFound, DispatchedTask::cancel)
     }
 
@@ -165,7 +175,7 @@ impl TestQueue {
         // This calls the user's closure, so the mutex must not be held.
         let lock = task.lock(&payload).inspect_err(|_| self.end(index, task, None))?.map(TestLock::new);
         let mut tasks = self.tasks();
-        let is_duplicate = lock.as_ref().is_some_and(|lock| is_held(&tasks, task, lock));
+        let is_duplicate = lock.as_ref().is_some_and(|lock| is_held(&tasks, &tasks[index].queue, task, lock));
         if let due @ DispatchedTask { state: State::Delayed, .. } = &mut tasks[index] {
             (due.state, due.lock) = (if is_duplicate { State::Ended } else { State::Waiting }, lock);
         }
@@ -188,7 +198,9 @@ impl TestQueue {
         tasks[index].state = State::Ended;
         let Some(backoff) = backoff.filter(|_| !tasks[index].is_cancelled) else { return };
         // The lock may have expired, and belong to another task by now.
-        if let Some(lock) = tasks[index].lock.clone().filter(|lock| !is_held(&tasks, task, lock)) {
+        if let Some(lock) =
+            tasks[index].lock.clone().filter(|lock| !is_held(&tasks, &tasks[index].queue, task, lock))
+        {
             tasks[index].lock = Some(TestLock { expires: Instant::now() + backoff + lock.lasts, ..lock });
         }
         tasks[index].state = State::Waiting;
@@ -199,6 +211,6 @@ impl TestQueue {
     }
 }
 
-fn is_held(tasks: &[DispatchedTask], task: &AnyTask, lock: &TestLock) -> bool {
-    tasks.iter().any(|other| other.holds(task, lock))
+fn is_held(tasks: &[DispatchedTask], queue: &str, task: &AnyTask, lock: &TestLock) -> bool {
+    tasks.iter().any(|other| other.queue == queue && other.holds(task, lock))
 }

@@ -1,11 +1,12 @@
 //! Tests of tasks, and of code that dispatches them, without a server.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use crossbeam_channel::bounded;
 use serde::de::DeserializeOwned;
@@ -13,14 +14,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::context::Context;
 use super::handle::Client;
+use super::middleware::{Hooks, Next, TaskResult};
 use super::payload::to_json;
 use super::test_queue::{DispatchedTask, TestQueue};
-use crate::clock::Instant;
+use crate::panics::message_of;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, DUE_FIELD, Entry, NextAttempt, Task, TextError, millis};
-use crate::runner::shared::context::Context;
-use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
+use crate::runner::model::{AnyTask, FailedTask, NextAttempt, Task, TextError};
+use crate::runner::settings::Queue;
 
 /// A [`Client`] for unit tests, which needs no server: it keeps what is dispatched in memory, and runs it when the test
 /// says so, delayed tasks included.
@@ -62,12 +64,13 @@ use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
 pub struct TestClient {
     client: Client,
     queue: Arc<TestQueue>,
+    hooks: Hooks,
 }
 
 impl Default for TestClient {
     fn default() -> Self {
         let queue = Arc::default();
-        Self { client: Client::for_test(Arc::clone(&queue)), queue }
+        Self { client: Client::for_test(Arc::clone(&queue)), queue, hooks: Hooks::default() }
     }
 }
 
@@ -86,6 +89,26 @@ impl TestClient {
         Self::default()
     }
 
+    /// Adds middleware around each task in [`run`](Self::run), like
+    /// [`Builder::middleware`](crate::runner::Builder::middleware).
+    #[must_use]
+    pub fn middleware(
+        mut self,
+        middleware: impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.middleware.push(Box::new(middleware));
+        self
+    }
+
+    /// Calls this when a task fails permanently in [`run`](Self::run), like
+    /// [`Builder::on_dead_letter`](crate::runner::Builder::on_dead_letter). The task has no raw
+    /// [message](FailedTask::message) here.
+    #[must_use]
+    pub fn on_dead_letter(mut self, callback: impl Fn(&FailedTask<'_>) + Send + Sync + 'static) -> Self {
+        self.hooks.dead_letter = Some(Box::new(callback));
+        self
+    }
+
     /// The payloads with which this task was dispatched, in this order, whether it has run or not. Cancelled tasks are left
     /// out.
     ///
@@ -97,6 +120,34 @@ impl TestClient {
         let task = AnyTask::from(task.into());
         let tasks = self.queue.dispatched();
         tasks.iter().filter(|dispatched| dispatched.is(&task)).map(DispatchedTask::payload).collect()
+    }
+
+    /// Like [`dispatched`](Self::dispatched), but only for one queue.
+    ///
+    /// # Panics
+    ///
+    /// If a payload has another type.
+    #[must_use]
+    pub fn dispatched_to<P: DeserializeOwned>(&self, queue: &str, task: impl Into<Task<P>>) -> Vec<P> {
+        let (task, queue) = (AnyTask::from(task.into()), Queue::named(queue).name_in(self.group()));
+        let tasks = self.queue.dispatched();
+        tasks
+            .iter()
+            .filter(|other| other.is(&task) && other.queue == queue)
+            .map(DispatchedTask::payload)
+            .collect()
+    }
+
+    /// The headers of each task that [`dispatched`](Self::dispatched) returns.
+    #[must_use]
+    pub fn dispatched_headers(&self, task: impl Into<AnyTask>) -> Vec<BTreeMap<String, String>> {
+        let task = task.into();
+        self.queue
+            .dispatched()
+            .into_iter()
+            .filter(|other| other.is(&task))
+            .map(|other| other.headers)
+            .collect()
     }
 
     /// Checks that this task was dispatched with this payload, at once or delayed, and not cancelled.
@@ -158,7 +209,7 @@ impl TestClient {
     ///
     /// # Panics
     ///
-    /// If the function panics, or if a payload has another type.
+    /// If the function panics and no middleware returns `Ok` instead, or if a payload has another type.
     pub fn run<P, E>(
         &self,
         task: impl Into<Task<P>>,
@@ -173,17 +224,20 @@ impl TestClient {
         for (index, waiting) in self.queue.waiting(&task) {
             let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
             self.queue.make_due(index, &task)?;
-            let context = Context::for_test(task.clone()).with_id(id).with_attempt(attempt);
+            let context = Context::for_test(task.clone()).with_id(id).with_attempt(attempt).with_client(self);
+            let context =
+                Context { headers: waiting.headers.clone().into(), ..context.with_queue(&waiting.queue) };
             // It may be a delayed duplicate, or an earlier task may have cancelled it.
             if !self.queue.begin(index, &context.entry) {
                 continue;
             }
-            let Err(error) = with_timeout(&context, || run(&context, payload)) else {
+            let call = || run(&context, payload).map_err(Into::into);
+            let Err(error) = with_timeout(&context, || self.call(&context, waiting.payload.get(), call))
+            else {
                 self.queue.end(index, &task, None);
                 count += 1;
                 continue;
             };
-            let error = error.into();
             let backoff = match NextAttempt::of(&*error) {
                 _ if attempt > task.retries() => None,
                 NextAttempt::Never => None,
@@ -191,10 +245,40 @@ impl TestClient {
                 NextAttempt::ByBackoff => Some(task.delay_after(attempt, 0.5).unwrap_or_default()),
             };
             self.queue.end(index, &task, backoff);
-            let what = format!("task {:?} ({id}, attempt {attempt}) failed", task.name());
-            return Err(Error::with(ErrorKind::Failed, what, TextError::new(&*error)));
+            let what = format!("{} failed", context.entry.describe(task.name(), context.queue()));
+            let error = Error::with(ErrorKind::Failed, what, TextError::new(&*error));
+            if backoff.is_none() && context.entry.cancelled_at().is_none() {
+                self.report_dead_letter(&context, &waiting, &error);
+            }
+            return Err(error);
         }
         Ok(count)
+    }
+
+    /// Calls a task inside the middleware. A panic continues once the middleware has seen it.
+    fn call(&self, context: &Context, payload: &str, task: impl FnOnce() -> TaskResult) -> TaskResult {
+        let mut panicked = None;
+        let result = self.hooks.run(context, payload, || {
+            catch_unwind(AssertUnwindSafe(task)).map_err(|panic| message_of(&**panicked.insert(panic)))
+        });
+        match panicked {
+            Some(panic) if result.is_err() => resume_unwind(panic),
+            _ => result,
+        }
+    }
+
+    fn report_dead_letter(&self, context: &Context, task: &DispatchedTask, error: &Error) {
+        let Some(callback) = &self.hooks.dead_letter else { return };
+        callback(&FailedTask {
+            queue: context.queue(),
+            headers: task.headers.clone(),
+            id: context.id(),
+            name: Some(context.task()),
+            payload: Some(task.payload.get()),
+            message: None,
+            attempts: context.attempt(),
+            error,
+        });
     }
 }
 
@@ -225,62 +309,5 @@ fn is_same_json(one: &RawValue, other: &RawValue) -> bool {
     } else {
         one.get() == other.get()
             || (!is_integer && both::<Value>(one, other).is_some_and(|(one, other)| one == other))
-    }
-}
-
-/// For unit tests of the functions that run tasks.
-///
-/// # Examples
-///
-/// ```
-/// use taskrunner::runner::{Context, Task};
-///
-/// fn export(context: &Context, pages: u32) -> Result<(), String> {
-///     if context.is_cancelled() { Err(format!("{pages} pages left")) } else { Ok(()) }
-/// }
-///
-/// assert!(export(&Context::for_test("export"), 3).is_ok());
-/// assert!(export(&Context::for_test("export").with_cancellation(), 3).is_err());
-/// ```
-impl Context {
-    /// A context for the unit test of a task, which needs no server: of its first attempt, on an instance that does not lead.
-    #[must_use]
-    pub fn for_test(task: impl Into<AnyTask>) -> Self {
-        let task = task.into();
-        let entry = Entry { id: "1-0".into(), fields: Vec::new(), deliveries: 1, has_waited: false };
-        let batch = EntryBatch::new(&"test".into(), vec![entry], Duration::ZERO);
-        let entry = HeldEntry { batch, index: 0 };
-        entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
-        Self { entry, elector: None, stopping: Arc::default() }
-    }
-
-    /// With another number of the [attempt](Self::attempt). For unit tests.
-    #[must_use]
-    pub fn with_attempt(self, attempt: u32) -> Self {
-        self.with(|entry| entry.deliveries = attempt)
-    }
-
-    /// With the time at which a periodic task was [due](Self::due). For unit tests.
-    #[must_use]
-    pub fn with_due(self, due: SystemTime) -> Self {
-        let due = millis(due.duration_since(UNIX_EPOCH).unwrap_or_default()).to_string();
-        self.with(|entry| entry.fields = vec![(DUE_FIELD.into(), due.into())])
-    }
-
-    /// Of a task that was cancelled, so that it [should end](Self::is_cancelled). For unit tests.
-    #[must_use]
-    pub fn with_cancellation(self) -> Self {
-        self.entry.batch.cancel(&HashSet::from([self.id().to_owned()]));
-        self
-    }
-
-    fn with_id(self, id: &str) -> Self {
-        self.with(|entry| entry.id = id.into())
-    }
-
-    fn with(mut self, change: impl FnOnce(&mut Entry)) -> Self {
-        let batch = Arc::get_mut(&mut self.entry.batch).expect("only this context has the entry");
-        change(batch.entry_mut(0));
-        self
     }
 }

@@ -28,13 +28,13 @@ use super::term::{CapacityPolicy, Chores, LeaderTerm};
 use crate::clock::Instant;
 use crate::election::{Elector, Leadership, MemoryStore, RedisStore};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
+use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     DeclaredSchedule, Load, Retention, Task, TaskMessage, TaskTiming, UniqueLock, by_name, millis,
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};
-use crate::runner::shared::context::Context;
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{

@@ -94,11 +94,17 @@ impl GivenUp {
 /// How many characters of its error a dead letter keeps. An error may contain a large payload.
 pub(crate) const MAX_ERROR_CHARS: usize = 10_000;
 
-/// The first characters of an error.
+/// An error in at most this many characters. The middle is left out, because the root cause is at the end.
 pub(crate) fn stored_error(error: &Error, chars: usize) -> String {
-    let mut text = error.to_string();
-    if let Some((end, _)) = text.char_indices().nth(chars) {
-        text.truncate(end);
+    const GAP: &str = " ... ";
+    let text = error.to_string();
+    let (length, kept) = (text.chars().count(), chars - GAP.len());
+    if length <= chars {
+        return text;
     }
-    text
+    text.chars()
+        .take(kept / 2)
+        .chain(GAP.chars())
+        .chain(text.chars().skip(length - kept.div_ceil(2)))
+        .collect()
 }

@@ -1,6 +1,6 @@
 //! A task's options, and the errors with which it fails.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
 use std::fmt;
 use std::marker::PhantomData;
@@ -396,9 +396,12 @@ impl fmt::Debug for AnyTask {
     }
 }
 
-/// A task that is not tried again, for the [callback for failed tasks](crate::runner::Builder::on_failed_task).
+/// A task that is not tried again, for the [callback for failed tasks](crate::runner::Builder::on_failed_task)
+/// and [that for dead letters](crate::runner::Builder::on_dead_letter).
 #[derive(Debug)]
 pub struct FailedTask<'a> {
+    pub(crate) queue: &'a str,
+    pub(crate) headers: BTreeMap<String, String>,
     pub(crate) id: &'a str,
     pub(crate) name: Option<&'a str>,
     pub(crate) payload: Option<&'a str>,
@@ -408,10 +411,22 @@ pub struct FailedTask<'a> {
 }
 
 impl<'a> FailedTask<'a> {
+    /// The name of its queue.
+    #[must_use]
+    pub fn queue(&self) -> &'a str {
+        self.queue
+    }
+
     /// The id that it got when it was added to the queue.
     #[must_use]
     pub fn id(&self) -> &'a str {
         self.id
+    }
+
+    /// The headers with which it was dispatched.
+    #[must_use]
+    pub fn headers(&self) -> &BTreeMap<String, String> {
+        &self.headers
     }
 
     /// Its name, if its message can be read.
@@ -494,6 +509,12 @@ impl Retry {
     #[must_use]
     pub fn never(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self(Decision { next: NextAttempt::Never, error: error.into() })
+    }
+
+    /// The wrapped error, which [middleware](crate::runner::Builder::middleware) can downcast.
+    #[must_use]
+    pub fn get_ref(&self) -> &(dyn StdError + Send + Sync + 'static) {
+        &*self.0.error
     }
 }
 

@@ -77,6 +77,11 @@ impl TaskRun {
         self.has_ended.store(true, Ordering::Release);
     }
 
+    /// Whether the task was reported for ignoring its timeout or its cancellation.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_reported.load(Ordering::Relaxed)
+    }
+
     /// Returns whether this is the first call.
     pub(crate) fn set_reported(&self) -> bool {
         !self.is_reported.swap(true, Ordering::Relaxed)
@@ -215,6 +220,12 @@ impl HeldEntry {
 
     pub(crate) fn id(&self) -> &Arc<str> {
         &self.entry().id
+    }
+
+    /// Names this attempt in a message.
+    pub(crate) fn describe(&self, task: &str, queue: &str) -> String {
+        let entry = self.entry();
+        format!("task {task:?} ({} in queue {queue:?}, attempt {})", entry.task_id(), entry.attempt())
     }
 
     /// The task begins.

@@ -2,7 +2,6 @@
 
 pub(crate) mod callbacks;
 pub(crate) mod chores;
-pub(crate) mod context;
 pub(crate) mod held;
 pub(crate) mod timings;
 pub(crate) mod wakeups;

@@ -75,6 +75,15 @@ impl BoundedConnection {
         self.deadline = deadline;
     }
 
+    /// Lets all the calls of `body` share one call limit.
+    pub(super) fn as_one_call<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.deadline;
+        self.set_deadline(Instant::now() + self.remaining());
+        let result = body(self);
+        self.deadline = before;
+        result
+    }
+
     pub(crate) fn call_limit(&self) -> Duration {
         self.call_limit
     }

@@ -1,7 +1,7 @@
 //! The state of a group: its queue's statistics and backlog, and the records of its instances.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use redis::{Cmd, Value, cmd};
 
@@ -10,29 +10,31 @@ use super::keys::{QueueKeys, beside, replication};
 use super::queue::QueueStore;
 use super::reply::{list, malformed, pairs, text, unsigned};
 use super::scripts;
-use crate::clock::Instant;
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, due_time, millis, predicted_wait};
+use crate::runner::model::{Stats, TaskTiming, millis, predicted_wait};
 
 impl QueueStore {
-    /// Reads everything except the leader, within two call limits.
+    /// Reads everything except the leader, within one call limit.
     pub(crate) fn stats(
         &self,
         connection: &mut BoundedConnection,
         leader: Option<Leader>,
     ) -> Result<Stats, Error> {
-        let keys = &self.keys;
+        connection.as_one_call(|connection| self.read_stats(connection, leader))
+    }
+
+    fn read_stats(&self, connection: &mut BoundedConnection, leader: Option<Leader>) -> Result<Stats, Error> {
+        let (keys, registry) = (&self.keys, self.read_registry(connection)?);
+        // The caller may only know the queue's name.
+        let delete_on_ack =
+            self.options.delete_on_ack && registry.get(&self.name).is_none_or(|queue| queue.delete_on_ack);
         let retries = keys.retries();
         let last_average = beside(&keys.metrics, "last");
         let commands = [
-            (&keys.stream, vec![backlog_command(keys, self.options.delete_on_ack)]),
+            (&keys.stream, vec![backlog_command(keys, delete_on_ack)]),
             (&retries, vec![cmd("ZCARD").arg(&retries).take()]),
             (&keys.dead_letters, vec![cmd("XLEN").arg(&keys.dead_letters).take()]),
-            (
-                &keys.delayed,
-                vec![cmd("ZCARD").arg(&keys.delayed).take(), scripts::NEXT_DUE.eval(&[&keys.delayed])],
-            ),
             (&keys.instances, instances_commands(keys)),
             (
                 &keys.metrics,
@@ -43,10 +45,8 @@ impl QueueStore {
             ),
         ];
         let mut replies = Vec::new();
-        let deadline = Instant::now() + connection.call_limit();
         for (key, commands) in &commands {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let reply = connection.send_all_within(left, key, commands).into_iter().collect::<Result<_, _>>();
+            let reply = connection.send_all(key, commands).into_iter().collect::<Result<_, _>>();
             replies.push(reply.map_err(|error| Error::call(format!("read {key:?}"), error))?);
         }
         let is_paused = match self.is_queue_paused(connection) {
@@ -54,7 +54,7 @@ impl QueueStore {
             Err(error) if error.kind() == ErrorKind::Permanent => false,
             result => result?,
         };
-        parse(self, replies, leader, is_paused)
+        parse(self, replies, leader, is_paused, self.count_delayed(connection, &registry)?)
             .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
@@ -131,11 +131,10 @@ fn parse(
     replies: Vec<Vec<Value>>,
     leader: Option<Leader>,
     is_paused: bool,
+    (delayed, next_due): (u64, Option<SystemTime>),
 ) -> Option<Stats> {
-    let [stream, retries, dead_letters, delayed, instances, metrics] =
-        <[Vec<Value>; 6]>::try_from(replies).ok()?;
+    let [stream, retries, dead_letters, instances, metrics] = <[Vec<Value>; 5]>::try_from(replies).ok()?;
     let [backlog] = <[Value; 1]>::try_from(stream).ok()?;
-    let [delayed, next_due] = <[Value; 2]>::try_from(delayed).ok()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let backlog = parse_backlog(backlog)?;
     let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = backlog;
@@ -156,8 +155,8 @@ fn parse(
         longest_wait,
         failing: unsigned(retries.first()?)?,
         oldest,
-        delayed: unsigned(&delayed)?,
-        next_due: text(&next_due).and_then(|score| due_time(score.parse().ok()?)),
+        delayed,
+        next_due,
         dead_letters: unsigned(dead_letters.first()?)?,
         #[expect(deprecated)]
         dead: unsigned(dead_letters.first()?)?,
@@ -277,7 +276,7 @@ pub(crate) struct InstanceRecord {
 impl InstanceRecord {
     fn serves(&self, store: &QueueStore) -> bool {
         // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
-        let may_be_main = store.options.is_own(&store.keys.group) || store.options.has_prefix();
+        let may_be_main = store.options.may_have_older_leader(&store.keys.group);
         self.served.contains(&store.keys.stream) || self.served.is_empty() && may_be_main
     }
 }
@@ -329,8 +328,6 @@ fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::UNIX_EPOCH;
-
     use super::*;
     use crate::election::RedisStore;
 
@@ -353,11 +350,10 @@ mod tests {
             vec![Value::Array(vec![Value::Int(0), Value::Int(0)])],
             vec![Value::Int(0)],
             vec![Value::Int(0)],
-            vec![Value::Int(0), Value::Nil],
             vec![time(), Value::Map(Vec::new())],
             vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
         ];
-        let found = parse(&store("queue"), replies, None, false).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None, false, (0, None)).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
         assert_eq!((found.delayed, found.next_due, found.instances, found.leader), (0, None, 0, None));
@@ -380,16 +376,14 @@ mod tests {
             vec![Value::Array(vec![Value::Int(8), Value::Int(1), Value::Int(10_000)])],
             vec![Value::Int(3)],
             vec![Value::Int(2)],
-            vec![Value::Int(1), bulk("1790000001.25")],
             vec![time(), Value::Map(vec![record])],
             vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
         ];
-        let found = parse(&store("queue"), replies, None, false).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None, false, (0, None)).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
         assert_eq!(found.predicted_wait, Duration::from_millis(200));
         assert_eq!(found.oldest, Some(Duration::from_secs(10)));
-        assert_eq!(found.next_due, Some(UNIX_EPOCH + Duration::from_micros(1_790_000_001_250_000)));
         assert_eq!(found.timings.keys().collect::<Vec<_>>(), ["mail"]);
         assert_eq!(found.timings["mail"].average(), Duration::from_millis(100));
     }

@@ -12,8 +12,8 @@ use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::store::BoundedConnection;
 use crate::runner::threads::{GracePeriod, run_in_parallel};
-use crate::runner::worker::instance::Instance;
-use crate::runner::worker::queue::{QueueState, all_of};
+use crate::runner::worker::instance::{Instance, QueueSchedules};
+use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{keeper, returns};
 
 /// How long a thread with nothing left to do takes to end, on a busy machine.
@@ -128,11 +128,10 @@ impl TaskRunner {
             self.instance.interrupt_tasks();
         }
         let mut errors = Vec::new();
-        let mut connection = self.instance.store.connection(ending, settings.call_limit);
         let mut stop_tasks = || {
             let fetching = self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
             // Before the wait for running tasks, so that other instances can begin these.
-            let returned = self.return_entries(&mut connection);
+            let returned = self.return_entries();
             pool.join(&periods.undisturbed);
             self.instance.interrupt_tasks();
             let mut running = pool.join(&periods.grace);
@@ -145,13 +144,10 @@ impl TaskRunner {
             errors.extend(overrun(fetching + running, pool.busy(), is_worker, waited));
             // One more attempt, whatever is left of the grace period, which is for running tasks only.
             let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
-            errors.extend(
-                self.instance
-                    .queues
-                    .iter()
-                    .filter(|queue| !queue.flush_settlements(deadline))
-                    .map(Self::not_acknowledged),
-            );
+            let flush = |queue: &QueueState| {
+                (!queue.flush_settlements(deadline)).then(|| Self::not_acknowledged(queue))
+            };
+            errors.extend(self.instance.call_each(&self.instance.queues, &flush).into_iter().flatten());
             errors.extend(returned.err());
         };
         let stopped = if elector.is_called_within() {
@@ -167,7 +163,7 @@ impl TaskRunner {
             Ok(stopped) => errors.extend(stopped.err().map(Error::from)),
             Err(_) => errors.push(Error::new(ErrorKind::System, "stopping the elector panicked")),
         }
-        errors.extend(self.leave(&mut connection).err());
+        errors.extend(self.leave().err());
         ending.set();
         self.instance.store.close_connections();
         self.instance.callbacks.close();
@@ -192,26 +188,41 @@ impl TaskRunner {
         Error::new(ErrorKind::Transient, what)
     }
 
-    fn return_entries(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
+    fn return_entries(&self) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
-        all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers))
+        let deadline = Instant::now() + instance.settings.call_limit;
+        Result::from_iter(instance.call_each(&instance.queues, &|queue| {
+            returns::return_all(instance, queue, &mut self.connection(deadline), &consumers)
+        }))
     }
 
     /// Returns entries that came late, deletes the consumers, and reports for the last time.
-    fn leave(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        connection.set_deadline(Instant::now() + self.instance.settings.call_limit);
+    fn leave(&self) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
+        let deadline = Instant::now() + instance.settings.call_limit;
+        let connect = || self.connection(deadline);
+        let leave_queue = |queue: &QueueState| {
+            returns::return_all(instance, queue, &mut connect(), &consumers)
+                .and(returns::return_running(instance, queue, &mut connect()))
+                .and(returns::delete_consumers(queue, &mut connect(), &consumers))
+        };
+        let withdraw = |(store, _): &QueueSchedules| store.withdraw_schedules(&mut connect(), &instance.id);
         // All of them are tried, even if the first one fails.
-        let results = [
-            all_of(&instance.queues, |queue| returns::return_all(instance, queue, connection, &consumers)),
-            all_of(&instance.queues, |queue| returns::return_running(instance, queue, connection)),
-            all_of(&instance.queues, |queue| returns::delete_consumers(queue, connection, &consumers)),
-            keeper::report_timings(instance, connection),
-            instance.store.record_instance(connection, &instance.id, &instance.host, 0, &[]),
-            all_of(&instance.schedules, |(store, _)| store.withdraw_schedules(connection, &instance.id)),
+        let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 4] = [
+            &|| Result::from_iter(instance.call_each(&instance.queues, &leave_queue)),
+            &|| keeper::report_timings(instance, &mut connect()),
+            &|| instance.store.record_instance(&mut connect(), &instance.id, &instance.host, 0, &[]),
+            &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
         ];
-        results.into_iter().collect::<Result<(), _>>().inspect(|()| self.warn_of_stranded_retries(connection))
+        Result::from_iter(instance.call_each(&steps, &|step| step()))
+            .inspect(|()| self.warn_of_stranded_retries(&mut connect()))
+    }
+
+    fn connection(&self, deadline: Instant) -> BoundedConnection {
+        let Instance { store, ending, settings, .. } = &*self.instance;
+        let mut connection = store.connection(ending, settings.call_limit);
+        connection.set_deadline(deadline);
+        connection
     }
 
     /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.

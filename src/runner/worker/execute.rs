@@ -1,23 +1,24 @@
 //! Running a task on a worker thread, and passing its outcome on to be settled.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
+use super::metrics::RunOutcome;
 use super::queue::QueueState;
 use super::settlement::{Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::caught;
+use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
-    AnyTask, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TaskMessage,
-    TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
+    AnyTask, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextInstance, TaskMessage, TextError,
+    Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
-use crate::runner::shared::context::Context;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
 use crate::runner::store::fits_script;
 
@@ -45,7 +46,7 @@ fn work(instance: &Instance) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
             if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
                 shared.batch.end_heartbeats(index);
-                instance.report_worker_panic(&shared.batch.entry(index).id, &panic);
+                instance.report_worker_panic(&full_id(queue, shared.batch.entry(index)), &panic);
             }
         }
     }
@@ -73,14 +74,13 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let message = message.and_then(TaskMessage::parse);
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     if held.cancelled_at().is_some() {
-        log::debug!("the task {} was cancelled before it began here", entry.task_id());
+        log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
         return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
     }
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let result = run_task(instance, queue, handler, message.as_ref(), &held);
     let message = message.as_ref().ok();
     let Err((failure, error)) = result else {
-        instance.counters.done.fetch_add(1, Ordering::Relaxed);
         return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
     };
     if held.cancelled_at().is_some() {
@@ -97,7 +97,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     // A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
     let stores_retry = fits_script(entry) && instance.go_leader().is_none();
     let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
-        call_failed_task_callback(instance, entry, message, &error)
+        call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
     settle_failure(instance, queue, held, handler, message, lock, next, error);
 }
@@ -149,6 +149,7 @@ fn settle_failure(
             return held.end_heartbeats();
         }
         Transition::Retry(..) | Transition::DeadLetter => {
+            call_dead_letter_callback(instance, &failed_task(queue, entry, message, &error));
             // It is logged later, with the id of the dead letter.
             instance.callbacks.send(CallbackEvent::Error(error.clone()));
             Settlement::DeadLetter { entry: held, error: stored_error(&error, MAX_ERROR_CHARS), lock }
@@ -187,12 +188,15 @@ fn run_task<'a>(
     if let Some(given_up) = &counts.given_up {
         return Err((FailureKind::Permanent, given_up.error()));
     }
+    let reject = || instance.counters.queues[queue.index].rejected.fetch_add(1, Ordering::Relaxed);
     let message = message.map_err(|why| {
-        let what = format!("could not read the entry {} of the stream: {why}", entry.id);
+        reject();
+        let what = format!("could not read the entry {}: {why}", full_id(queue, entry));
         (FailureKind::Permanent, Error::new(ErrorKind::Payload, what))
     })?;
     let Some(handler) = handler else {
-        let (id, name) = (&entry.id, &message.task_name);
+        reject();
+        let (id, name) = (full_id(queue, entry), &message.task_name);
         let what = format!("entry {id} needs task {name:?}, which is not registered on this instance");
         let failure = FailureKind::UnknownTask { name, has_waited: entry.has_waited };
         return Err((failure, Error::new(ErrorKind::UnknownTask, what)));
@@ -202,7 +206,7 @@ fn run_task<'a>(
         let what = format!(
             "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
              whether it crashes its process",
-            entry.task_id(),
+            full_id(queue, entry),
             counts.attempts,
             counted(counts.crashes, "attempt"),
         );
@@ -212,61 +216,94 @@ fn run_task<'a>(
         held.batch.limit_heartbeat_interval(interval);
     }
     let run = held.begin(TaskRun::new(name, Instant::now(), handler.timeout()));
+    let waited = time_in_queue(entry);
     let context = Context {
         entry: held.clone(),
-        elector: Some(Arc::clone(&instance.elector)),
-        stopping: Arc::clone(&instance.interrupting),
+        scope: Arc::clone(&instance.scopes[queue.index]),
+        headers: OnceLock::new(),
     };
-    let result = handler.run(&context, message.payload);
+    let result = handler.run(&instance.hooks, &context, message.payload);
     run.set_ended();
     let took = run.began.elapsed();
     handler.times.add(took);
-    result.map_err(|error| {
-        let attempt = format!("task {name:?} ({}, attempt {})", entry.task_id(), counts.attempts);
+    let record = |outcome| handler.metrics.of(queue.index).record(outcome, waited, took);
+    result.map(|()| record(RunOutcome::Succeeded)).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.
         let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();
-        let failure = if is_interrupted { FailureKind::Interrupted } else { FailureKind::Failed };
         match error {
-            RunError::Payload(error) => {
-                let what = format!("could not read the payload of {attempt} as the type that the task takes");
-                (FailureKind::UnreadablePayload, Error::with(ErrorKind::Payload, what, error))
-            }
-            RunError::Failed(error, next) => {
-                let what = match timed_out {
-                    Some(timeout) => format!("{attempt} did not succeed within its timeout ({timeout:?})"),
-                    None if is_interrupted => format!("{attempt} was interrupted by the stop"),
-                    None => format!("{attempt} failed"),
-                };
-                let error = Error::with(ErrorKind::Failed, what, error);
-                (failure(next), error)
-            }
-            RunError::Panicked(panic) => {
-                let error = Error::with(ErrorKind::Panicked, format!("{attempt} panicked"), panic);
-                (failure(NextAttempt::ByBackoff), error)
-            }
+            RunError::Payload(_) => _ = reject(),
+            RunError::Panicked(..) => record(RunOutcome::Panicked),
+            RunError::Failed(..) if held.cancelled_at().is_some() => record(RunOutcome::Cancelled),
+            RunError::Failed(..) if timed_out.is_some() => record(RunOutcome::TimedOut),
+            RunError::Failed(..) if is_interrupted => record(RunOutcome::Interrupted),
+            RunError::Failed(..) => record(RunOutcome::Failed),
         }
+        explain(error, &held.describe(name, &queue.store.name), timed_out, is_interrupted)
     })
 }
 
-/// Calls the callback for failed tasks, if there is one. Returns whether it succeeded.
-fn call_failed_task_callback(
-    instance: &Instance,
-    entry: &Entry,
-    message: Option<&TaskMessage<'_>>,
-    error: &Error,
-) -> Option<bool> {
-    let callback = instance.failed_task_callback.as_ref()?;
-    let failed = FailedTask {
+/// Classifies and describes a failed attempt.
+fn explain(
+    error: RunError,
+    attempt: &str,
+    timed_out: Option<Duration>,
+    is_interrupted: bool,
+) -> (FailureKind<'static>, Error) {
+    let failure = if is_interrupted { FailureKind::Interrupted } else { FailureKind::Failed };
+    match error {
+        RunError::Payload(error) => {
+            let what = format!("could not read the payload of {attempt} as the type that the task takes");
+            (FailureKind::UnreadablePayload, Error::with(ErrorKind::Payload, what, error))
+        }
+        RunError::Failed(error, next) => {
+            let what = match timed_out {
+                Some(timeout) => format!("{attempt} did not succeed within its timeout ({timeout:?})"),
+                None if is_interrupted => format!("{attempt} was interrupted by the stop"),
+                None => format!("{attempt} failed"),
+            };
+            (failure(next), Error::with(ErrorKind::Failed, what, error))
+        }
+        RunError::Panicked(panic, next) => {
+            (failure(next), Error::with(ErrorKind::Panicked, format!("{attempt} panicked"), panic))
+        }
+    }
+}
+
+/// How long ago an entry was added. Its id has the server's time, so any clock skew is included.
+fn time_in_queue(entry: &Entry) -> Duration {
+    let added = entry.id.split_once('-').and_then(|(ms, _)| ms.parse().ok()).map(Duration::from_millis);
+    added.and_then(|added| UNIX_EPOCH.elapsed().ok()?.checked_sub(added)).unwrap_or_default()
+}
+
+/// Identifies a task in a message. Ids are unique only within a queue.
+fn full_id(queue: &QueueState, entry: &Entry) -> String {
+    format!("{} in queue {:?}", entry.task_id(), queue.store.name)
+}
+
+fn failed_task<'a>(
+    queue: &'a QueueState,
+    entry: &'a Entry,
+    message: Option<&'a TaskMessage<'_>>,
+    error: &'a Error,
+) -> FailedTask<'a> {
+    FailedTask {
+        queue: &queue.store.name,
+        headers: entry.headers(),
         id: entry.task_id(),
         name: message.map(|message| &*message.task_name),
         payload: message.map(|message| message.payload.get()),
         message: entry.message(),
         attempts: entry.attempt(),
         error,
-    };
-    let result = caught(|| callback(&failed).map_err(|error| TextError::new(&*error)));
-    let what = format!("the callback for failed tasks could not take care of {}", entry.task_id());
+    }
+}
+
+/// Calls the callback for failed tasks, if there is one. Returns whether it succeeded.
+fn call_failed_task_callback(instance: &Instance, failed: &FailedTask<'_>) -> Option<bool> {
+    let (callback, FailedTask { id, queue, .. }) = (instance.failed_task_callback.as_ref()?, failed);
+    let result = instance.health.call(|| callback(failed).map_err(|error| TextError::new(&*error)));
+    let what = format!("the callback for failed tasks could not take care of {id} in queue {queue:?}");
     let error = match result {
         Ok(Ok(())) => return Some(true),
         Ok(Err(error)) => Error::with(ErrorKind::Failed, what, error),
@@ -274,4 +311,13 @@ fn call_failed_task_callback(
     };
     instance.callbacks.report(error);
     Some(false)
+}
+
+/// Called before the dead letter is stored, so that a crash repeats the call instead of losing it.
+fn call_dead_letter_callback(instance: &Instance, failed: &FailedTask<'_>) {
+    let Some(callback) = &instance.hooks.dead_letter else { return };
+    if let Err(panic) = instance.health.call(|| callback(failed)) {
+        let what = format!("on_dead_letter panicked for {} in queue {:?}: {panic}", failed.id, failed.queue);
+        instance.callbacks.report(Error::new(ErrorKind::Panicked, what));
+    }
 }

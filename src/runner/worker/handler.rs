@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::metrics::TaskMetricsByQueue;
 use crate::panics::caught;
+use crate::runner::client::{Context, Hooks};
 use crate::runner::model::{AnyTask, NextAttempt, Task, TextError};
-use crate::runner::shared::context::Context;
 use crate::runner::shared::timings::RunTimes;
 
 /// A task with the user's code that runs it.
@@ -18,9 +19,10 @@ pub(crate) struct Handler {
     /// Tries to read a payload as the type that the task takes.
     read: fn(&RawValue) -> Result<(), serde_json::Error>,
     pub(crate) times: RunTimes,
+    pub(crate) metrics: TaskMetricsByQueue,
 }
 
-type RunTask = dyn Fn(&Context, &RawValue) -> Result<(), RunError> + Send + Sync;
+type RunTask = dyn Fn(&Hooks, &Context, &RawValue) -> Result<(), RunError> + Send + Sync;
 
 /// Why a run did not succeed.
 #[derive(Debug)]
@@ -28,7 +30,7 @@ pub(crate) enum RunError {
     /// The payload cannot be read as the type that the task takes. Trying again does not help.
     Payload(serde_json::Error),
     Failed(TextError, NextAttempt),
-    Panicked(TextError),
+    Panicked(TextError, NextAttempt),
 }
 
 impl Handler {
@@ -40,15 +42,24 @@ impl Handler {
         P: DeserializeOwned,
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
-        let run = move |context: &Context, payload: &RawValue| {
-            let payload = serde_json::from_str(payload.get()).map_err(RunError::Payload)?;
-            run(context, payload).map_err(|error| {
-                let error = error.into();
-                RunError::Failed(TextError::new(&*error), NextAttempt::of(&*error))
-            })
+        let run = move |hooks: &Hooks, context: &Context, json: &RawValue| {
+            // Outside the middleware, which could otherwise discard a task that another version can read.
+            let payload = serde_json::from_str(json.get()).map_err(RunError::Payload)?;
+            let mut has_panicked = false;
+            let result = hooks.run(context, json.get(), || {
+                caught(|| run(context, payload).map_err(Into::into)).inspect_err(|_| has_panicked = true)
+            });
+            let failure = if has_panicked { RunError::Panicked } else { RunError::Failed };
+            result.map_err(|error| failure(TextError::new(&*error), NextAttempt::of(&*error)))
         };
         let read = |payload: &RawValue| serde_json::from_str::<P>(payload.get()).map(drop);
-        Self { task: task.into(), run: Box::new(run), read, times: RunTimes::default() }
+        Self {
+            task: task.into(),
+            run: Box::new(run),
+            read,
+            times: RunTimes::default(),
+            metrics: TaskMetricsByQueue::default(),
+        }
     }
 
     /// Whether the task can read this payload.
@@ -64,8 +75,8 @@ impl Handler {
         self.task.timeout()
     }
 
-    pub(crate) fn run(&self, context: &Context, payload: &RawValue) -> Result<(), RunError> {
-        caught(|| (self.run)(context, payload))
-            .unwrap_or_else(|panic| Err(RunError::Panicked(TextError(panic))))
+    pub(crate) fn run(&self, hooks: &Hooks, context: &Context, payload: &RawValue) -> Result<(), RunError> {
+        caught(|| (self.run)(hooks, context, payload))
+            .unwrap_or_else(|panic| Err(RunError::Panicked(TextError(panic), NextAttempt::ByBackoff)))
     }
 }

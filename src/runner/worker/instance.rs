@@ -8,19 +8,22 @@ use std::time::Duration;
 use crossbeam_channel::select;
 
 use super::handler::Handler;
+use super::health::HealthState;
+use super::metrics::QueueCounters;
 use super::pool::Pool;
 use super::queue::QueueState;
 use super::settlement::Settlement;
 use crate::election::{Elector, Leader};
+use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, Entry, FailedTaskCallback, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::held::EntryBatch;
+use crate::runner::shared::held::{EntryBatch, HeldEntry};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
-use crate::runner::threads::StopSignal;
+use crate::runner::threads::{StopSignal, run_in_parallel};
 
 /// The state of one task runner.
 pub(crate) struct Instance {
@@ -28,6 +31,10 @@ pub(crate) struct Instance {
     pub(crate) store: Arc<QueueStore>,
     /// The queues that this instance serves: at least one.
     pub(crate) queues: Vec<QueueState>,
+    /// By the index of the queue.
+    pub(crate) scopes: Vec<Arc<TaskScope>>,
+    /// The queues on the metrics page: those that are configured here, and those that a task names.
+    pub(crate) monitored: Vec<Arc<QueueStore>>,
     /// The schedules that are declared here, by the queue of their tasks.
     pub(crate) schedules: Vec<QueueSchedules>,
     /// Tells a fetcher that a watcher has found entries.
@@ -35,6 +42,7 @@ pub(crate) struct Instance {
     pub(crate) wakeups: Wakeups,
     pub(crate) settings: Arc<Settings>,
     pub(crate) handlers: TasksByName<Handler>,
+    pub(crate) hooks: Hooks,
     pub(crate) failed_task_callback: Option<Box<FailedTaskCallback>>,
     pub(crate) callbacks: CallbackQueue,
     pub(crate) elector: Arc<Elector>,
@@ -51,22 +59,28 @@ pub(crate) struct Instance {
     pub(crate) pool: Pool,
     pub(crate) timing_reporter: SharedReporter,
     pub(crate) counters: TaskCounters,
+    pub(crate) health: HealthState,
 }
 
 pub(crate) type QueueSchedules = (Arc<QueueStore>, Vec<DeclaredSchedule>);
 
-/// What has happened since the start.
+/// What has happened since the start. The handlers count their own runs.
 #[derive(Debug, Default)]
 pub(crate) struct TaskCounters {
-    pub(crate) done: AtomicU64,
     pub(crate) failed: AtomicU64,
-    pub(crate) dead_letters: AtomicU64,
+    /// By the index of the queue.
+    pub(crate) queues: Vec<QueueCounters>,
 }
 
 impl Instance {
     /// The stores of the queues that it serves.
     pub(crate) fn stores(&self) -> Vec<&QueueStore> {
         self.queues.iter().map(|queue| &*queue.store).collect()
+    }
+
+    /// The tasks that are running, with their queues.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (&QueueState, HeldEntry)> {
+        self.queues.iter().flat_map(|queue| queue.held.running().into_iter().map(move |held| (queue, held)))
     }
 
     /// Whether each queue needs a thread and a connection of its own to wait for entries.
@@ -79,6 +93,24 @@ impl Instance {
     pub(crate) fn consumers(&self) -> Vec<String> {
         let last = self.settings.fetchers as usize + usize::from(self.has_watchers());
         (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()
+    }
+
+    /// Makes a call for each item, usually a queue. On a cluster they run in parallel, so that a hung node cannot use up the
+    /// time of the others.
+    pub(crate) fn call_each<T: Sync, R: Send>(
+        &self,
+        items: &[T],
+        call: &(impl Fn(&T) -> R + Sync),
+    ) -> Vec<R> {
+        if items.len() < 2 || self.store.reads_queues_together() {
+            return items.iter().map(call).collect();
+        }
+        let (first, second) = items.split_at(items.len() / 2);
+        let thread = std::thread::Builder::new().name("tr-call".to_owned());
+        let (rest, mut results) =
+            run_in_parallel(thread, || self.call_each(second, call), || self.call_each(first, call));
+        results.extend(rest.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        results
     }
 
     /// Wakes whoever acts on a topic.
@@ -183,16 +215,16 @@ impl Instance {
 
     /// Counts and reports a task that became the dead letter with this id.
     pub(crate) fn report_dead_letter(&self, queue: &QueueState, id: &str, why: &str) {
-        self.counters.dead_letters.fetch_add(1, Ordering::Relaxed);
+        self.counters.queues[queue.index].dead_letters.fetch_add(1, Ordering::Relaxed);
         let requeue = queue.store.keys.dead_letter_command(&format!("requeue {id}"));
         let what = format!("{why}; it is a dead letter now, and `{requeue}` runs it again");
         self.callbacks.report(Error::new(ErrorKind::Lost, what));
     }
 
     /// Reports a panic of the task runner's own code in a worker, which goes on.
-    pub(crate) fn report_worker_panic(&self, id: &str, panic: &str) {
+    pub(crate) fn report_worker_panic(&self, task: &str, panic: &str) {
         let what =
-            format!("the task runner panicked while it ran the entry {id}, which is tried again: {panic}");
+            format!("the task runner panicked while it ran task {task}, which is tried again: {panic}");
         self.callbacks.report(Error::new(ErrorKind::System, what));
     }
 
@@ -211,7 +243,9 @@ impl Instance {
         let what = format!(
             "the thread {name} of the task runner has panicked, and {consequence}; stop the task runner and build a new one"
         );
-        self.callbacks.report(Error::new(ErrorKind::System, what));
+        let error = Error::new(ErrorKind::System, what);
+        self.health.thread_panic.get_or_init(|| error.clone());
+        self.callbacks.report(error);
         if is_vital {
             // After an error this instance does not lead, either.
             self.elector.step_down(Duration::MAX).ok();

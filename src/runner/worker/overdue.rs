@@ -22,7 +22,7 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
     // So no timeout ends between two looks.
     let mut next = now + timeouts.min().unwrap_or(Duration::MAX).min(LOOK_FOR_OVERDUE_EVERY);
     let mut overdue = 0;
-    for held in instance.queues.iter().flat_map(|queue| queue.held.running()) {
+    for (queue, held) in instance.running() {
         let Some(run) = held.run() else { continue };
         let should_end = run.deadline().into_iter().chain(held.cancelled_at()).min();
         let Some(should_end) = should_end else { continue };
@@ -41,11 +41,9 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
                 _ => "it was cancelled".to_owned(),
             };
             let what = format!(
-                "task {:?} ({}, attempt {}) still runs after {} s, although {why}; another worker takes its place until it \
+                "{} still runs after {} s, although {why}; another worker takes its place until it \
                  returns; let it use context.sleep() or is_cancelled()",
-                run.task,
-                held.entry().task_id(),
-                held.entry().attempt(),
+                held.describe(&run.task, &queue.store.name),
                 now.saturating_duration_since(run.began).as_secs(),
             );
             instance.callbacks.report_of(Some(&run.task), Error::new(ErrorKind::Overrun, what));

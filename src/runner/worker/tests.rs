@@ -6,10 +6,10 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 
 use super::settlement::{ScheduledRetry, Settlement};
+use crate::runner::client::Context;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{Counts, Entry};
 use crate::runner::settings::Queue;
-use crate::runner::shared::context::Context;
 use crate::runner::shared::held::{EntryBatch, HeldEntry};
 use crate::runner::task_runner::TaskRunner;
 use crate::server::Server;
@@ -65,6 +65,7 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
     );
     let (kind, what) = told.recv_timeout(CAP).expect("it is reported");
     assert_eq!(kind, ErrorKind::System, "{what}");
+    assert_eq!(dead.health().map_err(|error| error.to_string()), Err(what.clone()));
 
     let (sound, _told) = start("sound");
     (1..=TASKS).for_each(|number| _ = sound.dispatch("note", &number).expect("it is dispatched"));

@@ -1,1 +1,130 @@
-//! Middleware, follow-ups and the callback for dead letters.
+//! Middleware, follow-up tasks and the callback for dead letters.
+
+use std::io;
+
+use crossbeam_channel::unbounded;
+use taskrunner::runner::{Builder, Context, Error, ErrorKind, Next, Retry, Task, TaskResult};
+
+use super::{Bench, CAP, field, noting};
+
+/// With a reclaim delay so long that a stalled machine runs no task twice.
+pub(super) fn instance(bench: &Bench) -> Builder {
+    bench.builder().queue(bench.queue().reclaim_delay(CAP))
+}
+
+/// Ends as its payload says.
+pub(super) fn act(context: &Context, what: String) -> TaskResult {
+    match &*what {
+        "fail" => Err(io::Error::from(io::ErrorKind::NotFound).into()),
+        "give up" => Err(Retry::never(io::Error::from(io::ErrorKind::NotFound)).into()),
+        "panic" => panic!("a bug"),
+        "sleep" => Ok(context.sleep(CAP * 10)?),
+        _ => Ok(()),
+    }
+}
+
+#[test]
+fn middleware_nests_in_the_order_added_and_also_wraps_follow_ups() {
+    let (bench, (log, lines)) = (Bench::new("middleware"), unbounded());
+    let layer = |name: &'static str| {
+        let log = log.clone();
+        move |context: &Context, next: Next<'_>| {
+            log.send(format!("<{name} {} {}>", context.task(), next.payload()))?;
+            next.run().inspect(|()| _ = log.send(format!("</{name}>")))
+        }
+    };
+    let builder = instance(&bench).workers(1).middleware(layer("a")).task("act", act).middleware(layer("b"));
+    let first = |context: &Context, _: u32| context.client().dispatch("act", context.queue()).map(drop);
+    let runner = builder.task("first", first).start().expect("it starts");
+    runner.dispatch("first", &7).expect("it is dispatched");
+    let logged: String = (0..8).map(|_| lines.recv_timeout(CAP).expect("a line")).collect();
+    assert_eq!(logged, r#"<a first 7><b first 7></b></a><a act "tests:queue"><b act "tests:queue"></b></a>"#);
+}
+
+#[test]
+fn middleware_sees_the_real_error_and_decides_the_result() {
+    let bench = Bench::new("middleware-errors");
+    let builder = instance(&bench).task("act", act).middleware(|_, next| {
+        let Err(error) = next.run() else { return Err(Retry::never("vetoed").into()) };
+        if error.downcast_ref::<Retry>().map_or(&*error, Retry::get_ref).is::<io::Error>() {
+            return Ok(());
+        }
+        Err(Retry::never(format!("{:?}, {error}", error.downcast_ref().map(Error::kind))).into())
+    });
+    let runner = builder.workers(1).start().expect("it starts");
+    let ids =
+        ["fail", "give up", "panic", "succeed"].map(|what| runner.dispatch("act", what).expect("an id"));
+    bench.is_emptied();
+    let error = |id, end| format!("task \"act\" ({id} in queue \"tests:queue\", attempt 1) {end}");
+    assert_eq!(
+        Vec::from_iter(bench.dead().iter().map(|letter| field(letter, "error"))),
+        [error(&ids[2], "panicked: Some(Panicked), a bug"), error(&ids[3], "failed: vetoed")]
+    );
+}
+
+#[test]
+fn middleware_can_skip_a_task_or_panic_but_cannot_discard_an_unreadable_one() {
+    let (bench, (note, noted)) = (Bench::new("middleware-skips"), noting::<u32>());
+    let builder = instance(&bench).task("note", note).middleware(|_, next| match next.payload() {
+        "1" => panic!("a bug"),
+        "3" => next.run(),
+        _ => Ok(()),
+    });
+    let runner = builder.workers(1).start().expect("it starts");
+    bench.pour(3);
+    assert_eq!(noted.recv_timeout(CAP), Ok((3, 1)));
+    bench.tells(ErrorKind::Panicked, "panicked, and is tried again");
+    runner.dispatch("note", "text").expect("it is dispatched");
+    bench.tells(ErrorKind::Payload, "waits up to an hour");
+}
+
+#[test]
+fn on_dead_letter_sees_each_dead_letter_once_and_cannot_discard_it() {
+    let (bench, (log, seen)) = (Bench::new("dead-letter-callback"), unbounded());
+    let runner = instance(&bench)
+        .task(Task::new("act").retries(1).backoff(|_| Default::default()), act)
+        .failed_task_tries(1)
+        .on_failed_task(|task| if task.payload() == Some("\"panic\"") { Ok(()) } else { Err("not handled") })
+        .on_dead_letter(move |task| {
+            log.send(format!("{} {} {:?} {}", task.queue(), task.id(), task.name(), task.attempts())).ok();
+            assert!(task.name().is_some(), "a bug");
+        })
+        .start()
+        .expect("it starts");
+    let [failed, ..] = ["fail", "panic", "succeed"].map(|what| runner.dispatch("act", what).expect("an id"));
+    assert_eq!(seen.recv_timeout(CAP), Ok(format!("tests:queue {failed} Some(\"act\") 2")));
+    let invalid = bench.add("payload", "{");
+    bench.tells(
+        ErrorKind::Panicked,
+        &format!("on_dead_letter panicked for {invalid} in queue \"tests:queue\""),
+    );
+    bench.is_emptied();
+    assert_eq!(Vec::from_iter(seen.try_iter()), [format!("tests:queue {invalid} None 1")]);
+    assert_eq!(bench.dead().len(), 2);
+}
+
+#[test]
+fn every_attempt_and_the_dead_letter_callback_see_the_queue_and_the_headers() {
+    let (bench, (log, seen)) = (Bench::new("context-headers"), unbounded());
+    let log_dead = log.clone();
+    let runner = instance(&bench)
+        .add_queue("urgent")
+        .task(Task::new("act").retries(1).backoff(|_| Default::default()), act)
+        .middleware(move |context, next| {
+            log.send(format!("{} {:?}", context.queue(), context.header("trace")))?;
+            next.run()
+        })
+        .on_dead_letter(move |task| {
+            _ = log_dead.send(format!("{} {:?}", task.queue(), task.headers().get("trace")))
+        })
+        .start()
+        .expect("it starts");
+    runner
+        .client()
+        .prepare("act")
+        .queue("urgent")
+        .header("trace", "7")
+        .send("fail")
+        .expect("it is dispatched");
+    assert_eq!([(); 3].map(|()| seen.recv_timeout(CAP).expect("a call")), ["urgent Some(\"7\")"; 3]);
+}

@@ -146,8 +146,9 @@ fn the_log_says_which_task_failed_why_and_when_it_is_tried_again() {
         // Each task at once, whatever else fails.
         for (name, _) in tasks {
             let id = runner.dispatch(name, &()).expect("it is dispatched");
-            let expected =
-                format!("task {name:?} ({id}, attempt 1) failed, and is tried again in 60s: no luck");
+            let expected = format!(
+                "task {name:?} ({id} in queue \"tests:queue\", attempt 1) failed, and is tried again in 60s: no luck"
+            );
             eventually(CAP, || {
                 let warnings = warnings.lock().expect("no panic");
                 warnings.contains(&expected).then_some(()).ok_or(warnings.clone())

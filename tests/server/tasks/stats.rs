@@ -250,3 +250,30 @@ fn the_length_is_right_after_a_failover() {
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     assert_eq!(length_and_pending(&replica, false), (5, 1));
 }
+
+#[test]
+fn the_predicted_wait_is_at_least_the_delay_that_tasks_are_seeing() {
+    let bench = Bench::new("stats-stuck");
+    let (server, group) = (&bench.server, &*bench.group);
+    let client = Client::builder(server.url(), group).queue(bench.queue()).connect().expect("valid options");
+    let now = || server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds") * 1000;
+    let ids = [3, 2].map(|hours| format!("{}-0", now() - hours * 3_600_000));
+    ids.iter().for_each(|id| _ = server.command(&["XADD", STREAM, id, "payload", "{}"]));
+    let fetch =
+        || server.command(&["XREADGROUP", "GROUP", group, "hung", "COUNT", "1", "STREAMS", STREAM, ">"]);
+    let with_workers = |workers: u32| {
+        let record = format!("{} {workers} host\t{STREAM}", now());
+        server.command(&["HSET", &format!("taskrunner:{group}:instances"), "id", &record]);
+        let (stats, hours) = (client.stats().expect("a reply"), |time: Duration| time.as_secs() / 3600);
+        (stats.is_served(), stats.waiting, stats.longest_wait.map(hours), hours(stats.predicted_wait))
+    };
+    assert_eq!(with_workers(0), (false, 2, Some(3), 3), "no worker has ever started");
+    server.command(&["XGROUP", "CREATE", STREAM, group, "0"]);
+    fetch();
+    assert_eq!(with_workers(2), (true, 1, Some(2), 2), "a task waits behind a hung one");
+    fetch();
+    assert_eq!(with_workers(2), (true, 0, None, 2), "every worker hangs");
+    assert_eq!(with_workers(3), (true, 0, None, 0), "a worker is free");
+    server.command(&["XCLAIM", STREAM, group, &format!("{group}:returned"), "0", &ids[0]]);
+    assert_eq!(with_workers(1), (true, 1, Some(3), 3), "a task was handed back");
+}

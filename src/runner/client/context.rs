@@ -1,20 +1,32 @@
 //! What a running task can find out about itself.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Receiver;
 
-use super::held::{HeldEntry, TaskRun};
+use super::handle::Client;
 use crate::clock::Instant;
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::shared::held::{HeldEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 
 /// What a running task can find out about its run.
 pub struct Context {
     pub(crate) entry: HeldEntry,
+    pub(crate) scope: Arc<TaskScope>,
+    /// Parsed on first use.
+    pub(crate) headers: OnceLock<BTreeMap<String, String>>,
+}
+
+/// What the contexts of one queue have in common.
+#[derive(Clone)]
+pub(crate) struct TaskScope {
+    pub(crate) queue: Arc<str>,
+    pub(crate) client: Client,
     /// There is none in a test.
     pub(crate) elector: Option<Arc<Elector>>,
     pub(crate) stopping: Arc<StopSignal>,
@@ -31,6 +43,33 @@ impl Context {
     #[must_use]
     pub fn task(&self) -> &str {
         &self.run().task
+    }
+
+    /// The [name](crate::runner::Queue::named) of the task's queue. Together with the [id](Self::id), it identifies the task.
+    #[must_use]
+    pub fn queue(&self) -> &str {
+        &self.scope.queue
+    }
+
+    /// The value of one of the task's [headers](Self::headers). Names are case-sensitive.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers().get(name).map(String::as_str)
+    }
+
+    /// The headers with which the task was dispatched.
+    #[must_use]
+    pub fn headers(&self) -> &BTreeMap<String, String> {
+        self.headers.get_or_init(|| self.entry.entry().headers())
+    }
+
+    /// The runner's [client](crate::runner::TaskRunner::client), for dispatching follow-up tasks. They inherit neither
+    /// this task's queue nor its headers.
+    ///
+    /// A dispatch takes effect at once, so a task that runs twice dispatches its follow-ups twice.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.scope.client
     }
 
     /// The number of this attempt, from 1. An attempt whose process died is counted here, although it uses up no
@@ -52,7 +91,7 @@ impl Context {
     /// Whether this instance is the group's leader now.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.elector.as_ref().is_some_and(|elector| elector.is_leader())
+        self.scope.elector.as_ref().is_some_and(|elector| elector.is_leader())
     }
 
     /// When the task's [timeout](crate::runner::Task::timeout) ends, if it has one.
@@ -118,7 +157,7 @@ impl Context {
         if self.run().deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Error::new(ErrorKind::Overrun, "the task's timeout has ended"));
         }
-        if self.stopping.is_set() {
+        if self.scope.stopping.is_set() {
             return Err(Error::new(ErrorKind::Stopped, "the task runner is being stopped"));
         }
         Ok(())
@@ -132,6 +171,7 @@ impl Context {
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
+            .field("queue", &self.queue())
             .field("id", &self.id())
             .field("task", &self.task())
             .field("attempt", &self.attempt())

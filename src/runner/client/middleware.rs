@@ -1,0 +1,80 @@
+//! User code that runs around every task, on a worker or in a test client.
+
+use std::error::Error as StdError;
+use std::fmt;
+
+use super::context::Context;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::FailedTask;
+
+/// The result of a task, as [middleware](crate::runner::Builder::middleware) sees it.
+pub type TaskResult = Result<(), Box<dyn StdError + Send + Sync>>;
+
+/// The rest of the [middleware](crate::runner::Builder::middleware) chain, ending in the task's function.
+#[must_use = "the task is skipped unless you call run()"]
+pub struct Next<'a> {
+    context: &'a Context,
+    payload: &'a str,
+    rest: &'a [Box<Middleware>],
+    task: &'a mut dyn FnMut() -> TaskResult,
+}
+
+impl<'a> Next<'a> {
+    /// The task's payload as JSON.
+    #[must_use]
+    pub fn payload(&self) -> &'a str {
+        self.payload
+    }
+
+    /// Runs the remaining middleware and the task.
+    ///
+    /// # Errors
+    ///
+    /// The error that the task returned, which can be downcast to its original type. If the task panicked, an [`Error`]
+    /// of kind [`Panicked`](ErrorKind::Panicked).
+    pub fn run(self) -> TaskResult {
+        match self.rest.split_first() {
+            Some((middleware, rest)) => middleware(self.context, Self { rest, ..self }),
+            None => (self.task)(),
+        }
+    }
+}
+
+impl fmt::Debug for Next<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Next").field("context", self.context).finish_non_exhaustive()
+    }
+}
+
+type Middleware = dyn Fn(&Context, Next<'_>) -> TaskResult + Send + Sync;
+type DeadLetterCallback = dyn Fn(&FailedTask<'_>) + Send + Sync;
+
+#[derive(Default)]
+pub(crate) struct Hooks {
+    /// Outermost first.
+    pub(crate) middleware: Vec<Box<Middleware>>,
+    pub(crate) dead_letter: Option<Box<DeadLetterCallback>>,
+}
+
+impl Hooks {
+    /// Runs a task inside the middleware, without allocating. The outer error of `task` is the message of a panic.
+    pub(crate) fn run(
+        &self,
+        context: &Context,
+        payload: &str,
+        task: impl FnOnce() -> Result<TaskResult, String>,
+    ) -> TaskResult {
+        let mut task = Some(task);
+        let mut task = || {
+            let task = task.take().expect("run() consumes the only Next");
+            task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()))
+        };
+        Next { context, payload, rest: &self.middleware, task: &mut task }.run()
+    }
+}
+
+impl fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hooks").field("middleware", &self.middleware.len()).finish_non_exhaustive()
+    }
+}

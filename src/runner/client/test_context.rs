@@ -1,0 +1,94 @@
+//! A context for calling a task's function directly in a unit test.
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::context::{Context, TaskScope};
+use super::handle::Client;
+use crate::clock::Instant;
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, millis};
+use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
+
+/// For unit tests of the functions that run tasks.
+///
+/// # Examples
+///
+/// ```
+/// use taskrunner::runner::{Context, Task};
+///
+/// fn export(context: &Context, pages: u32) -> Result<(), String> {
+///     if context.is_cancelled() { Err(format!("{pages} pages left")) } else { Ok(()) }
+/// }
+///
+/// assert!(export(&Context::for_test("export"), 3).is_ok());
+/// assert!(export(&Context::for_test("export").with_cancellation(), 3).is_err());
+/// ```
+impl Context {
+    /// A context for the unit test of a task, which needs no server: of its first attempt, on an instance that does not lead.
+    #[must_use]
+    pub fn for_test(task: impl Into<AnyTask>) -> Self {
+        let task = task.into();
+        let entry = Entry { id: "1-0".into(), fields: Vec::new(), deliveries: 1, has_waited: false };
+        let batch = EntryBatch::new(&"test".into(), vec![entry], Duration::ZERO);
+        let entry = HeldEntry { batch, index: 0 };
+        entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
+        let client = Client::for_test(Arc::default());
+        let queue = task.queue().unwrap_or(client.queue_name()).into();
+        let scope = Arc::new(TaskScope { queue, client, elector: None, stopping: Arc::default() });
+        Self { entry, scope, headers: OnceLock::new() }
+    }
+
+    /// Adds a [header](Self::header). For unit tests.
+    #[must_use]
+    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let mut headers = self.headers.take().unwrap_or_default();
+        headers.insert(name.into(), value.into());
+        Self { headers: headers.into(), ..self }
+    }
+
+    /// Sets the [client](Self::client), usually to a [`TestClient`](super::TestClient) that the test checks afterwards.
+    /// By default, follow-up tasks are accepted and never run.
+    #[must_use]
+    pub fn with_client(mut self, client: &Client) -> Self {
+        Arc::make_mut(&mut self.scope).client = client.clone();
+        self
+    }
+
+    /// Sets the [queue](Self::queue), which defaults to the task's. For unit tests.
+    #[must_use]
+    pub fn with_queue(mut self, queue: &str) -> Self {
+        Arc::make_mut(&mut self.scope).queue = queue.into();
+        self
+    }
+
+    /// With another number of the [attempt](Self::attempt). For unit tests.
+    #[must_use]
+    pub fn with_attempt(self, attempt: u32) -> Self {
+        self.with(|entry| entry.deliveries = attempt)
+    }
+
+    /// With the time at which a periodic task was [due](Self::due). For unit tests.
+    #[must_use]
+    pub fn with_due(self, due: SystemTime) -> Self {
+        let due = millis(due.duration_since(UNIX_EPOCH).unwrap_or_default()).to_string();
+        self.with(|entry| entry.fields = vec![(DUE_FIELD.into(), due.into())])
+    }
+
+    /// Of a task that was cancelled, so that it [should end](Self::is_cancelled). For unit tests.
+    #[must_use]
+    pub fn with_cancellation(self) -> Self {
+        self.entry.batch.cancel(&HashSet::from([self.id().to_owned()]));
+        self
+    }
+
+    pub(super) fn with_id(self, id: &str) -> Self {
+        self.with(|entry| entry.id = id.into())
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut Entry)) -> Self {
+        let batch = Arc::get_mut(&mut self.entry.batch).expect("only this context has the entry");
+        change(batch.entry_mut(0));
+        self
+    }
+}

@@ -1,0 +1,62 @@
+//! Whether a task runner needs a restart.
+
+use super::TaskRunner;
+use crate::runner::error::{Error, ErrorKind};
+
+impl TaskRunner {
+    /// Whether this process should keep running, for a liveness probe. It does not call Redis, and blocks for at most two
+    /// seconds, usually for microseconds.
+    ///
+    /// A Redis outage, a backlog and a pause are not failures, because a restart would not fix them. The
+    /// [metrics](Self::metrics) show those.
+    ///
+    /// # Errors
+    ///
+    /// - [`Overrun`](ErrorKind::Overrun) while every worker is hung: its task ignores its timeout or cancellation, or has
+    ///   no timeout and has run for [too long](crate::runner::Builder::hung_after).
+    /// - [`System`](ErrorKind::System) if one of the runner's own threads has panicked.
+    /// - Either of them if the [elector is unhealthy](crate::election::Elector::health).
+    pub fn health(&self) -> Result<(), Error> {
+        if let Some(error) = self.instance.health.thread_panic.get() {
+            return Err(error.clone());
+        }
+        self.instance.elector.health()?;
+        let HungWorkers { count, overdue, example } = self.hung_workers();
+        let workers = self.instance.pool.target() as usize;
+        // The pool replaces overdue workers, up to its own size.
+        if count < workers + overdue.min(workers) {
+            return Ok(());
+        }
+        let what = format!(
+            "every worker is hung, for example in {}; restart the process, or raise the timeout or hung_after if this is expected",
+            example.as_deref().unwrap_or("on_failed_task or on_dead_letter"),
+        );
+        Err(Error::new(ErrorKind::Overrun, what))
+    }
+
+    pub(super) fn hung_workers(&self) -> HungWorkers {
+        let limit = self.instance.settings.hung_after;
+        let mut hung =
+            HungWorkers { count: self.instance.health.hung_callbacks(limit), overdue: 0, example: None };
+        for (queue, held) in self.instance.running() {
+            let Some(run) = held.run() else { continue };
+            let (age, is_overdue) = (run.began.elapsed(), run.is_overdue());
+            if is_overdue || run.timeout.is_none() && age > limit {
+                hung.count += 1;
+                hung.overdue += usize::from(is_overdue);
+                hung.example.get_or_insert_with(|| {
+                    format!("{} for {} s", held.describe(&run.task, &queue.store.name), age.as_secs())
+                });
+            }
+        }
+        hung
+    }
+}
+
+pub(super) struct HungWorkers {
+    pub(super) count: usize,
+    /// How many of them run a task that was asked to end.
+    overdue: usize,
+    /// Describes one of their tasks.
+    example: Option<String>,
+}

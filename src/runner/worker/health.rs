@@ -1,0 +1,39 @@
+//! What the health check needs to know beyond the running tasks.
+
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::panics::caught;
+use crate::runner::error::Error;
+
+#[derive(Debug, Default)]
+pub(crate) struct HealthState {
+    /// The first panic that ended one of the runner's threads.
+    pub(crate) thread_panic: OnceLock<Error>,
+    /// When each callback began that a worker is running.
+    callbacks: Mutex<Vec<Instant>>,
+}
+
+impl HealthState {
+    /// Calls a user's callback on a worker, which it may block. Returns the message if it panics.
+    pub(crate) fn call<T>(&self, callback: impl FnOnce() -> T) -> Result<T, String> {
+        let began = Instant::now();
+        self.callbacks().push(began);
+        let result = caught(callback);
+        let mut callbacks = self.callbacks();
+        if let Some(index) = callbacks.iter().position(|other| *other == began) {
+            callbacks.swap_remove(index);
+        }
+        result
+    }
+
+    /// How many workers have been in a callback for longer than this.
+    pub(crate) fn hung_callbacks(&self, limit: Duration) -> usize {
+        self.callbacks().iter().filter(|began| began.elapsed() > limit).count()
+    }
+
+    fn callbacks(&self) -> MutexGuard<'_, Vec<Instant>> {
+        self.callbacks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

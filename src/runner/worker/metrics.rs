@@ -1,0 +1,103 @@
+//! What the workers count. Recording a run takes a few atomic additions, with no lock or label lookup.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How a run ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RunOutcome {
+    Succeeded,
+    Failed,
+    Panicked,
+    TimedOut,
+    Cancelled,
+    Interrupted,
+}
+
+/// The labels of the outcomes, in the order of [`RunOutcome`].
+const OUTCOMES: [&str; 6] = ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted"];
+
+/// The upper bounds of the histograms' buckets, in seconds.
+const BOUNDS: [f64; 16] =
+    [0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1., 2.5, 5., 10., 30., 60., 300., 900., 3600., f64::INFINITY];
+
+/// The counters of a queue that have no task label, because anybody can write any task name into a stream.
+#[derive(Debug, Default)]
+pub(crate) struct QueueCounters {
+    /// Deliveries of unknown tasks, invalid messages and unreadable payloads.
+    pub(crate) rejected: AtomicU64,
+    pub(crate) dead_letters: AtomicU64,
+}
+
+/// One task's metrics, by the index of the queue. Most tasks only ever run from one, so each is created on first use.
+#[derive(Debug, Default)]
+pub(crate) struct TaskMetricsByQueue(Vec<OnceLock<Box<TaskMetrics>>>);
+
+impl TaskMetricsByQueue {
+    /// Takes for each queue whether the task is expected there. Those series start at zero, so that Prometheus sees their
+    /// first increase.
+    pub(crate) fn new(expected: impl Iterator<Item = bool>) -> Self {
+        let slot = |is_expected| {
+            if is_expected { OnceLock::from(Box::<TaskMetrics>::default()) } else { OnceLock::new() }
+        };
+        Self(expected.map(slot).collect())
+    }
+
+    pub(crate) fn of(&self, queue: usize) -> &TaskMetrics {
+        self.0[queue].get_or_init(Box::default)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &TaskMetrics)> {
+        self.0.iter().enumerate().filter_map(|(queue, metrics)| Some((queue, &**metrics.get()?)))
+    }
+}
+
+/// The runs of one task from one queue.
+#[derive(Debug, Default)]
+pub(crate) struct TaskMetrics {
+    outcomes: [AtomicU64; OUTCOMES.len()],
+    pub(crate) wait: AtomicHistogram,
+    pub(crate) duration: AtomicHistogram,
+}
+
+impl TaskMetrics {
+    pub(crate) fn record(&self, outcome: RunOutcome, waited: Duration, took: Duration) {
+        self.wait.observe(waited);
+        self.duration.observe(took);
+        self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.outcomes[RunOutcome::Succeeded as usize].load(Ordering::Relaxed)
+    }
+
+    /// The label and the count of each outcome.
+    pub(crate) fn outcomes(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        OUTCOMES.into_iter().zip(self.outcomes.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+}
+
+/// The histogram of `prometheus-client` takes a lock for each value, on which all workers would contend.
+#[derive(Debug, Default)]
+pub(crate) struct AtomicHistogram {
+    sum_micros: AtomicU64,
+    counts: [AtomicU64; BOUNDS.len()],
+}
+
+impl AtomicHistogram {
+    fn observe(&self, time: Duration) {
+        let seconds = time.as_secs_f64();
+        self.counts[BOUNDS.partition_point(|bound| *bound < seconds)].fetch_add(1, Ordering::Relaxed);
+        self.sum_micros.fetch_add(time.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn sum(&self) -> Duration {
+        Duration::from_micros(self.sum_micros.load(Ordering::Relaxed))
+    }
+
+    /// The upper bound and the count of each bucket, not cumulative.
+    pub(crate) fn buckets(&self) -> Vec<(f64, u64)> {
+        BOUNDS.into_iter().zip(self.counts.iter().map(|count| count.load(Ordering::Relaxed))).collect()
+    }
+}
