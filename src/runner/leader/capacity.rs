@@ -1,4 +1,4 @@
-//! Measuring the queue, and deciding the capacity: how many workers each instance runs.
+//! Measuring the queues, and deciding the capacity: how many workers each instance runs.
 //!
 //! The timings are collected, used and then deleted, so that each report is in one measurement. If a leader ends
 //! between the last two steps, the next one uses the same timings again.
@@ -8,12 +8,13 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::backlog::BacklogReader;
 use super::closures::{CHECK_EVERY, PendingCalls};
 use super::term::LeaderTerm;
 use crate::clock::Instant;
 use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Load, Measurement, TaskTiming, predicted_wait};
+use crate::runner::model::{Load, Measurement, TaskTiming};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::store::{BoundedConnection, ChoreError, TimingCollection, TimingField};
 
@@ -33,6 +34,7 @@ pub(super) struct CollectedTimings {
     reported_fields: BTreeSet<String>,
     /// The average time of a task in the last measurement.
     pub(super) average: Duration,
+    backlog: BacklogReader,
 }
 
 /// Collects the timings, passes the measurement to the callbacks, and deletes the timings.
@@ -51,15 +53,14 @@ pub(super) fn measure(
         collected.average = sum.average();
     }
     if chores.has_measurement_callback {
-        let backlog = chores.store.read_backlog(connection)?;
-        let instances = chores.store.count_instances(connection)?;
+        let backlog = collected.backlog.read(chores, connection, collected.average)?;
         let found = Measurement {
-            predicted_wait: predicted_wait(collected.average, backlog.length, instances.workers),
+            predicted_wait: backlog.predicted_wait,
             timings,
             length: backlog.length,
             length_is_estimate: backlog.is_estimate,
-            instances: instances.count,
-            workers: instances.workers,
+            instances: backlog.instances,
+            workers: backlog.workers,
         };
         if chores.settings.long_queue.is_some_and(|threshold| found.predicted_wait > threshold) {
             chores.callbacks.send(CallbackEvent::LongQueue(found.clone()));
@@ -118,6 +119,7 @@ fn sum_unused(
 pub(super) struct PublishedCapacity {
     /// The call of the policy that has not returned yet.
     pending: Option<PendingCalls<Result<u32, String>>>,
+    backlog: BacklogReader,
     sequence: u64,
     /// The workers of the last decision, which can be none. `None` before the first one.
     last: Option<Option<u32>>,
@@ -139,7 +141,8 @@ pub(super) fn decide(
     let mut call = if let Some(call) = published.pending.take() {
         call
     } else {
-        let (policy, load) = (Arc::clone(policy), read_load(term, connection, average)?);
+        let (policy, load) =
+            (Arc::clone(policy), read_load(term, connection, average, &mut published.backlog)?);
         chores.policy_thread.start(iter::once_with(move || caught(|| policy(&load))))
     };
     let Some(decided) = call.take().pop() else {
@@ -159,15 +162,15 @@ fn read_load(
     term: &LeaderTerm<'_>,
     connection: &mut BoundedConnection,
     average: Duration,
+    reader: &mut BacklogReader,
 ) -> Result<Load, Error> {
-    let instances = term.chores.store.count_instances(connection)?;
-    let backlog = term.chores.store.read_backlog(connection)?;
+    let backlog = reader.read(term.chores, connection, average)?;
     Ok(Load {
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,
         average,
-        instances: instances.count,
-        workers: instances.workers,
+        instances: backlog.instances,
+        workers: backlog.workers,
         configured: term.chores.settings.workers,
     })
 }

@@ -5,6 +5,7 @@
 //! They are the leader work of the election, so that they never run twice at once. What an old leader still sends
 //! changes nothing, see [`term`].
 
+mod backlog;
 mod capacity;
 pub(crate) mod closures;
 mod delayed;
