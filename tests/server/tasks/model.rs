@@ -1,4 +1,5 @@
-//! Random sequences of operations on two groups that share one server, compared with a model after every step.
+//! Random sequences of operations on two groups that share one server, each with three queues, compared with a model
+//! after every step.
 //!
 //! Instances are real processes. Their tasks report that they have started and then wait for the test's verdict, and
 //! every delay is so long that it ends only when [`clock`] skips it. So each operation leads to one predictable state,
@@ -79,8 +80,16 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
 
 /// Once all tasks have ended, there are only empty streams and the keys that belong to a group as a whole.
 fn assert_nothing_is_left(server: &Server) {
-    let of_group =
-        [":leader:", ":replication:", ":metrics", ":capacity", ":schedules:", ":declarations:", ":reclaim:"];
+    let of_group = [
+        ":leader:",
+        ":replication:",
+        ":metrics",
+        ":capacity",
+        ":schedules:",
+        ":declarations:",
+        ":reclaim:",
+        ":queues",
+    ];
     for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
         match server.command(&["TYPE", key]).text() {
             "stream" => assert_eq!(server.command(&["XLEN", key]).int(), 0, "{key}"),

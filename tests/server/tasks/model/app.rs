@@ -1,5 +1,6 @@
 //! The application under test, in two versions: its tasks, payloads and schedules.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -12,8 +13,13 @@ pub(super) const HOUR: Duration = Duration::from_secs(3600);
 /// The interval of every schedule.
 pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub(super) fn queue() -> Queue {
-    Queue::default().reclaim_delay(HOUR)
+/// The queues of the jobs. Only the new version knows the second, but an old leader has to do its chores.
+pub(super) const QUEUES: [&str; 2] = ["queue", "bulk \"ü\""];
+/// The queue of the periodic tasks, which is never paused.
+pub(super) const TICKS: &str = "ticks";
+
+pub(super) fn queue(name: &str) -> Queue {
+    Queue::named(name).reclaim_delay(HOUR)
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
@@ -26,6 +32,10 @@ impl Version {
     /// The new version renames one schedule. Each has its name and the version as its payload.
     pub(super) fn schedules(self) -> [&'static str; 2] {
         ["done:both", if self == Self::Old { "nightly" } else { "nightly \"ü\"" }]
+    }
+
+    pub(super) fn serves(self, queue: usize) -> bool {
+        self == Self::New || queue == 0
     }
 
     pub(super) fn runs(self, kind: Kind) -> bool {
@@ -96,6 +106,10 @@ pub(super) struct Job {
     /// Counts the jobs of a group, from 0.
     pub(super) number: usize,
     pub(super) kind: Kind,
+    /// Its position in `QUEUES`.
+    pub(super) queue: usize,
+    /// It is also dispatched with these.
+    pub(super) headers: BTreeMap<String, String>,
     key: String,
     wide: u128,
     float: f64,
@@ -109,6 +123,12 @@ impl Job {
         Self {
             number,
             kind: kinds[random.random_range(0..kinds.len())],
+            queue: random.random_range(0..QUEUES.len()),
+            headers: ["retry", keys[2]]
+                .iter()
+                .filter(|_| random.random_ratio(1, 3))
+                .map(|name| ((*name).to_owned(), format!("{name} {number}")))
+                .collect(),
             key: keys[random.random_range(0..keys.len())].to_owned(),
             wide: random.random(),
             float: random.random::<f64>() * 100.0,
@@ -116,10 +136,10 @@ impl Job {
     }
 
     /// Jobs of one group exclude each other if this is the same.
-    pub(super) fn lock(&self) -> Option<(Kind, &str)> {
+    pub(super) fn lock(&self) -> Option<(usize, Kind, &str)> {
         match self.kind {
-            Kind::UniqueByKey => Some((self.kind, &self.key)),
-            Kind::UniqueByName => Some((self.kind, "")),
+            Kind::UniqueByKey => Some((self.queue, self.kind, &self.key)),
+            Kind::UniqueByName => Some((self.queue, self.kind, "")),
             _ => None,
         }
     }

@@ -6,12 +6,15 @@ use crate::support::{Reply, Server};
 pub(super) struct Clock<'a> {
     pub(super) server: &'a Server,
     pub(super) group: &'a str,
+    pub(super) queue: &'a str,
 }
 
 impl Clock<'_> {
     pub(super) fn make_due(&self, entry: &str) {
         self.run(&["ZADD", &self.of_group("delayed_tasks"), "XX", "1", entry]);
         self.wake("delayed_tasks");
+        self.run(&["ZADD", &self.of_stream("delayed"), "XX", "1", entry]);
+        self.wake("delayed");
     }
 
     pub(super) fn make_schedules_due(&self) {
@@ -56,7 +59,7 @@ impl Clock<'_> {
     }
 
     pub(super) fn stream(&self) -> String {
-        format!("{}:queue", self.group)
+        format!("{}:{}", self.group, self.queue)
     }
 
     pub(super) fn of_stream(&self, name: &str) -> String {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::Cancellation;
 
-use super::app::{Job, Kind, Verdict, Version};
+use super::app::{Job, Kind, QUEUES, Verdict, Version};
 use super::operation::Operation;
 
 #[derive(Debug, Default)]
@@ -16,6 +16,7 @@ pub(super) struct Model {
     /// The live instances, numbered in the order in which they started.
     pub(super) instances: BTreeMap<usize, Version>,
     pub(super) started_instances: usize,
+    pub(super) paused: [bool; QUEUES.len()],
     /// The events that have yet to happen, in any order.
     pub(super) awaited: Vec<Event>,
     /// Every schedule that was ever declared, and whether it is due.
@@ -36,6 +37,8 @@ pub(super) struct ModelTask {
     /// Where it last started.
     instance: usize,
     is_cancelled: bool,
+    /// A fetch that began before a pause may have taken it, and handed it back.
+    met_pause: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -67,9 +70,11 @@ pub(super) enum Event {
     Started(Job),
     SawCancellation(usize),
     Fired(String, Version),
+    /// An instance has logged that a queue is paused or resumed.
+    SawPause(usize, bool),
 }
 
-/// What is stored. Tasks are listed by number.
+/// What is stored for one queue. Tasks are listed by number.
 #[derive(Debug, PartialEq)]
 pub(super) struct Snapshot {
     /// In the stream, or waiting for a retry.
@@ -78,6 +83,7 @@ pub(super) struct Snapshot {
     /// With their attempts.
     pub(super) failing: Vec<(usize, u32)>,
     pub(super) dead: Vec<(usize, u32)>,
+    pub(super) is_paused: bool,
     pub(super) cancellations: usize,
     pub(super) instances: usize,
     /// Empty while there is no instance.
@@ -95,6 +101,7 @@ impl ModelTask {
             failures: 0,
             instance: 0,
             is_cancelled: false,
+            met_pause: false,
         }
     }
 
@@ -107,14 +114,14 @@ impl ModelTask {
     }
 
     pub(super) fn is_passed_on(&self) -> bool {
-        self.waits() && !Version::Old.runs(self.job.kind)
+        self.waits() && (self.met_pause || !Version::Old.runs(self.job.kind))
     }
 
     fn is_unfinished(&self) -> bool {
         self.is_in_queue() || self.state == State::Failing
     }
 
-    fn waits(&self) -> bool {
+    pub(super) fn waits(&self) -> bool {
         matches!(self.state, State::Waiting | State::Orphaned)
     }
 
@@ -173,10 +180,29 @@ impl Model {
                 self.tasks[task].state = State::Ended;
                 return Outcome::Count(1);
             }
+            Operation::SetPaused(queue, is_paused) => {
+                let changes = std::mem::replace(&mut self.paused[queue], is_paused) != is_paused;
+                let told = self.instances.values().filter(|version| changes && version.serves(queue));
+                self.awaited.extend(told.map(|_| Event::SawPause(queue, is_paused)));
+                return Outcome::Count(changes.into());
+            }
+            Operation::Purge(queue) => {
+                let mut count = 0;
+                for task in self
+                    .tasks
+                    .iter_mut()
+                    .filter(|task| task.job.queue == queue && task.is_open() && task.state != State::Running)
+                {
+                    (task.state, count) = (State::Ended, count + 1);
+                }
+                return Outcome::Count(count);
+            }
             Operation::Tick => self.schedules.values_mut().for_each(|is_due| *is_due = true),
             Operation::Start(version) => {
                 self.started_instances += 1;
                 self.instances.insert(self.started_instances, version);
+                let paused = (0..QUEUES.len()).filter(|queue| self.paused[*queue] && version.serves(*queue));
+                self.awaited.extend(paused.map(|queue| Event::SawPause(queue, true)));
             }
             Operation::Stop(instance) => {
                 self.instances.remove(&instance);
@@ -218,10 +244,14 @@ impl Model {
 
     fn run_what_can_run(&mut self) {
         for task in self.tasks.iter_mut().filter(|task| task.waits()) {
-            if task.is_cancelled && !self.instances.is_empty() {
+            let serving =
+                Vec::from_iter(self.instances.values().filter(|version| version.serves(task.job.queue)));
+            if self.paused[task.job.queue] {
+                task.met_pause |= !serving.is_empty();
+            } else if task.is_cancelled && !serving.is_empty() {
                 task.state = State::Ended;
-            } else if self.instances.values().any(|version| version.runs(task.job.kind)) {
-                task.state = State::Running;
+            } else if serving.iter().any(|version| version.runs(task.job.kind)) {
+                (task.state, task.met_pause) = (State::Running, false);
                 self.awaited.push(Event::Started(task.job.clone()));
             }
         }
@@ -242,6 +272,10 @@ impl Model {
         let earlier = task.attempts..=task.attempts + task.possible_attempts;
         assert!(earlier.contains(&(attempt - 1)), "unexpected attempt {attempt} of {task:?}");
         assert!(self.instances.contains_key(&instance), "{task:?} started on an instance that was stopping");
+        assert!(
+            self.instances[&instance].serves(job.queue),
+            "{task:?} started on an instance that does not serve its queue"
+        );
         (task.instance, task.attempts, task.possible_attempts) = (instance, attempt - 1, 0);
         if job.kind == Kind::TimesOut {
             task.finish(Verdict::Fail);
@@ -252,15 +286,18 @@ impl Model {
         self.tasks[task].instance
     }
 
-    pub(super) fn snapshot(&self) -> Snapshot {
-        let all = |state| self.tasks.iter().filter(move |task| task.state == state);
+    pub(super) fn snapshot(&self, queue: usize) -> Snapshot {
+        let unfinished = || self.unfinished().filter(|task| task.job.queue == queue);
+        let all =
+            |state| self.tasks.iter().filter(move |task| task.state == state && task.job.queue == queue);
         let with_attempts = |state| all(state).map(|task| (task.job.number, task.attempts)).collect();
         Snapshot {
-            unfinished: self.unfinished().count(),
+            unfinished: unfinished().count(),
             delayed: all(State::Delayed).map(|task| task.job.number).collect(),
             failing: with_attempts(State::Failing),
             dead: with_attempts(State::Dead),
-            cancellations: self.unfinished().filter(|task| task.is_cancelled).count(),
+            is_paused: self.paused[queue],
+            cancellations: unfinished().filter(|task| task.is_cancelled).count(),
             instances: self.instances.len(),
             schedules: self
                 .declared()

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::election::{RedisStore, inspect};
-use taskrunner::runner::{Client, DeadLetterFilter, Error, ErrorKind};
+use taskrunner::runner::{Client, DeadLetterFilter, Error, ErrorKind, TaskState};
 
-use super::app::{HOUR, Job, Kind, Version};
+use super::app::{HOUR, Job, Kind, QUEUES, TICKS, Version};
 use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
@@ -20,7 +20,6 @@ pub(super) struct Group<'a> {
     pub(super) model: Model,
     server: &'a Server,
     name: &'a str,
-    clock: Clock<'a>,
     client: Client,
     instances: HashMap<usize, Instance>,
     /// The id that each dispatch has returned.
@@ -32,39 +31,65 @@ pub(super) struct Group<'a> {
 impl<'a> Group<'a> {
     pub(super) fn new(server: &'a Server, name: &'a str) -> Self {
         let (reporter, reports) = unbounded();
-        let (clock, client) = (Clock { server, group: name }, connect(&server.url(), name));
+        let client = connect(&server.url(), name);
         let (model, instances, ids) = Default::default();
-        Self { model, server, name, clock, client, instances, ids, reporter, reports }
+        Self { model, server, name, client, instances, ids, reporter, reports }
     }
 
     pub(super) fn perform(&mut self, operation: &Operation) {
         let expected = self.model.apply(operation);
-        assert_eq!(self.execute(operation).expect("the server answers"), expected);
+        assert_eq!(self.execute(operation, &expected).expect("the server answers"), expected);
     }
 
-    fn execute(&mut self, operation: &Operation) -> Result<Outcome, Error> {
+    fn execute(&mut self, operation: &Operation, expected: &Outcome) -> Result<Outcome, Error> {
         let client = &self.client;
         match *operation {
-            Operation::Dispatch(ref job) => match job.kind.task().dispatch(client, job) {
-                Err(error) if error.kind() == ErrorKind::Duplicate => return Ok(Outcome::Duplicate),
-                id => _ = self.ids.insert(job.number, id?),
-            },
-            Operation::Delay(ref job) => {
-                self.ids
-                    .insert(job.number, job.kind.task().dispatch_after(client, job, HOUR)?.id().to_owned());
+            Operation::Dispatch(ref job) | Operation::Delay(ref job) => {
+                let dispatch = job.kind.task().prepare(client).queue(QUEUES[job.queue]).headers(&job.headers);
+                let dispatch =
+                    if matches!(operation, Operation::Delay(_)) { dispatch.delay(HOUR) } else { dispatch };
+                match dispatch.send(job) {
+                    Err(error) if error.kind() == ErrorKind::Duplicate => return Ok(Outcome::Duplicate),
+                    sent => _ = self.ids.insert(job.number, sent?.id().to_owned()),
+                }
             }
             Operation::MakeDue(task) => {
-                let delayed =
-                    client.delayed(u32::MAX)?.into_iter().find(|one| one.id.as_ref() == self.ids.get(&task));
-                self.clock.make_due(&delayed.expect("it is listed").entry);
+                let delayed = self
+                    .client_of(task)
+                    .delayed(u32::MAX)?
+                    .into_iter()
+                    .find(|one| one.id.as_ref() == self.ids.get(&task));
+                self.clock(QUEUES[self.model.tasks[task].job.queue])
+                    .make_due(&delayed.expect("it is listed").entry);
             }
             Operation::Finish(task, verdict) => {
                 self.instances[&self.model.instance_of(task)].finish(task, verdict);
             }
-            Operation::RetryNow(kind) => return client.retry_now(Some(kind.name())).map(Outcome::Count),
-            Operation::Cancel(task) => return client.cancel(&self.ids[&task]).map(Outcome::Cancelled),
+            Operation::RetryNow(kind) => {
+                let counts = QUEUES.iter().map(|name| client.for_queue(name)?.retry_now(Some(kind.name())));
+                return counts.sum::<Result<_, _>>().map(Outcome::Count);
+            }
+            Operation::SetPaused(queue, is_paused) => {
+                let (inspector, name) = (client.inspector(), QUEUES[queue]);
+                return Ok(Outcome::Count(
+                    if is_paused { inspector.pause(name) } else { inspector.resume(name) }?.into(),
+                ));
+            }
+            Operation::Purge(queue) => {
+                // A purge misses a task while an instance is passing it on.
+                let (began, mut count) = (Instant::now(), 0);
+                loop {
+                    count += client.inspector().purge(QUEUES[queue], TaskState::QUEUED, |_| ())?;
+                    if !matches!(*expected, Outcome::Count(all) if count < all) || began.elapsed() > CAP {
+                        return Ok(Outcome::Count(count));
+                    }
+                }
+            }
+            Operation::Cancel(task) => {
+                return self.client_of(task).cancel(&self.ids[&task]).map(Outcome::Cancelled);
+            }
             Operation::Requeue(task) => {
-                let done = client.requeue(&self.dead_letter(task)?)?;
+                let done = self.client_of(task).requeue(&self.dead_letter(task)?)?;
                 return Ok(if done.duplicates.is_empty() {
                     Outcome::Count(done.tasks)
                 } else {
@@ -72,20 +97,32 @@ impl<'a> Group<'a> {
                 });
             }
             Operation::DeleteDeadLetter(task) => {
-                return client.delete_dead_letters(&self.dead_letter(task)?).map(Outcome::Count);
+                return self
+                    .client_of(task)
+                    .delete_dead_letters(&self.dead_letter(task)?)
+                    .map(Outcome::Count);
             }
-            Operation::Tick => self.clock.make_schedules_due(),
+            Operation::Tick => self.clock(TICKS).make_schedules_due(),
             Operation::Start(version) => self.start(self.model.started_instances, version),
             Operation::Stop(instance) => self.instances.remove(&instance).expect("it runs").stop(),
             Operation::Kill(instance) => {
                 self.instances.remove(&instance).expect("it runs").kill();
-                self.clock.outlive(
-                    &host(instance),
-                    &inspect(&RedisStore::open(&self.server.url())?, self.name)?.key,
-                );
+                let lease = inspect(&RedisStore::open(&self.server.url())?, self.name)?.key;
+                // The queue with the instance's declarations comes first, while its record exists.
+                for queue in [TICKS].into_iter().chain(QUEUES) {
+                    self.clock(queue).outlive(&host(instance), &lease);
+                }
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn clock(&self, queue: &'a str) -> Clock<'a> {
+        Clock { server: self.server, group: self.name, queue }
+    }
+
+    fn client_of(&self, task: usize) -> Client {
+        self.client.for_queue(QUEUES[self.model.tasks[task].job.queue]).expect("a valid name")
     }
 
     fn start(&mut self, number: usize, version: Version) {
@@ -93,7 +130,7 @@ impl<'a> Group<'a> {
         self.instances.insert(number, instance);
         // The order of the declarations decides whose schedules win.
         eventually(CAP, || {
-            let declared = self.server.command(&["HKEYS", &self.clock.of_stream("declarations")]);
+            let declared = self.server.command(&["HKEYS", &self.clock(TICKS).of_stream("declarations")]);
             declared
                 .list()
                 .iter()
@@ -104,7 +141,7 @@ impl<'a> Group<'a> {
     }
 
     fn dead_letter(&self, task: usize) -> Result<DeadLetterFilter, Error> {
-        let letters = self.client.dead_letters(&DeadLetterFilter::all(), u32::MAX)?.into_iter();
+        let letters = self.client_of(task).dead_letters(&DeadLetterFilter::all(), u32::MAX)?.into_iter();
         Ok(DeadLetterFilter::ids(
             letters.filter(|one| one.task_id.as_ref() == self.ids.get(&task)).map(|one| one.id),
         ))
@@ -118,7 +155,7 @@ impl<'a> Group<'a> {
                 self.reports.recv_timeout(Duration::from_millis(200))
             else {
                 let awaited = &self.model.awaited;
-                assert!(began.elapsed() < CAP, "did not happen: {awaited:?}; stored: {:?}", self.snapshot());
+                assert!(began.elapsed() < CAP, "did not happen: {awaited:?}; stored: {:?}", self.snapshots());
                 // Skips the growing pause after which an unreadable payload is offered again.
                 if awaited
                     .iter()
@@ -133,15 +170,19 @@ impl<'a> Group<'a> {
                 assert_eq!(id, self.ids[&job.number], "the id of {job:?} has changed");
             }
         }
-        let expected = self.model.snapshot();
-        eventually(CAP, || match self.snapshot() {
+        let expected = Vec::from_iter((0..QUEUES.len()).map(|queue| self.model.snapshot(queue)));
+        eventually(CAP, || match self.snapshots() {
             Ok(found) if found == expected => Ok(()),
             found => Err(format!("group {}: expected {expected:?}, found {found:?}", self.name)),
         });
     }
 
-    fn snapshot(&self) -> Result<Snapshot, Error> {
-        let (client, clock) = (&self.client, &self.clock);
+    fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
+        QUEUES.iter().map(|queue| self.snapshot(queue)).collect()
+    }
+
+    fn snapshot(&self, queue: &'a str) -> Result<Snapshot, Error> {
+        let (client, clock) = (self.client.for_queue(queue)?, self.clock(queue));
         // In one step, because a task that is passed on keeps moving between the two keys.
         let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
         let unfinished =
@@ -159,15 +200,23 @@ impl<'a> Group<'a> {
         let mut dead: Vec<_> =
             dead.map(|one| (self.number(one.payload), one.attempts.unwrap_or(0))).collect();
         dead.sort_unstable();
-        let instances = client.stats()?.instances as usize;
-        let schedules = client.schedules()?.into_iter().filter(|one| instances > 0 && one.next.is_some());
+        let stats = client.stats()?;
+        let instances = stats.instances as usize;
+        let schedules = client
+            .for_queue(TICKS)?
+            .schedules()?
+            .into_iter()
+            .filter(|one| instances > 0 && one.next.is_some());
         let schedules: BTreeMap<_, _> =
             schedules.map(|one| serde_json::from_str(&one.payload).expect("JSON")).collect();
         Ok(Snapshot {
-            unfinished: unfinished.int() as usize,
+            // A periodic task that is not acknowledged yet would run again after a kill.
+            unfinished: (unfinished.int() + self.server.command(&["XLEN", &self.clock(TICKS).stream()]).int())
+                as usize,
             delayed: client.delayed(u32::MAX)?.into_iter().map(|one| self.number(one.payload)).collect(),
             failing,
             dead,
+            is_paused: stats.is_paused,
             cancellations: self.server.command(&["ZCARD", &clock.of_stream("cancelled")]).int() as usize,
             instances,
             schedules,

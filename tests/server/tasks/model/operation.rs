@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::app::{Job, Kind, Verdict, Version};
+use super::app::{Job, Kind, QUEUES, Verdict, Version};
 use super::expected::{Model, ModelTask, State};
 
 /// Fewer than an instance has workers, so every task that can run must start.
@@ -25,6 +25,10 @@ pub(super) enum Operation {
     Cancel(usize),
     Requeue(usize),
     DeleteDeadLetter(usize),
+    /// Pauses or resumes a queue.
+    SetPaused(usize, bool),
+    /// Deletes a queue's tasks, except those that are running or dead.
+    Purge(usize),
     /// Every schedule becomes due, whether or not it is still declared.
     Tick,
     Start(Version),
@@ -41,6 +45,10 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     let verdict = [Verdict::Succeed, Verdict::Fail, Verdict::Fail, Verdict::GiveUp, Verdict::Panic]
         [random.random_range(0..5)];
     let version = if random.random() { Version::New } else { Version::Old };
+    let queue = random.random_range(0..QUEUES.len());
+    // Until it is reclaimed, the task of a killed instance looks as if it were running.
+    let can_purge =
+        model.tasks.iter().all(|task| task.job.queue != queue || !task.waits() || task.kills == 0);
     let instances: Vec<_> = model.instances.keys().copied().collect();
     let instance = instances.choose(random).copied();
     let mut any = |is_fit: fn(&ModelTask) -> bool| {
@@ -61,11 +69,14 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
                 .filter(|_| is_up)
                 .map(|task| RetryNow(model.tasks[task].job.kind)),
         ),
-        // It is chance where a task is that old instances pass on, and so what `cancel` returns for it.
+        // It is chance where a task is that instances pass on, and so what `cancel` returns for it.
         (4, any(|task| task.is_open() && !task.is_passed_on()).map(Cancel)),
         (1, any(|task| matches!(task.state, State::Dead | State::Ended)).map(Cancel)),
         (4, any(|task| task.state == State::Dead).filter(|_| has_room).map(Requeue)),
         (1, any(|task| task.state == State::Dead).map(DeleteDeadLetter)),
+        (2, Some(SetPaused(queue, true))),
+        (if model.paused[queue] { 6 } else { 1 }, Some(SetPaused(queue, false))),
+        (2, can_purge.then_some(Purge(queue))),
         (3, is_up.then_some(Tick)),
         (5, (instances.len() < MAX_INSTANCES).then_some(Start(version))),
         (2, instance.map(Stop)),
@@ -80,6 +91,9 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
 
 /// The next step toward a group in which all tasks have ended and all instances have stopped.
 pub(super) fn wind_down(model: &Model) -> Option<Operation> {
+    if let Some(queue) = model.paused.iter().position(|is_paused| *is_paused) {
+        return Some(Operation::SetPaused(queue, false));
+    }
     let of_task = |task: &ModelTask| match task.state {
         State::Refused | State::Ended => None,
         State::Dead => Some(Operation::DeleteDeadLetter(task.job.number)),

@@ -12,9 +12,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use taskrunner::runner::{Context, ErrorKind, Schedule, TaskRunner};
+use taskrunner::runner::{Context, ErrorKind, Schedule, Task, TaskRunner};
 
-use super::app::{HOUR, Job, Kind, RunResult, Verdict, Version, YEAR, queue};
+use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, queue};
 use super::expected::Event;
 use crate::support::command_line::Process;
 use crate::tasks::CAP;
@@ -91,17 +91,25 @@ fn serves_as_an_instance_if_asked_to() {
     let Ok(arguments) = env::var(VARIABLE) else { return };
     let (url, group, number, version): (String, String, usize, Version) =
         serde_json::from_str(&arguments).expect("JSON");
+    log::set_logger(&PauseLog).expect("the only logger");
+    log::set_max_level(log::LevelFilter::Info);
     let mut builder = TaskRunner::builder(url, group)
-        .queue(queue())
+        .queue(queue(QUEUES[0]))
+        .add_queue(queue(TICKS))
         .host(host(number))
         .workers(16)
         .call_limit(CAP)
         .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(50)))
-        .task("tick", |context: &Context, (name, version)| report(context, Event::Fired(name, version)));
+        .task(Task::new("tick").queue(TICKS), |context: &Context, (name, version)| {
+            report(context, Event::Fired(name, version))
+        });
     let (input_open, input_closed) = bounded::<()>(0);
     for kind in Kind::ALL.into_iter().filter(|kind| version.runs(*kind)) {
         let input_closed = input_closed.clone();
         builder = builder.task(kind.task(), move |context: &Context, job| run(context, job, &input_closed));
+    }
+    if version.serves(1) {
+        builder = builder.add_queue(queue(QUEUES[1]));
     }
     if version == Version::Old {
         builder = builder.task(Kind::Changed.name(), |_: &Context, _: u32| Verdict::GiveUp.result());
@@ -118,9 +126,12 @@ fn serves_as_an_instance_if_asked_to() {
     runner.stop(CAP).expect("it stops");
 }
 
-fn run(context: &Context, job: Job, input_closed: &Receiver<()>) -> RunResult {
+fn run(context: &Context, mut job: Job, input_closed: &Receiver<()>) -> RunResult {
     let (number, (sender, verdicts)) = (job.number, bounded(1));
     RUNNING.lock().expect("no panic").insert(number, sender);
+    // With the queue and the headers that it really has, which the model compares.
+    let queue = QUEUES.iter().position(|name| *name == context.queue()).unwrap_or(usize::MAX);
+    (job.queue, job.headers) = (queue, context.headers().clone());
     report(context, Event::Started(job))?;
     select! {
         recv(verdicts) -> verdict => return verdict?.result(),
@@ -139,6 +150,30 @@ fn run(context: &Context, job: Job, input_closed: &Receiver<()>) -> RunResult {
 }
 
 fn report(context: &Context, event: Event) -> io::Result<()> {
-    let report = Report { event, id: context.id().to_owned(), attempt: context.attempt() };
-    writeln!(io::stdout(), "{MARKER}{}", serde_json::to_string(&report)?)
+    write(&Report { event, id: context.id().to_owned(), attempt: context.attempt() })
+}
+
+fn write(report: &Report) -> io::Result<()> {
+    writeln!(io::stdout(), "{MARKER}{}", serde_json::to_string(report)?)
+}
+
+/// Reports when this instance learns of a pause or its end, which only its log shows.
+struct PauseLog;
+
+impl log::Log for PauseLog {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        for (state, is_paused) in [("paused", true), ("resumed", false)] {
+            let is_about = |name| record.args().to_string().ends_with(&format!("queue {name:?} is {state}"));
+            if let Some(queue) = QUEUES.iter().position(is_about) {
+                write(&Report { event: Event::SawPause(queue, is_paused), id: String::new(), attempt: 0 })
+                    .expect("the test reads");
+            }
+        }
+    }
+
+    fn flush(&self) {}
 }

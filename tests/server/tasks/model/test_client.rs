@@ -104,7 +104,8 @@ impl Side {
 
 /// Runs the waiting tasks to their ends, and then each delayed one, as `TestClient` does.
 fn run_on_server(side: &Side, clock: &Clock<'_>) {
-    let mut builder = TaskRunner::builder(clock.server.url(), clock.group).queue(queue()).call_limit(CAP);
+    let mut builder =
+        TaskRunner::builder(clock.server.url(), clock.group).queue(queue(clock.queue)).call_limit(CAP);
     for kind in Kind::ALL {
         builder = builder.task(kind.task().backoff(|_| Duration::ZERO), side.handler());
     }
@@ -144,7 +145,7 @@ fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
             assert_eq!(fake.call(&call), real.call(&call));
             if step == STEPS || random.random_ratio(1, 20) {
                 log.push("run all tasks".to_owned());
-                run_on_server(&real, &Clock { server: &server, group: "shop" });
+                run_on_server(&real, &Clock { server: &server, group: "shop", queue: "queue" });
                 for kind in Kind::ALL {
                     eventually(CAP, || test_client.run(kind.task(), fake.handler()));
                 }
