@@ -6,7 +6,7 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, groups};
 
 use crate::args::GroupsOptions;
 use crate::lines::Format;
-use crate::output::{CliError, election_error, print, report};
+use crate::output::{CliError, election_error, print_all, report};
 use crate::record::{instance_name, span, status_json, table, until_due};
 
 pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), CliError> {
@@ -19,7 +19,7 @@ pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), C
         Format::Json => found.iter().map(status_json).collect(),
         Format::Text => table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
     };
-    lines.into_iter().try_for_each(|line| print(out, line))
+    print_all(out, &lines)
 }
 
 fn row(status: &GroupStatus) -> [String; 5] {
@@ -39,7 +39,7 @@ fn row(status: &GroupStatus) -> [String; 5] {
         kind.map(|kind| kind.to_string()),
         lease.leader.as_ref().map(|leader| instance_name(&leader.id).to_owned()),
         last_run,
-        status.next_due.map(|due| until_due(due, *now)),
+        status.next_due.map(|due| until_due(due, status)),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }

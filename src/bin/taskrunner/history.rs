@@ -8,7 +8,7 @@ use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 use crate::args::HistoryOptions;
 use crate::lines::{Format, JsonObject, unix_us};
-use crate::output::{CliError, election_error, print, report};
+use crate::output::{CliError, election_error, print_all, report};
 use crate::record::{NO_SUCH_GROUP, instance_name, outcome, run_json, span, table, timestamp};
 
 enum HistoryEntry {
@@ -34,7 +34,7 @@ pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), 
             table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows)
         }
     };
-    lines.into_iter().try_for_each(|line| print(out, line))
+    print_all(out, &lines)
 }
 
 impl HistoryEntry {

@@ -31,6 +31,11 @@ pub(crate) fn print(out: &mut impl Write, mut line: String) -> Result<(), CliErr
     written.map_err(|error| io_error("cannot write to standard output", &error))
 }
 
+/// Prints lines in one write, so that `head` cannot close the pipe between them.
+pub(crate) fn print_all(out: &mut impl Write, lines: &[String]) -> Result<(), CliError> {
+    print(out, lines.join("\n"))
+}
+
 /// An error of a setting is about no operation, and is the user's mistake. Errors of an operation come from Redis.
 pub(crate) fn election_error(error: &Error) -> CliError {
     match (error.kind(), error.operation()) {

@@ -69,8 +69,13 @@ pub(crate) fn span(from: SystemTime, to: SystemTime) -> String {
     }
 }
 
-pub(crate) fn until_due(due: SystemTime, now: SystemTime) -> String {
-    if due < now { format!("{} ago", span(due, now)) } else { format!("in {}", span(now, due)) }
+/// A due time stays the next one until its run has finished.
+pub(crate) fn until_due(due: SystemTime, status: &GroupStatus) -> String {
+    match &status.last_run {
+        Some(run) if run.outcome == RunOutcome::Running && run.due == Some(due) => "running now".to_owned(),
+        _ if due < status.now => format!("overdue by {}", span(due, status.now)),
+        _ => format!("in {}", span(status.now, due)),
+    }
 }
 
 /// Aligns rows under a header, and escapes control characters.

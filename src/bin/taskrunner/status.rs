@@ -7,7 +7,7 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, group_status};
 
 use crate::args::StatusOptions;
 use crate::lines::{Format, one_line};
-use crate::output::{CliError, election_error, print, report};
+use crate::output::{CliError, election_error, print_all, report};
 use crate::record::{NO_SUCH_GROUP, instance_name, outcome, span, status_json, timestamp, until_due};
 
 const CHECK_FAILED: u8 = 3;
@@ -19,7 +19,7 @@ pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), C
         Format::Json => vec![status_json(&status)],
         Format::Text => text(group, &status),
     };
-    lines.into_iter().try_for_each(|line| print(out, line))?;
+    print_all(out, &lines)?;
     match options.max_age {
         Some(max_age) if !status.has_succeeded_within(max_age) => {
             report(&format!(
@@ -63,7 +63,7 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
         fields.push(("succeeded", status.last_success.map_or_else(|| "never".to_owned(), past)));
     }
     fields.extend(
-        status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, *now)))),
+        status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
     );
     if status.kind == Some(GroupKind::Shards) {
         fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));

@@ -53,3 +53,22 @@ fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
         assert_eq!(runs_again, outcome == RunOutcome::Interrupted, "{script}");
     }
 }
+
+#[test]
+fn with_restart_a_killed_keeper_counts_as_a_failure() {
+    let scene = Scene::new();
+    scene.start(&["--restart"], "kill -KILL $PPID; sleep 60").says("failed 3 times in a row");
+}
+
+#[test]
+fn a_failed_release_is_reported_once_with_or_without_the_log() {
+    for level in ["warn", "off"] {
+        let scene = Scene::new();
+        let run = Run::spawn(scene.command(&["--ttl", "1h", "--", "sh", "-c", SERVE]).env("RUST_LOG", level));
+        scene.wait_for("leads");
+        scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
+        run.signal(Signal::TERM);
+        let (_, said) = run.end();
+        assert_eq!(said.matches("was not released").count(), 1, "{said}");
+    }
+}

@@ -1,10 +1,13 @@
 //! `--cron` and `--every`.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use taskrunner::election::{Elector, RunLog};
 
 use super::*;
+use crate::support::command_line::taskrunner;
 
 const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
 /// So long that no due time arrives during a test.
@@ -113,4 +116,101 @@ fn a_schedule_survives_an_outage_and_the_loss_of_its_record() {
     let before = scene.written().lines().count();
     scene.server.restart();
     scene.wait_for_lines(before + 2);
+}
+
+#[test]
+fn a_broken_machine_leaves_the_backlog_to_a_healthy_one() {
+    for (script, used_up) in [("exit 3", 1), ("kill -KILL $PPID; sleep 60", 0)] {
+        let scene = Scene::new();
+        let missed = miss(&scene, 3);
+        let options = [&YEARLY[..], &["--missed", "all", "--wait", "1m"]].concat();
+        let broken = scene.start(&options, script);
+        broken.says("the run due at");
+        scene.start(&options, LOG_DUE).says("the next run is due");
+        assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), missed[used_up..], "{script}");
+    }
+}
+
+#[test]
+fn a_run_that_keeps_killing_its_keeper_fails_after_three_attempts() {
+    let scene = Scene::new();
+    miss(&scene, 1);
+    let script = format!("{LOG_DUE}; kill -KILL $PPID; sleep 60");
+    scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), &script).says("the next run is due");
+    assert_eq!((scene.last_outcome(), scene.written().lines().count()), (Some(RunOutcome::Failed), 3));
+}
+
+#[test]
+fn a_catch_up_run_that_is_repeated_after_resigning_covers_all_missed_times() {
+    let scene = Scene::new();
+    let missed = miss(&scene, 3);
+    let options = [&YEARLY[..], &["--ttl", "2s", "--wait", "1m"]].concat();
+    let _first = scene.start(&options, &format!("{LOG_DUE}; sleep 60"));
+    scene.wait_for_lines(1);
+    scene.resign();
+    scene.start(&YEARLY, LOG_DUE).says("the next run is due");
+    assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), [missed[0]; 2]);
+}
+
+#[test]
+fn a_result_that_redis_rejects_is_recorded_in_the_next_term_without_another_run() {
+    let scene = Scene::new();
+    miss(&scene, 1);
+    let script = format!("{LOG_DUE}; until [ -e $OUT.go ]; do sleep 0.02; done");
+    let run = scene.start(&[&YEARLY[..], &["--ttl", "2s", "--wait", "100ms"]].concat(), &script);
+    scene.wait_for_lines(1);
+    scene.server.command(&["ACL", "SETUSER", "default", "-hset"]);
+    fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
+    run.says("could not be recorded");
+    scene.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+    run.says("the next run is due");
+    assert_eq!((scene.last_outcome(), scene.written().lines().count()), (Some(RunOutcome::Succeeded), 1));
+}
+
+#[test]
+fn a_revoked_permission_is_fatal_at_startup_but_not_for_a_standby() {
+    let scene = Scene::new();
+    let leader = scene.start(&["--ttl", "1h"], SERVE);
+    scene.wait_for("leads");
+    let standby = scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), LOG_DUE);
+    standby.says("waiting for");
+    scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
+    standby.says("NOPERM");
+    scene.start(&YEARLY, LOG_DUE).ends_with(69, "NOPERM");
+    scene.server.command(&["ACL", "SETUSER", "default", "+eval"]);
+    leader.signal(Signal::TERM);
+    standby.says("this instance leads");
+}
+
+#[test]
+fn the_next_due_time_advances_through_a_backlog() {
+    let scene = Scene::new();
+    let missed = miss(&scene, 3);
+    let script = format!("{LOG_DUE}; test $(wc -l < $OUT) -lt 2 || sleep 60");
+    let _run = scene.start(&[&YEARLY[..], &["--missed", "all"]].concat(), &script);
+    scene.wait_for_lines(2);
+    assert_eq!(scene.status().next_due, Some(missed[1]));
+}
+
+#[test]
+fn reports_tell_an_overdue_run_from_a_running_one_in_a_single_write() {
+    let scene = Scene::new();
+    let shows = |arguments: &[&str], text: &str| {
+        // Each write is a datagram. A second one could fail in `taskrunner history | head`.
+        let (ours, theirs) = UnixDatagram::pair().expect("sockets");
+        let mut command = taskrunner(arguments);
+        command.env("REDIS_URL", scene.server.url()).stdout(OwnedFd::from(theirs));
+        assert_eq!(Run::spawn(&mut command).end().0, 0);
+        let mut buffer = [0; 4096];
+        ours.set_nonblocking(true).expect("a socket");
+        let length = ours.recv(&mut buffer).expect("output");
+        let printed = String::from_utf8_lossy(&buffer[..length]);
+        assert!(printed.contains(text), "{printed}");
+    };
+    miss(&scene, 1);
+    shows(&["groups"], "overdue by");
+    let _run = scene.start(&YEARLY, SERVE);
+    scene.wait_for("leads");
+    shows(&["status", "--group", &scene.group], "(running now)");
+    shows(&["history", "--group", &scene.group], "stopped");
 }

@@ -88,6 +88,18 @@ fn a_stop_signal_reaches_a_job_under_timeout() {
 }
 
 #[test]
+fn a_job_that_its_wrapper_shields_gets_sigterm_before_the_grace_period_ends() {
+    let scene = Scene::new();
+    let job = "trap 'exit 7' TERM; echo leads >> $OUT; sleep 60 & wait";
+    let wrapper = "trap : TERM; setsid sh -c \"$0\"; exit $?";
+    let run =
+        Run::spawn(&mut scene.command(&["--grace", "6s", "--ttl", "1h", "--", "sh", "-c", wrapper, job]));
+    scene.wait_for("leads");
+    run.signal(Signal::TERM);
+    assert_eq!(run.end().0, 7);
+}
+
+#[test]
 fn a_suspended_command_is_reported_and_can_still_stop_cleanly() {
     let scene = Scene::new();
     let run = scene.start(&["--grace", "1h"], "trap 'exit 7' QUIT; kill -STOP $$");

@@ -41,6 +41,10 @@ enum OnMissed {
 }
 
 impl ScheduleOptions {
+    pub(crate) fn is_set(&self) -> bool {
+        self.cron.is_some() || self.every.is_some()
+    }
+
     pub(crate) fn parse(&self) -> Result<Option<Schedule>, CliError> {
         let (option, schedule) = match (&self.cron, self.every) {
             // The parser's message may quote a part of the value, which masking would miss.

@@ -10,7 +10,7 @@ use super::exit::EarlyExit;
 use super::protocol::now;
 use super::signals::{CHECK_INTERVAL, Signals};
 use super::supervisor::KEEPER_ALLOWANCE;
-use super::term::Term;
+use super::term::{Term, report_unless_logged};
 use crate::args::RunOptions;
 use crate::output::{CliError, report};
 
@@ -56,11 +56,13 @@ impl<'a> Candidate<'a> {
         let limit = self.options.try_for.filter(|_| !self.options.tries_once());
         let give_up_at = since.saturating_add(limit.unwrap_or(Duration::MAX));
         let (mut explained, mut error) = (None, None);
+        let mut is_standby = false;
         loop {
             self.signals.check()?;
             let status = self.elector.status();
-            // An instance that has led never gives up.
-            if status.counters.promotions == 0 {
+            is_standby |= self.options.schedule.is_set() && status.leader.is_some();
+            // An instance that has led never gives up. Nor does a schedule's standby, whose settings have worked too.
+            if status.counters.promotions == 0 && !is_standby {
                 // The status covers an error from before the subscription began.
                 self.check_attempt(&status, error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it)))?;
                 error = None;
@@ -93,7 +95,7 @@ impl<'a> Candidate<'a> {
     pub(super) fn stop(self) {
         drop(self.terms);
         if let Err(error) = self.elector.stop() {
-            report(&error.to_string());
+            report_unless_logged(&error);
         }
     }
 

@@ -26,6 +26,8 @@ const TIMED_OUT: u8 = 124;
 pub(super) enum Ending {
     /// The command ended without being asked to.
     Exited(ExitStatus),
+    /// The same, but processes that it left behind outlasted `--linger`. They may be mere helpers, such as `gpg-agent`.
+    Lingered(ExitStatus),
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
@@ -47,8 +49,8 @@ pub(super) enum EarlyExit {
 impl Ending {
     pub(super) fn outcome(self) -> RunOutcome {
         match self {
-            Self::Exited(status) if status.success() => RunOutcome::Succeeded,
-            Self::Exited(_) | Self::NeedsTerminal => RunOutcome::Failed,
+            Self::Exited(status) | Self::Lingered(status) if status.success() => RunOutcome::Succeeded,
+            Self::Exited(_) | Self::Lingered(_) | Self::NeedsTerminal => RunOutcome::Failed,
             Self::TimedOut(_) => RunOutcome::TimedOut,
             Self::Stopped(_) | Self::Demoted(_) | Self::KeeperKilled => RunOutcome::Interrupted,
         }
@@ -59,9 +61,14 @@ impl Ending {
         matches!(self.outcome(), RunOutcome::Failed | RunOutcome::TimedOut)
     }
 
+    /// Whether this is a reason to let another machine try.
+    pub(super) fn may_succeed_elsewhere(self) -> bool {
+        self.is_failure() || self == Self::KeeperKilled
+    }
+
     pub(super) fn exit(self) -> ExitCode {
         let status = match self {
-            Self::Exited(status) | Self::Stopped(status) => {
+            Self::Exited(status) | Self::Lingered(status) | Self::Stopped(status) => {
                 return match status.code() {
                     Some(code) => ExitCode::from(code as u8),
                     None => exit_by(status.signal().unwrap_or(SIGTERM)),
@@ -80,6 +87,9 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exited(status) => f.write_str(&status.to_string().replace(':', "")),
+            Self::Lingered(status) => {
+                write!(f, "{}; leftover processes were terminated", Self::Exited(*status))
+            }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),
             Self::NeedsTerminal => f.write_str("it tried to use the terminal, but must run without prompts"),

@@ -64,6 +64,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         stage: Stage::Running,
         cause: Cause::Exit,
         signalled: Vec::new(),
+        terminated: Vec::new(),
     };
     keeper.run()?;
     Ok(Report::Ended { status: keeper.status.unwrap_or_default(), cause: keeper.cause })
@@ -85,6 +86,8 @@ struct Keeper<'a> {
     cause: Cause,
     /// The stop signals sent so far, each with its process group.
     signalled: Vec<(Pid, Signal)>,
+    /// The processes that got SIGTERM individually.
+    terminated: Vec<Pid>,
 }
 
 #[derive(Clone, Copy)]
@@ -129,8 +132,15 @@ impl Keeper<'_> {
                 self.stop_once(Cause::Terminal);
             }
             Stage::Lingering { until } if now < until => return Some(until.min(warn_at)),
-            Stage::Lingering { .. } => self.stop_once(Cause::Exit),
+            Stage::Lingering { .. } => self.stop_once(Cause::Linger),
             Stage::Stopping { until } if now < until.min(self.deadline) => {
+                // A shell runs its trap only after its child has ended, and that child may be in another group.
+                let last_quarter =
+                    (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
+                if now < last_quarter {
+                    return Some(last_quarter);
+                }
+                self.terminate_the_rest();
                 return Some(until.min(self.deadline));
             }
             Stage::Stopping { until } => {
@@ -205,8 +215,10 @@ impl Keeper<'_> {
     /// Starts the grace period, and signals this process group and the command's own, if it has created one.
     fn stop(&mut self, cause: Cause, signal: Signal) {
         if let Stage::Lingering { .. } = self.stage {
+            let advice =
+                if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
             self.supervisor.print(&format!(
-                "terminating {}, which the command left running; make the command wait, or raise --linger",
+                "terminating {}, which the command left running{advice}",
                 processes::describe_all()
             ));
         }
@@ -228,16 +240,18 @@ impl Keeper<'_> {
         self.signalled.push((group, signal));
     }
 
-    /// Sends SIGTERM to the processes that no stop signal has reached, now that the command cannot pass one on.
-    fn terminate_the_rest(&self) {
+    /// Sends SIGTERM to the processes that no stop signal has reached.
+    fn terminate_the_rest(&mut self) {
         let mut rest = processes::below_this_one(&[]);
         rest.retain(|pid| {
             // A shell's background jobs ignore SIGINT and SIGQUIT.
             let (group, is_ignored) = (getpgid(Some(*pid)), processes::ignored_signals(*pid));
-            !self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
+            !self.terminated.contains(pid)
+                && !self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
         });
         processes::signal_all(&rest, Signal::TERM);
         processes::signal_all(&rest, Signal::CONT);
+        self.terminated.extend(rest);
     }
 
     fn sleep(&mut self, until: Duration) -> io::Result<()> {

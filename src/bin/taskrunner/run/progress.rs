@@ -49,7 +49,10 @@ impl Progress {
         let mut from = self.done_until.unwrap_or(self.now);
         // An interrupted run is repeated under every policy.
         if let Some(due) = self.unfinished.filter(|due| from < *due && *due <= self.now) {
-            return Step { due: Some(due), done_until: due, skipped: None };
+            // With `--missed once`, the repeat also covers the times missed since.
+            let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
+            let done_until = if planned == Some(due) { covered } else { due };
+            return Step { due: Some(due), done_until, skipped: None };
         }
         // A changed schedule has missed nothing before the old one was due.
         if let Some(announced) =
@@ -89,7 +92,8 @@ mod tests {
             (Missed::All, (Some(110), 110, None)),
         ] {
             assert_eq!(step(missed, [Some(100), Some(110), None]), expected);
-            assert_eq!(step(missed, [Some(100), Some(110), Some(110)]), (Some(110), 110, None));
+            let done_until = if missed == Missed::Once { 135 } else { 110 };
+            assert_eq!(step(missed, [Some(100), Some(110), Some(110)]), (Some(110), done_until, None));
         }
     }
 

@@ -61,6 +61,8 @@ pub(super) enum Report {
 pub(super) enum Cause {
     /// The command exited without being asked to.
     Exit,
+    /// The same, but the processes that it left had to be stopped.
+    Linger,
     Order,
     /// The lease was about to run out.
     Deadline,
@@ -69,7 +71,7 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    const ALL: [Self; 4] = [Self::Exit, Self::Order, Self::Deadline, Self::Terminal];
+    const ALL: [Self; 5] = [Self::Exit, Self::Linger, Self::Order, Self::Deadline, Self::Terminal];
 }
 
 impl fmt::Display for Report {

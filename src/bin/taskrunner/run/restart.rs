@@ -51,7 +51,8 @@ struct FailedStarts(u32);
 
 impl FailedStarts {
     fn record(&mut self, ending: Ending, ran_for: Duration) {
-        self.0 = if ending.is_failure() && ran_for < STARTUP { self.0.saturating_add(1) } else { 0 };
+        self.0 =
+            if ending.may_succeed_elsewhere() && ran_for < STARTUP { self.0.saturating_add(1) } else { 0 };
     }
 
     /// How long to stay out of the election, if at all. Every follower tries within `wait`, so that is the minimum.

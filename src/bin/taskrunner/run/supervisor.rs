@@ -153,12 +153,14 @@ impl<'a> Supervisor<'a> {
             Some(Report::TooLate) => (ExitStatus::from_raw(SIGTERM), Some(Cause::Deadline)),
             None => (ExitStatus::from_raw(SIGKILL), None),
         };
-        let is_terminated = cause == Some(Cause::Exit) && status.signal() == Some(SIGTERM);
+        let is_terminated =
+            matches!(cause, Some(Cause::Exit | Cause::Linger)) && status.signal() == Some(SIGTERM);
         if self.signals.stop_within(if is_terminated { SIGNAL_SKEW } else { Duration::ZERO }).is_some() {
             return Ok(Ending::Stopped(status));
         }
         Ok(match (cause, observed.timed_out) {
             (Some(Cause::Exit), _) => Ending::Exited(status),
+            (Some(Cause::Linger), _) => Ending::Lingered(status),
             (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
             (Some(Cause::Order) | None, Some(timeout)) => Ending::TimedOut(timeout),
             _ if observed.is_demoted => Ending::Demoted(term.demotion_reason()),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use taskrunner::election::{Elector, Leadership, Reason};
+use taskrunner::election::{Elector, Error, Leadership, Operation, Reason};
 
 use crate::output::report;
 
@@ -40,7 +40,15 @@ impl Term<'_> {
     pub(super) fn hand_over(self, pause: Duration) {
         drop(self.work);
         if let Err(error) = self.elector.step_down(pause) {
-            report(&error.to_string());
+            report_unless_logged(&error);
         }
+    }
+}
+
+/// The elector itself logs a failed release.
+pub(super) fn report_unless_logged(error: &Error) {
+    let shows_warnings = log::log_enabled!(target: "taskrunner::election::driver", log::Level::Warn);
+    if !shows_warnings || error.operation() != Some(Operation::Release) {
+        report(&error.to_string());
     }
 }
