@@ -178,6 +178,9 @@ fn each_way_not_to_run_has_a_status_and_a_message() {
         (&["--try"][..], "true", 75, "leads, so the command did not run"),
         (&["--try-for", "100ms"], "true", 75, "leads, so the command did not run"),
         (&["--ttl", "1ms"], "true", 64, "ttl (1ms) must be from 100ms"),
+        (&["--cron", "@daily", "--zone", "Berlin"], "true", 64, "--zone: there is no time zone"),
+        (&["--restart", "--every", "1s"], "true", 64, "cannot be used with '--every <DURATION>'"),
+        (&["--once-per", "1s", "--missed", "all"], "true", 64, "cannot be used with '--missed <POLICY>'"),
         (&["--nonsense"], "true", 64, "--nonsense"),
         (&["--try", "--redis", "redis://127.0.0.1:1"], "true", 69, "does a Redis server run there?"),
     ] {

@@ -9,24 +9,30 @@ use super::values::{duration, shell_mistake, with_hint};
 use crate::output::{CliError, usage};
 use crate::secrets::is_secret;
 
+/// Set on each option, because a conflict with a group names all its members, given or not.
+const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
+
 #[derive(clap::Args)]
-#[group(conflicts_with_all = ["restart", "once_per", "on_failure", "try_once", "try_for"])]
 #[command(group(ArgGroup::new("timing").args(["cron", "every"])))]
 pub(crate) struct ScheduleOptions {
     /// Stay up, and run the command on one machine at the times of a cron expression
     #[arg(long, value_name = "EXPRESSION")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
     cron: Option<String>,
 
     /// Time zone for --cron, such as Europe/Berlin
     #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "cron", conflicts_with = "every")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
     zone: String,
 
     /// Stay up, and run the command on one machine at every multiple of this interval
     #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(conflicts_with_all = OTHER_MODES)]
     every: Option<Duration>,
 
     /// What to do about due times that pass without a leader, or during a run
     #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnMissed::Once, requires = "timing")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
     missed: OnMissed,
 }
 
@@ -46,9 +52,11 @@ impl ScheduleOptions {
     }
 
     pub(crate) fn parse(&self) -> Result<Option<Schedule>, CliError> {
+        let zone_alone = Schedule::cron("* * * * *", self.zone.trim());
         let (option, schedule) = match (&self.cron, self.every) {
             // The parser's message may quote a part of the value, which masking would miss.
             (Some(cron), _) if is_secret(cron) => return Err(usage("--cron: not a cron expression")),
+            (Some(_), _) if zone_alone.validate(SystemTime::now()).is_err() => ("--zone", zone_alone),
             (Some(cron), _) => ("--cron", Schedule::cron(cron, self.zone.trim())),
             (None, Some(interval)) => ("--every", Schedule::every(interval)),
             (None, None) => return Ok(None),
