@@ -2,12 +2,15 @@
 
 -- A search scans this many entries in its first step, so a stream with no more needs no index.
 local SHORT_STREAM = 500
--- Retries with a shorter delay in ms are not indexed.
-local SHORT_DELAY = 1000
+-- Retries with a shorter delay in ms can repeat so fast that an index would slow them down. They are not indexed while
+-- they wait, and afterwards only beside slower retries or in a stream with more than LONG_STREAM entries.
+local SHORT_DELAY, LONG_STREAM = 1000, 100000
+
+local function is_longer(stream, length) return (tonumber(redis.pcall('XLEN', stream)) or 0) > length end
 
 -- Indexes new entries, given as a list of task ids and entry ids in turn. A failure only makes a search slower.
 local function index_entries(index, stream, ids)
-  if #ids == 0 or (tonumber(redis.pcall('XLEN', stream)) or 0) <= SHORT_STREAM then return end
+  if #ids == 0 or not is_longer(stream, SHORT_STREAM) then return end
   for i = 1, #ids, 2 do ids[i], ids[i + 1] = '0', ids[i] .. ' ' .. ids[i + 1] end
   redis.pcall('ZADD', index, unpack(ids))
 end

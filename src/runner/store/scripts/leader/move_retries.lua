@@ -13,11 +13,13 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local function due_by(time, count, ...)
   return redis.call('ZRANGE', retries, '-inf', string.format('%.0f', time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
-local task_ids, moved = {}, {}
+local task_ids, moved, is_indexed = {}, {}, nil
 local function add(task)
   local id, fields = cmsgpack.unpack(task)
   local entry_id = type(id) == 'string' and append_task(stream, fields)
   assert(type(entry_id) == 'string')
+  if is_indexed == nil then is_indexed = redis.pcall('EXISTS', KEYS[5]) == 1 or is_longer(stream, LONG_STREAM) end
+  if not is_indexed then return end
   local count = #task_ids + 1
   task_ids[count], moved[2 * count - 1], moved[2 * count] = id, id, entry_id
 end
