@@ -1,14 +1,17 @@
 //! The parts of `taskrunner queue` that deal with the old default stream, `default:queue`.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use taskrunner::runner::{Client, DeadLetterFilter, Error, LegacyQueue, Queue};
 
-use super::{builder, cli_error, client, connect, dead_letter_json, dead_letter_text, or_empty_notice};
+use super::console::Console;
+use super::dead_letter;
+use super::target::{Target, builder, read_error, write_error};
+use super::text::or_empty_notice;
 use crate::args::queue::{ListOptions, MigrateOptions};
 use crate::lines::{Format, JsonObject, one_line};
-use crate::output::CliError;
+use crate::output::{CliError, usage};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.
 pub(super) type Lookup = Result<Option<LegacyQueue>, Error>;
@@ -16,36 +19,48 @@ pub(super) type Lookup = Result<Option<LegacyQueue>, Error>;
 /// Long enough for an entry that is too large for the leader's call limit.
 const MIGRATE_CALL_LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) fn migrate(options: &MigrateOptions) -> Result<String, CliError> {
+pub(super) fn migrate(options: &MigrateOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let queue = Queue::default().delete_on_ack(!options.keep_acknowledged);
-    let client = connect(builder(&options.target)?.queue(queue).call_limit(MIGRATE_CALL_LIMIT))?;
-    let done = client.migrate().map_err(|error| CliError::Runtime(error.to_string()))?;
-    Ok(match options.format {
+    let client =
+        builder(&options.target)?.queue(queue).call_limit(MIGRATE_CALL_LIMIT).connect().map_err(usage)?;
+    console.begin("migrating");
+    let done = client.migrate().map_err(write_error)?;
+    console.print([match options.format {
         Format::Text => format!("migrated {done}"),
         Format::Json => JsonObject::new("tasks", done.tasks).field("dead", done.dead_letters).end(),
-    })
+    }])
 }
 
 /// `queue failed`. Its prefix used to default to `default`, so without `--prefix` it also lists the letters there.
-pub(super) fn failed(list: &ListOptions) -> Result<Vec<String>, CliError> {
+pub(super) fn failed(list: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let options = &list.target;
-    let read = |client: &Client| client.dead_letters(&DeadLetterFilter::all(), list.limit).map_err(cli_error);
-    let read_old = || read(&connect(builder(&options.target)?.queue(Queue::new("default", &options.queue)))?);
-    let own = client(options)?;
+    let read = |client: &Client| {
+        let letters = client.dead_letters(&DeadLetterFilter::all(), list.limit).map_err(read_error)?;
+        Ok(letters.into_iter().map(|letter| (letter, client.queue_name().to_owned())).collect::<Vec<_>>())
+    };
+    let read_old = || {
+        read(
+            &builder(&options.target)?
+                .queue(Queue::new("default", options.queue()))
+                .connect()
+                .map_err(usage)?,
+        )
+    };
+    let own = Target::open(options)?.client;
     let mut found =
         if options.prefix.is_none() && !options.is_default_queue() { read_old()? } else { read(&own)? };
     if options.is_default_queue()
-        && let Some(left) = own.legacy_queue().map_err(cli_error)?.filter(|left| left.dead_letters > 0)
+        && let Some(left) = own.legacy_queue().map_err(read_error)?.filter(|left| left.dead_letters > 0)
     {
         found.extend(read_old()?.into_iter().take(left.dead_letters.try_into().unwrap_or(usize::MAX)));
-        found.sort_by_key(|letter| std::cmp::Reverse(letter.failed_at));
+        found.sort_by_key(|(letter, _)| std::cmp::Reverse(letter.failed_at));
         found.truncate(list.limit as usize);
     }
-    let lines = match options.format {
-        Format::Json => found.iter().map(dead_letter_json).collect(),
-        Format::Text => found.iter().flat_map(|letter| dead_letter_text(letter, SystemTime::now())).collect(),
-    };
-    Ok(or_empty_notice(lines, list, || "no dead letters".to_owned()))
+    let lines = found
+        .iter()
+        .flat_map(|(letter, queue)| dead_letter::lines(letter, queue, options.format, console))
+        .collect();
+    console.print(or_empty_notice(lines, list, || "no dead letters".to_owned()))
 }
 
 /// The lines that follow a command's text output: what is left, and then the next step.

@@ -7,6 +7,8 @@ use crate::args::queue::{DeadCommand, DeadLetterOptions, QueueCommand};
 pub(super) fn review(command: &QueueCommand) {
     match command {
         QueueCommand::Retry(options) => review_names("--task", &options.task),
+        QueueCommand::List(options) => review_names("--task", &options.task),
+        QueueCommand::Show(options) => review_names("the id", [&options.id]),
         QueueCommand::Cancel(options) => review_names("the id", &options.ids),
         QueueCommand::Dead { command } => review_selection(match command {
             DeadCommand::List(options) => &options.which,
@@ -18,6 +20,7 @@ pub(super) fn review(command: &QueueCommand) {
 
 fn review_selection(which: &DeadLetterOptions) {
     review_names("--task", &which.task);
+    review_names("--task-id", &which.task_ids);
     match (which.newer_than, which.older_than) {
         (Some(Duration::ZERO), _) => log::warn!("--newer-than is zero, so no dead letter matches"),
         (_, Some(Duration::ZERO)) => log::warn!("--older-than is zero, so dead letters of any age match"),

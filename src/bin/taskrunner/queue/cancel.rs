@@ -1,0 +1,43 @@
+//! `taskrunner queue cancel`.
+
+use taskrunner::runner::Cancellation;
+
+use super::console::Console;
+use super::target::{Target, write_error};
+use crate::args::queue::CancelOptions;
+use crate::lines::{Format, JsonObject, one_line};
+use crate::output::CliError;
+
+pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    let (queue, mut missing) = (target.queue(), Vec::new());
+    console.begin("cancelling tasks");
+    for (done, id) in (1..).zip(&options.ids) {
+        let (outcome, text) = match target.client.cancel(id).map_err(write_error)? {
+            Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),
+            Cancellation::Requested => {
+                ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))
+            }
+            Cancellation::NotFound => {
+                missing.push(id.as_str());
+                ("not_found", format!("not found in queue {queue:?}"))
+            }
+        };
+        console.advance(done);
+        console.print([match options.target.format {
+            Format::Text => one_line(&format!("{id}  {text}")),
+            Format::Json => {
+                JsonObject::new("id", id.as_str()).field("outcome", outcome).field("queue", queue).end()
+            }
+        }])?;
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    target.note_if_missing(console);
+    target.note_other_queues(console, "have tasks", |stats| stats.length + stats.failing + stats.delayed > 0);
+    Err(CliError::Runtime(format!(
+        "these tasks have ended, are dead letters, or were never in this queue: {}",
+        missing.join(", ")
+    )))
+}

@@ -1,0 +1,68 @@
+//! `taskrunner queue failing` and `retry`: tasks that are waiting for their next attempt.
+
+use std::time::SystemTime;
+
+use taskrunner::runner::FailingTask;
+
+use super::console::Console;
+use super::target::{Target, read_error, write_error};
+use super::text::{NO_PAYLOAD, UNREADABLE, counted, or_empty_notice, short, without_task};
+use crate::args::queue::{ListOptions, RetryOptions};
+use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::output::CliError;
+
+pub(super) fn list(options: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    console.begin("listing tasks");
+    let found = target.client.failing(options.limit).map_err(read_error)?;
+    let lines = match options.target.format {
+        Format::Json => found.iter().map(|task| json(task, target.queue())).collect(),
+        Format::Text => found.iter().flat_map(|task| text(task, target.queue(), console)).collect(),
+    };
+    console
+        .print(or_empty_notice(lines, options, || format!("no failing tasks in {}", target.describe())))?;
+    add_notes(&target, found.is_empty(), console);
+    Ok(())
+}
+
+pub(super) fn retry(options: &RetryOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    console.begin("retrying tasks");
+    let count = target.client.retry_now(options.task.as_deref()).map_err(write_error)?;
+    console.print([match options.target.format {
+        Format::Json => JsonObject::new("retried", count).field("queue", target.queue()).end(),
+        Format::Text => format!("retried {}", counted(count, "task")),
+    }])?;
+    add_notes(&target, count == 0, console);
+    Ok(())
+}
+
+fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console<'_>) {
+    if is_empty {
+        target.note_if_missing(console);
+    }
+    target.note_other_queues(console, "have failing tasks", |stats| stats.failing > 0);
+}
+
+fn json(failing: &FailingTask, queue: &str) -> String {
+    let FailingTask { id, task, attempts, error, due, payload, .. } = failing;
+    JsonObject::new("due_us", due.map(unix_us))
+        .field("task", task.as_deref())
+        .field("id", id.as_str())
+        .field("attempts", *attempts)
+        .field("error", error.as_str())
+        .json("payload", payload.as_deref())
+        .field("queue", queue)
+        .end()
+}
+
+fn text(failing: &FailingTask, queue: &str, console: &Console<'_>) -> [String; 2] {
+    let FailingTask { id, task, error, due, payload, .. } = failing;
+    let left = due.map(|due| due.duration_since(SystemTime::now()).unwrap_or_default());
+    let due = left.map_or_else(|| "never".to_owned(), |left| format!("in {}", short(left)));
+    let columns = format!("{id:<15}  {due:>6}  {} ", task.as_deref().unwrap_or(UNREADABLE));
+    [
+        console.with_payload(&columns, payload.as_deref().unwrap_or(NO_PAYLOAD)),
+        one_line(&format!("    queue {queue:?}: {}", without_task(error, task.as_deref()))),
+    ]
+}

@@ -1,0 +1,52 @@
+//! Reads payloads, one per line, in batches of bounded size.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use serde_json::value::RawValue;
+
+/// The library refuses longer messages.
+const MAX_LINE_BYTES: usize = 64 << 20;
+const MAX_BATCH_LINES: usize = 1000;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A payload, or why the line is not one.
+pub(super) type Parsed = Result<Box<RawValue>, String>;
+
+pub(super) struct JsonLines<R> {
+    input: BufReader<R>,
+    lines_read: u64,
+}
+
+impl<R: Read> JsonLines<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self { input: BufReader::with_capacity(BUFFER_BYTES, input), lines_read: 0 }
+    }
+
+    /// The next non-blank lines with their numbers; empty at the end of the input. It waits only for the first line, so
+    /// a slow producer's tasks are not held back.
+    pub(super) fn next_batch(&mut self) -> io::Result<Vec<(u64, Parsed)>> {
+        let (mut batch, mut line) = (Vec::new(), Vec::new());
+        while batch.is_empty() || batch.len() < MAX_BATCH_LINES && self.input.buffer().contains(&b'\n') {
+            line.clear();
+            if self.input.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)? == 0 {
+                break;
+            }
+            self.lines_read += 1;
+            let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii_end();
+            if line.len() == MAX_LINE_BYTES && !line.ends_with(b"\n") {
+                self.input.skip_until(b'\n')?;
+                batch.push((self.lines_read, Err(format!("longer than {} MiB", MAX_LINE_BYTES >> 20))));
+            } else if !text.is_empty() {
+                batch.push((self.lines_read, parse(text)));
+            }
+        }
+        Ok(batch)
+    }
+}
+
+/// Validates JSON without converting it, so numbers keep every digit. The error does not quote the text.
+pub(super) fn parse(text: &[u8]) -> Parsed {
+    let text = str::from_utf8(text).map_err(|_| "invalid UTF-8")?;
+    serde_json::from_str(text)
+        .map_err(|error| format!("invalid JSON: {error}").replace(" line 1 column", " column"))
+}

@@ -1,0 +1,148 @@
+//! `taskrunner queue list`: pages through the selected states and queues as if they were one list.
+
+use std::collections::VecDeque;
+use std::time::SystemTime;
+
+use base32::Alphabet::Crockford;
+use taskrunner::runner::{Inspector, TaskInfo, TaskQuery, TaskState};
+
+use super::console::Console;
+use super::show;
+use super::target::{Target, read_error};
+use super::text::{NO_PAYLOAD, UNREADABLE, short, without_task};
+use crate::args::queue::TaskListOptions;
+use crate::lines::{Format, one_line};
+use crate::output::{CliError, usage};
+
+/// The most tasks that the library returns at once.
+pub(super) const PAGE: u32 = 1000;
+
+pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let (target, format) = (Target::open(&options.list.target)?, options.list.target.format);
+    let mut pages = Pages::new(&target, options)?;
+    let limit = if options.all { u64::MAX } else { options.list.limit.into() };
+    let (mut listed, mut widths) = (0, [0; 4]);
+    console.begin("listing tasks");
+    while listed < limit && !pages.sections.is_empty() {
+        let tasks = pages.read((limit - listed).min(PAGE.into()) as usize)?;
+        let is_first = listed == 0;
+        listed += tasks.len() as u64;
+        console.advance(listed);
+        let cursor = if listed >= limit { pages.cursor_if_more()? } else { None };
+        if format == Format::Json {
+            console.print((1..).zip(&tasks).map(|(number, task)| {
+                show::json(task).field("cursor", cursor.as_deref().filter(|_| number == tasks.len())).end()
+            }))?;
+        } else if !tasks.is_empty() {
+            console.print(text(&tasks, is_first, &mut widths, console))?;
+        }
+        if let Some(cursor) = cursor {
+            console.note(&format!("there are more tasks; use --all, or continue with --cursor {cursor}"));
+        }
+    }
+    console
+        .print((listed == 0 && limit > 0 && format == Format::Text).then(|| "no matching tasks".to_owned()))
+}
+
+struct Pages<'a> {
+    inspector: &'a Inspector,
+    task: Option<&'a str>,
+    /// The states and queues that are left to read, in order.
+    sections: VecDeque<(TaskState, String)>,
+    /// The library's cursor within the first section.
+    after: Option<String>,
+}
+
+impl<'a> Pages<'a> {
+    fn new(target: &'a Target<'_>, options: &'a TaskListOptions) -> Result<Self, CliError> {
+        let queues = target.selected_queues()?;
+        let states =
+            TaskState::ALL.iter().filter(|state| options.states.is_empty() || options.states.contains(state));
+        let sections = states.flat_map(|state| queues.iter().map(|queue| (*state, queue.clone()))).collect();
+        let mut pages =
+            Self { inspector: &target.inspector, task: options.task.as_deref(), sections, after: None };
+        if options.cursor.as_ref().is_some_and(|cursor| pages.seek(cursor).is_none()) {
+            return Err(usage(
+                "--cursor does not belong to this listing; pass it with the same options as before",
+            ));
+        }
+        Ok(pages)
+    }
+
+    /// Reads `count` tasks, or fewer if the list ends or their payloads are large.
+    fn read(&mut self, count: usize) -> Result<Vec<TaskInfo>, CliError> {
+        const MAX_BYTES: usize = 8 << 20;
+        let (mut tasks, mut bytes) = (Vec::new(), 0);
+        while tasks.len() < count
+            && bytes < MAX_BYTES
+            && let Some((state, queue)) = self.sections.front()
+        {
+            let mut query = TaskQuery::new(*state).limit((count - tasks.len()) as u32);
+            if let Some(task) = self.task {
+                query = query.task(task);
+            }
+            if let Some(after) = &self.after {
+                query = query.after(after);
+            }
+            let page = self.inspector.list(queue, &query).map_err(read_error)?;
+            bytes += page.tasks.iter().flat_map(|task| &task.payload).map(String::len).sum::<usize>();
+            tasks.extend(page.tasks);
+            self.after = page.next;
+            if self.after.is_none() {
+                self.sections.pop_front();
+            }
+        }
+        Ok(tasks)
+    }
+
+    /// Encodes the current position as one shell word. Reads ahead to check that a task follows it.
+    fn cursor_if_more(&mut self) -> Result<Option<String>, CliError> {
+        let Some((state, queue)) = self.sections.front() else { return Ok(None) };
+        let position = format!("{state}\n{queue}\n{}", self.after.as_deref().unwrap_or_default());
+        Ok(self.read(1)?.first().map(|_| base32::encode(Crockford, position.as_bytes())))
+    }
+
+    fn seek(&mut self, cursor: &str) -> Option<()> {
+        let position = String::from_utf8(base32::decode(Crockford, cursor.trim())?).ok()?;
+        let mut parts = position.splitn(3, '\n');
+        let section = (parts.next()?.parse().ok()?, parts.next()?.to_owned());
+        self.after = Some(parts.next()?.to_owned()).filter(|after| !after.is_empty());
+        self.sections.drain(..self.sections.iter().position(|other| *other == section)?);
+        Some(())
+    }
+}
+
+/// A row for each task, with its error below it. `widths` carries the columns over from page to page.
+fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: &Console<'_>) -> Vec<String> {
+    /// A longer cell shifts only its own row.
+    const WIDEST: usize = 40;
+    let header = ["ID", "QUEUE", "STATE", "WHEN"].map(str::to_owned);
+    let rows: Vec<_> = tasks
+        .iter()
+        .map(|task| [task.id.clone(), task.queue.clone(), task.state.to_string(), when(task)])
+        .collect();
+    for row in rows.iter().chain([&header]) {
+        *widths = std::array::from_fn(|column| row[column].chars().count().clamp(widths[column], WIDEST));
+    }
+    let align = |row: &[String; 4]| -> String {
+        row.iter().zip(*widths).map(|(cell, width)| format!("{cell:<width$}  ")).collect()
+    };
+    let mut lines = Vec::from_iter(has_header.then(|| align(&header) + "TASK"));
+    for (TaskInfo { task, payload, error, .. }, row) in tasks.iter().zip(&rows) {
+        let columns = format!("{}{} ", align(row), task.as_deref().unwrap_or(UNREADABLE));
+        lines.push(console.with_payload(&columns, payload.as_deref().unwrap_or(NO_PAYLOAD)));
+        lines.extend(
+            error.iter().map(|error| one_line(&format!("    {}", without_task(error, task.as_deref())))),
+        );
+    }
+    lines
+}
+
+/// When the task is due, or else when it was enqueued or became a dead letter.
+fn when(task: &TaskInfo) -> String {
+    match task.due.or(task.since).map(|time| SystemTime::now().duration_since(time)) {
+        Some(Ok(age)) => format!("{} ago", short(age)),
+        Some(Err(ahead)) => format!("in {}", short(ahead.duration())),
+        None => "-".to_owned(),
+    }
+}

@@ -1,0 +1,82 @@
+//! `taskrunner queue show`.
+
+use std::time::SystemTime;
+
+use serde_json::Value;
+use taskrunner::runner::{TaskInfo, TaskState};
+
+use super::console::Console;
+use super::target::{Target, read_error};
+use super::text::UNREADABLE;
+use crate::args::queue::ShowOptions;
+use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::output::CliError;
+use crate::record::{timestamp, until_due};
+
+pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    let (queues, mut found) = (target.selected_queues()?, Vec::new());
+    console.begin("searching");
+    for queue in &queues {
+        found.extend(target.inspector.task(queue, &options.id).map_err(read_error)?);
+    }
+    if found.is_empty() {
+        let place = if options.target.names_queue() {
+            target.describe()
+        } else {
+            format!("group {:?}", target.group())
+        };
+        let id = &options.id;
+        return Err(CliError::Runtime(format!(
+            "no task {id:?} in {place}: it has finished, was deleted, or never existed"
+        )));
+    }
+    match options.target.format {
+        Format::Json => console.print(found.iter().map(|task| json(task).end())),
+        Format::Text => console.print(found.iter().map(text).collect::<Vec<_>>().join(&String::new())),
+    }
+}
+
+/// A task as `show`, `list` and `workers` print it.
+pub(super) fn json(task: &TaskInfo) -> JsonObject {
+    JsonObject::new("queue", task.queue.as_str())
+        .field("id", task.id.as_str())
+        .field("state", task.state.as_str())
+        .field("task", task.task.as_deref())
+        .field("attempts", task.attempts)
+        .field("since_us", task.since.map(unix_us))
+        .field("due_us", task.due.map(unix_us))
+        .field("host", task.host.as_deref())
+        .field("dead_letter_id", task.dead_letter_id.as_deref())
+        .field("error", task.error.as_deref())
+        .field("headers", Value::from_iter(task.headers.clone()))
+        .json("payload", task.payload.as_deref())
+}
+
+fn text(task: &TaskInfo) -> Vec<String> {
+    let time = |time| format!("{} ({})", timestamp(time), until_due(time, SystemTime::now()));
+    let meaning = match task.state {
+        TaskState::Unhandled => " (no instance has a handler for it)",
+        TaskState::Failing => " (waiting for a retry)",
+        _ => "",
+    };
+    let mut fields = vec![
+        ("queue", Some(task.queue.clone())),
+        ("id", Some(task.id.clone())),
+        ("task", Some(task.task.as_deref().unwrap_or(UNREADABLE).to_owned())),
+        ("state", Some(format!("{}{meaning}", task.state))),
+        ("attempts", Some(task.attempts.to_string())),
+        (if task.state == TaskState::Dead { "failed" } else { "enqueued" }, task.since.map(time)),
+        ("due", task.due.map(time)),
+        ("host", task.host.clone()),
+        ("dead letter", task.dead_letter_id.clone()),
+    ];
+    fields.extend(task.headers.iter().map(|(name, value)| ("header", Some(format!("{name}={value}")))));
+    fields
+        .push(("payload", Some(task.payload.as_deref().unwrap_or("(unreadable, or over 1 MiB)").to_owned())));
+    fields.push(("error", task.error.clone()));
+    fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(one_line(&format!("{name:<11}  {}", value?))))
+        .collect()
+}

@@ -1,0 +1,112 @@
+//! The part of `taskrunner queue stats` that lists every queue and explains why its tasks are not running.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
+
+use super::target::{Target, options_for};
+use super::text::{UNREADABLE, short};
+use crate::lines::one_line;
+use crate::record::table;
+use crate::status::whole_ms;
+
+pub(super) struct Summary {
+    stats: Stats,
+    /// The most fundamental comes first.
+    problems: Vec<Problem>,
+}
+
+struct Problem {
+    status: &'static str,
+    /// Completes a sentence that starts with the queue.
+    text: String,
+    advice: String,
+}
+
+pub(super) fn read(target: &Target<'_>, stuck_after: Duration) -> Result<Vec<Summary>, Error> {
+    let summarize = |stats: Stats| {
+        let page = target.inspector.list(&stats.queue, &TaskQuery::new(TaskState::Unhandled).limit(1))?;
+        let unhandled = page.tasks.first().map(|found| found.task.as_deref().unwrap_or(UNREADABLE));
+        Ok(Summary { problems: problems(&stats, unhandled, stuck_after), stats })
+    };
+    target.all_queues()?.into_iter().map(summarize).collect()
+}
+
+pub(super) fn text(queues: &[Summary]) -> Vec<String> {
+    if queues.is_empty() {
+        return Vec::new();
+    }
+    let header = ["QUEUE", "STATUS", "WAITING", "PENDING", "DELAYED", "FAILING", "DEAD", "WORKERS"];
+    let mut lines = vec![String::new()];
+    lines.extend(table(header, queues.iter().map(Summary::row)));
+    for Summary { stats, problems } in queues {
+        for Problem { text, advice, .. } in problems {
+            lines.extend([
+                String::new(),
+                format!("Queue {:?} {text}.", stats.queue),
+                one_line(&format!("  -> {advice}")),
+            ]);
+        }
+    }
+    lines
+}
+
+impl Summary {
+    pub(super) fn json(&self) -> Value {
+        let stats = &self.stats;
+        json!({
+            "queue": stats.queue,
+            "status": self.status(),
+            "paused": stats.is_paused,
+            "waiting": stats.waiting,
+            "pending": stats.pending,
+            "delayed": stats.delayed,
+            "failing": stats.failing,
+            "dead": stats.dead_letters,
+            "workers": stats.queue_workers,
+            "longest_wait_ms": stats.longest_wait.map(whole_ms),
+            "predicted_wait_ms": stats.is_served().then(|| whole_ms(stats.predicted_wait)),
+        })
+    }
+
+    fn row(&self) -> [String; 8] {
+        let Stats { queue, waiting, pending, delayed, failing, dead_letters, queue_workers, .. } =
+            &self.stats;
+        let cells: [&dyn ToString; 8] =
+            [queue, &self.status(), waiting, pending, delayed, failing, dead_letters, queue_workers];
+        cells.map(ToString::to_string)
+    }
+
+    fn status(&self) -> &'static str {
+        self.problems.first().map_or("ok", |problem| problem.status)
+    }
+}
+
+fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut add = |status, text: &str, advice: &str| {
+        problems.push(Problem { status, text: text.to_owned(), advice: advice.to_owned() })
+    };
+    let too_long =
+        |wait: Option<Duration>| wait.filter(|wait| stats.is_served() && *wait >= stuck_after).map(short);
+    if stats.is_paused {
+        add("paused", "is paused", &format!("resume it with `queue resume {}`", options_for(&stats.queue)));
+    }
+    if stats.queue_workers == 0 {
+        add("unserved", "has no workers", "start an instance that serves it (Go instances are not counted)");
+    }
+    if let Some(wait) = too_long(stats.longest_wait) {
+        let text = format!("is stuck or overloaded: a task has been waiting for {wait}");
+        add("stuck", &text, "see what the workers are running with `queue workers`");
+    }
+    if let Some(late) = too_long(stats.next_due.and_then(|due| due.elapsed().ok())) {
+        let text = format!("is stuck: a delayed task was due {late} ago");
+        add("stuck", &text, "check that the group has a leader, and read its log");
+    }
+    if let Some(task) = unhandled {
+        let text = format!("has tasks that no instance can run, such as {task:?}");
+        add("unhandled", &text, "deploy a handler; `queue list --state unhandled` lists them");
+    }
+    problems
+}

@@ -1,0 +1,77 @@
+//! Pausing, purging, and changing dead letters.
+
+use super::*;
+
+#[test]
+fn a_paused_queue_waits_until_it_is_resumed() {
+    let (shop, (work, runs)) = (Shop::new(), noting::<u32>());
+    assert_eq!(
+        shop.json("pause --queue urgent --force"),
+        [json!({"queue": "urgent", "paused": true, "changed": true})]
+    );
+    assert_has(&shop.text("pause --queue urgent"), &["already paused"]);
+    assert_has(&shop.run("dispatch mail 1 --queue urgent").exits(0).1, &["is paused"]);
+    let _runner = shop.instance().task("mail", work).start().expect("it starts");
+    shop.dispatch("mail 2");
+    assert_eq!(runs.recv_timeout(CAP), Ok((2, 1)));
+    assert_has(&shop.run("resume").exits(0).1, &["still paused: --queue urgent"]);
+    shop.text("resume --queue urgent");
+    assert_eq!(runs.recv_timeout(CAP), Ok((1, 1)));
+}
+
+#[test]
+fn a_purge_needs_a_named_queue_and_a_confirmation() {
+    let shop = Shop::new();
+    for task in ["mail 1", "mail 2 --queue urgent", "mail 3 --queue urgent --delay 1h"] {
+        shop.dispatch(task);
+    }
+    shop.add_dead_letter("7-0", "5-0");
+    let left = || column(&shop.json("list"), "payload");
+    for options in [
+        "--yes",
+        "--queue urgent",
+        "--queue= --yes",
+        "--queue urgent --yes --state running",
+        "--queue urgent --yes --state=",
+    ] {
+        shop.run(&format!("purge {options}")).exits(2);
+    }
+    assert_eq!(shop.json("purge --queue urgent --dry-run --yes")[0]["count"], 2);
+    let answer = |text| shop.on_terminal("purge --queue urgent").prints("to confirm").input(text);
+    assert_has(&answer("y\n").exits(1).0, &["1 waiting", "1 delayed", "nothing was deleted"]);
+    assert_eq!(left(), json!([1, 2, 3, 0]));
+
+    assert_has(&answer("urgent\n").exits(0).0, &["deleted 2 tasks"]);
+    assert_eq!(left(), json!([1, 0]));
+    assert_eq!(shop.json("purge --queue urgent --state dead --yes")[0]["deleted"], 1);
+    assert_eq!(left(), json!([1]));
+}
+
+#[test]
+fn purging_a_mistyped_queue_spares_the_delayed_tasks_of_an_older_producer() {
+    let (shop, task) = (Shop::new(), r#"{"id":"a","task":"mail","time":4102444800,"payload":1}"#);
+    shop.0.command(&["ZADD", "taskrunner:shop:delayed_tasks", "4102444800", task]);
+    shop.run("purge --yes --queue typo").exits(1);
+    shop.run("purge --yes --prefix typo --queue queue").exits(1);
+    assert_eq!(shop.json("purge --yes --queue queue")[0]["deleted"], 1);
+}
+
+#[test]
+fn task_ids_and_dead_letter_ids_are_never_confused() {
+    for action in ["requeue", "delete"] {
+        let shop = Shop::new();
+        shop.dispatch("mail 1 --queue urgent");
+        shop.add_dead_letter("7-0", "5-0");
+        shop.add_dead_letter("9-0", "7-0");
+        assert_has(&shop.run("dead list").exits(0).1, &["have dead letters: --queue urgent"]);
+        let listed = |which| column(&shop.json(&format!("dead list --queue urgent {which}")), "id");
+        assert_eq!((listed("7-0"), listed("--task-id 7-0")), (json!(["7-0"]), json!(["9-0"])));
+        let change = |which| shop.run(&format!("dead {action} --queue urgent {which}"));
+        assert_has(&change("5-0").exits(1).1, &["use --task-id"]);
+        change("--task-id=").exits(1);
+        change("--task-id 7-0").exits(0);
+        assert_eq!(listed(""), json!(["7-0"]));
+        assert_has(&change("--task-id 7-0 --task-id 5-0").exits(1).1, &["--task-id 7-0:"]);
+        assert_eq!(listed(""), json!([]));
+    }
+}

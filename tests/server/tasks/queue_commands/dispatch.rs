@@ -1,0 +1,56 @@
+//! `queue dispatch`.
+
+use super::*;
+
+#[test]
+fn a_task_keeps_its_payload_queue_time_and_headers() {
+    let shop = Shop::new();
+    let payload = r#"{"z":123456789012345678901234567890,"a":1.10}"#;
+    let id = shop
+        .dispatch(&format!("mail '{payload}' --queue urgent --at 2100-01-01T01:00:00+01:00 --header k=a=b"));
+    let shown = shop.text(&format!("show {id} --format json"));
+    assert_has(&shown, &[payload, r#""queue":"urgent""#, r#""due_us":4102444800000000"#, r#"{"k":"a=b"}"#]);
+    for arguments in
+        ["mail hunter2", "mail ''", "'' 1", "mail 1 --header hunter2", "mail 1 --at 2100-01-01T00:00:00"]
+    {
+        assert!(!shop.run(&format!("dispatch {arguments}")).exits(2).1.contains("hunter2"));
+    }
+    shop.text(&format!("cancel {id} --queue urgent"));
+    shop.dispatch("mail -1");
+    assert_eq!(column(&shop.json("list"), "payload"), json!([-1]));
+}
+
+#[test]
+fn each_bad_line_is_reported_by_number_and_the_rest_are_dispatched() {
+    let shop = Shop::new();
+    let command =
+        shop.run("dispatch mail --format json").input("\u{feff}1\r\n\n{oops\n4\n").input(b"\"\xff\"\n");
+    let (out, err) =
+        command.input("6".repeat(65 << 20)).input("\n").input("x\n".repeat(2000)).input("2007").exits(1);
+    assert_has(
+        &err,
+        &["line 3: invalid JSON", "line 5: invalid UTF-8", "line 6: longer", "3 tasks and skipped 2003"],
+    );
+    assert_eq!(err.matches(": line ").count(), 2003);
+    assert_eq!(column(&json_lines(&out), "line"), json!([1, 4, 2007]));
+    assert_eq!(column(&shop.json("list"), "payload"), json!([1, 4, 2007]));
+}
+
+#[test]
+fn a_redis_error_stops_the_input_and_names_the_affected_lines() {
+    let shop = Shop::new();
+    let start = || shop.run("dispatch mail --format json").input("1\n").prints(r#""line":1"#);
+    let (refused, unanswered) = (start(), start());
+    shop.0.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let err = refused.input("2\n3\n").prints("nothing after line 3").exits(1).1;
+    assert_has(&err, &["lines 2 to 3: not dispatched", "OOM", "dispatched 1 task,"]);
+    shop.0.freeze();
+    assert_has(&unanswered.input("2\n").exits(1).1, &["line 2: may or may not"]);
+}
+
+#[test]
+fn a_long_operation_shows_progress_on_standard_error() {
+    let shop = Shop::new();
+    let (out, err) = shop.run("dispatch mail").input("1\n2\n").prints("2 so far").exits(0);
+    assert!(out.lines().count() == 2 && !err.contains('\r'), "{out:?} {err:?}");
+}
