@@ -49,13 +49,15 @@ fn main() -> ExitCode {
     let drain = pairs(&server, PAIRS, [(&old, "drain", 200_000), (&new, "drain", 200_000)]);
     let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
     let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
+    let backoff = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "backoff", 5000)]);
     let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
     let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
         row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..),
         row("peak memory meanwhile, kB", &drain, 1, ..=1.1),
         row("pickup, µs", &pickup, 0, ..=1.1),
-        row(&format!("retries/s, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
+        row(&format!("retries/s without backoff, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
+        row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, ..),
         row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
         row("peak memory meanwhile, kB", &backlog, 1, ..=1.5),
         row("Redis memory per waiting task, bytes", &backlog, 2, ..=1.5),

@@ -23,8 +23,9 @@ pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
     let (builder, tasks) =
         (configure(kind, TaskRunner::builder(url, "bench")), tasks.parse().expect("a number"));
     let result = match kind.as_str() {
-        "drain" | "queues" => drain(builder, tasks, 0),
-        "retries" => drain(builder, tasks, RETRIES) * f64::from(RETRIES),
+        "drain" | "queues" => drain(builder, tasks, 0, Duration::ZERO),
+        "retries" => drain(builder, tasks, RETRIES, Duration::ZERO) * f64::from(RETRIES),
+        "backoff" => drain(builder, tasks, RETRIES, Duration::from_millis(1)) * f64::from(RETRIES),
         "pickup" => pickup(builder, tasks),
         _ => panic!("unknown kind {kind:?}"),
     };
@@ -34,14 +35,14 @@ pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
 }
 
 /// Tasks a second, from the start until all are acknowledged. Each first fails this often.
-fn drain(builder: Builder, tasks: u64, failures: u32) -> f64 {
+fn drain(builder: Builder, tasks: u64, failures: u32, backoff: Duration) -> f64 {
     let run = move |context: &Context, _: IgnoredAny| match failures > 0 && context.attempt() <= failures {
         true => Err(io::Error::other("no luck")),
         false => Ok(()),
     };
     let from = Instant::now();
     let runner = builder
-        .task(Task::new("nop").retries(RETRIES).backoff(|_| Duration::ZERO), run)
+        .task(Task::new("nop").retries(RETRIES).backoff(move |_| backoff), run)
         .start()
         .expect("it starts");
     while runner.activity().done < tasks {

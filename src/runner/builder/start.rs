@@ -58,7 +58,7 @@ impl Builder {
         let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
         let (queues, settlements_received): (Vec<_>, Vec<_>) = served
             .map(|(index, store)| {
-                let (settlements, received) = bounded(settle::MAX_WAITING);
+                let (settlements, received) = bounded(settle::MAX_UNRECEIVED);
                 (QueueState::new(index, store, settings.batch, settlements), received)
             })
             .unzip();

@@ -26,7 +26,7 @@
 //! | held | it succeeds, or [belongs to another group](is_retry_of_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
 //! | held | [`Transition::Acknowledge`] | ended |
-//! | held | [`Transition::Retry`] | failing |
+//! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
 //! | held | [`Transition::DeadLetter`] | dead |
 //! | held | [`Transition::HandBack`], or it has waited too long for a worker | idle |
 //! | held | [`Transition::Abandon`], or the server cannot store its retry or dead letter | idle |

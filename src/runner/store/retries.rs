@@ -103,7 +103,10 @@ impl QueueStore {
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(channel);
         for retry in retries.clone() {
             let entry = retry.entry;
-            eval.arg(&*entry.id).arg(retry.consumer).arg(entry.deliveries).arg(millis(retry.delay));
+            eval.arg(&*entry.id)
+                .arg(retry.consumer)
+                .arg(entry.deliveries)
+                .arg(millis(retry.delay).max((!retry.delay.is_zero()).into()));
             // Sending a small entry is faster than copying it.
             match entry.task_fields() {
                 fields if entry.size() <= MAX_SENT_BYTES => {

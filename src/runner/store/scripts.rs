@@ -48,8 +48,11 @@ pub(crate) const READ_CLAIMED: Script = script!("read_claimed");
 pub(crate) const HEARTBEAT: Script = script!("heartbeat");
 pub(crate) const RETURN_ENTRIES: Script = script!("return_entries");
 pub(crate) const RETURN_UNRECEIVED: Script = script!("return_unreceived");
-pub(crate) const SCHEDULE_RETRIES: Script =
-    Script(&[include_str!("scripts/index.lua"), include_str!("scripts/schedule_retries.lua")]);
+pub(crate) const SCHEDULE_RETRIES: Script = Script(&[
+    include_str!("scripts/index.lua"),
+    include_str!("scripts/append_task.lua"),
+    include_str!("scripts/schedule_retries.lua"),
+]);
 /// Only in a cluster. On one server `SCHEDULE_RETRIES` extends the locks.
 pub(crate) const EXTEND_LOCK: Script = script!("extend_lock");
 /// Only if both streams are on one server.

@@ -22,9 +22,10 @@ use crate::runner::store::{
     Acknowledged, BoundedConnection, PendingDeadLetter, RetryRequest, retries_per_call,
 };
 
-/// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait. Most of its own queues
-/// have the same limit.
-pub(crate) const MAX_WAITING: usize = 10_000;
+/// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
+pub(crate) const MAX_UNRECEIVED: usize = 2 * BATCH;
+/// How many items most of its own queues keep while the server refuses them.
+const MAX_WAITING: usize = 10_000;
 /// How long operations that need a call for each entry can go on before the settler acknowledges again.
 const SLOW_OPERATIONS_LIMIT: Duration = Duration::from_millis(50);
 

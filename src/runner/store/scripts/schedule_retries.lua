@@ -1,4 +1,5 @@
--- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due.
+-- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due. One
+-- without a delay goes straight back to the stream.
 -- KEYS: stream, retries, cancelled tasks, the indexes of the first two, then the lock of each unique task.
 -- ARGV: group, whether to delete the entries from the stream (1 or 0), the channel on which to notify the leader (empty
 -- if no task is due soon), then for each entry: its id; its consumer and its number of deliveries, which show that
@@ -30,6 +31,15 @@ local function with_copy(member, id, count)
   return cmsgpack.pack(first_id, fields, why)
 end
 
+local appended = {}
+local function append(member)
+  local task_id, fields = cmsgpack.unpack(member)
+  local entry_id, count = append_task(stream, fields), #appended
+  if type(entry_id) ~= 'string' then return false end
+  appended[count + 1], appended[count + 2] = task_id, entry_id
+  return true
+end
+
 local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 6
 local has_index, unindexed, indexed = redis.call('EXISTS', KEYS[4]) == 1, {}, {}
 for i = 4, #ARGV, 8 do
@@ -49,10 +59,11 @@ for i = 4, #ARGV, 8 do
       -- The instance has not heard of it in time.
       if holder == value then redis.pcall('DEL', lock) end
     elseif member then
-      scores[delay] = scores[delay] or string.format('%.0f', now + delay)
-      added[#added + 1] = scores[delay]
-      added[#added + 1] = member
-      if is_long then indexed[#indexed + 1], indexed[#indexed + 2] = scores[delay], task_id end
+      if delay ~= '0' or not append(member) then
+        local score, count = scores[delay] or string.format('%.0f', now + delay), #added
+        scores[delay], added[count + 1], added[count + 2] = score, score, member
+        if is_long then indexed[#indexed + 1], indexed[#indexed + 2] = score, task_id end
+      end
       -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.
       if lock and (not holder or holder == value) then redis.pcall('SET', lock, value, 'PX', ARGV[i + 7]) end
     else
@@ -68,6 +79,7 @@ if #ended > 0 then
 end
 if #unindexed > 0 then redis.pcall('ZREM', KEYS[4], unpack(unindexed)) end
 if #indexed > 0 then redis.pcall('ZADD', KEYS[5], unpack(indexed)) end
+if #appended > 0 and is_longer(stream, LONG_STREAM) then index_entries(KEYS[4], stream, appended) end
 -- If the user may not publish, the leader finds the tasks at its next look.
-if ARGV[3] ~= '' then redis.pcall('PUBLISH', ARGV[3], 'retry') end
+if #added > 0 and ARGV[3] ~= '' then redis.pcall('PUBLISH', ARGV[3], 'retry') end
 return deleted
