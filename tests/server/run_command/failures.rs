@@ -72,3 +72,17 @@ fn a_failed_release_is_reported_once_with_or_without_the_log() {
         assert_eq!(said.matches("was not released").count(), 1, "{said}");
     }
 }
+
+#[test]
+fn with_once_per_a_success_during_a_short_outage_reaches_the_history() {
+    let scene = Scene::new();
+    let script = "echo leads >> $OUT; until [ -e $OUT.go ]; do sleep 0.02; done";
+    let run = scene.start(&["--once-per", "1h", "--ttl", "1h"], script);
+    scene.wait_for("leads");
+    scene.server.freeze();
+    fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
+    // Longer than a write to the history waits.
+    std::thread::sleep(Duration::from_secs(3));
+    scene.server.thaw();
+    assert_eq!((run.end().0, scene.last_outcome()), (0, Some(RunOutcome::Succeeded)));
+}

@@ -27,9 +27,19 @@ impl<'a> Job<'a> {
 
     /// Runs the command once. Nothing depends on its record, so it runs even if that cannot be written.
     pub(super) fn run(&mut self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
+        self.run_then(term, |_| {})
+    }
+
+    /// Like [`run`](Self::run), and calls `on_end` before it records the result.
+    pub(super) fn run_then(
+        &mut self,
+        term: &Term<'_>,
+        on_end: impl FnOnce(Ending),
+    ) -> Result<Ending, EarlyExit> {
         self.signals.check()?;
         let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
         let ending = self.execute(term, None)?;
+        on_end(ending);
         if let Ok(record) = record {
             self.finish(term, &record, ending);
         }

@@ -23,14 +23,16 @@ pub(super) fn run(
         if let Some(period) = period {
             period.skip_if_done(job.signals)?;
         }
-        let ending = job.run(&term)?;
-        let is_done = ending.outcome() == RunOutcome::Succeeded
-            || ending.is_failure() && options.on_failure == OnFailure::Skip;
-        if let Some(period) = period.filter(|_| is_done)
-            && let Err(error) = period.0.record(&term.leadership)
-        {
-            report(&format!("the run is done, but another machine may do it again: {error}"));
-        }
+        // The period is recorded first: that write waits out an outage, and the history's does not.
+        let ending = job.run_then(&term, |ending| {
+            let is_done = ending.outcome() == RunOutcome::Succeeded
+                || ending.is_failure() && options.on_failure == OnFailure::Skip;
+            if let Some(period) = period.filter(|_| is_done)
+                && let Err(error) = period.0.record(&term.leadership)
+            {
+                report(&format!("the run is done, but another machine may do it again: {error}"));
+            }
+        })?;
         if ending != Ending::Demoted(Reason::Resigned) || options.tries_once() || options.try_for.is_some() {
             return Ok(ending);
         }
