@@ -143,13 +143,12 @@ impl<'a> Limited<'a> {
         let delayed = format!("taskrunner:{}:delayed_tasks", self.group);
         let failing = format!("example_tasks:default:retries:{}", self.group);
         eventually(CAP, || {
-            // In this order, since a failed task goes from the stream to the others and back.
-            let left = [&failing, &delayed, "example_tasks:default", &failing].map(|key| match key {
-                "example_tasks:default" => self.server.command(&["XLEN", key]),
-                key => self.server.command(&["ZCARD", key]),
-            });
+            // In one step, since a failed task goes from the stream to the others and back.
+            let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2]) + redis.call('ZCARD', KEYS[3])";
+            let left =
+                self.server.command(&["EVAL", count, "3", "example_tasks:default", &failing, &delayed]);
             match &left {
-                [Reply::Int(0), Reply::Int(0), Reply::Int(0), Reply::Int(0)] => Ok(()),
+                Reply::Int(0) => Ok(()),
                 _ => Err(format!("{left:?}, {:?}", self.told())),
             }
         });

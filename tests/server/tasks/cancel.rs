@@ -104,7 +104,12 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(context.sleep(CAP)?)
     };
     let task = || Task::new("waits").retries(1).unique(MINUTE).backoff(|_| MS(20));
-    let _runner = bench.builder().task(task(), work).start().expect("it starts");
+    let _runner = bench
+        .builder()
+        .queue(bench.queue().reclaim_delay(MINUTE))
+        .task(task(), work)
+        .start()
+        .expect("it starts");
     let client = client(&bench, task());
     // At its first attempt, at its second one, and after a delay.
     for (attempt, fails, delay) in [(1, false, None), (2, true, None), (1, false, Some(MS(20)))] {

@@ -131,9 +131,11 @@ impl Bench {
     /// Waits until nothing is left in the stream, and no failed task waits for its next attempt.
     #[track_caller]
     pub(crate) fn is_emptied(&self) {
-        // Twice, since a failed task goes from the stream to the others and back.
-        crate::support::eventually(CAP, || match (self.failing(), self.left(), self.failing()) {
-            (0, (0, 0), 0) => Ok(()),
+        // In one step, since a failed task goes from the stream to the others and back.
+        let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
+        let stored = || self.server.command(&["EVAL", count, "2", STREAM, &self.retries()]).int();
+        crate::support::eventually(CAP, || match (stored(), self.left()) {
+            (0, (0, 0)) => Ok(()),
             left => Err((left, self.told(ErrorKind::Failed))),
         });
     }
