@@ -18,12 +18,19 @@ use crate::support::{Campaign, eventually};
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 
 /// Every subcommand that connects and then exits. `_` stands for the options under test.
-const SUBCOMMANDS: [&str; 15] = [
+const SUBCOMMANDS: [&str; 22] = [
     "status _",
     "resign _",
     "check _",
     "run --try _ -- true",
     "queue stats _",
+    "queue list _",
+    "queue show 1-0 _",
+    "queue workers _",
+    "queue dispatch mail 1 _",
+    "queue pause _",
+    "queue resume _",
+    "queue purge --queue q --yes _",
     "queue failing _",
     "queue delayed _",
     "queue retry --all _",

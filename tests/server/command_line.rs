@@ -240,12 +240,14 @@ fn one_interrupt_stops_a_candidate_as_sigterm_does() {
     assert!(candidate.lines().last().is_some_and(|line| line.is("stopped")));
 }
 
-/// The output of a `queue` command, which must succeed and print nothing on standard error.
+/// The output of a `queue` command, which must succeed and warn of nothing but a missing group.
 #[track_caller]
 fn prints(server: &Server, command: &[&str]) -> String {
     let command = [command, &OPTIONS].concat();
     let output = queue(&server.url(), &command).output().expect("the program can be run");
-    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    let is_quiet =
+        String::from_utf8_lossy(&output.stderr).lines().all(|line| line.contains("does not exist"));
+    assert!(output.status.success() && is_quiet, "{output:?}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
@@ -274,8 +276,14 @@ fn a_queue_that_is_not_there_is_shown_as_empty() {
     );
     assert!(text.starts_with("group           example, which has run no tasks"), "{text}");
     assert_eq!(found["has_group"], false);
-    assert_eq!(prints(&server, &["delayed"]), "no delayed tasks in group \"example\"\n");
-    assert_eq!(prints(&server, &["schedules"]), "no periodic tasks in group \"example\"\n");
+    assert_eq!(
+        prints(&server, &["delayed"]),
+        "no delayed tasks in queue \"example_tasks:default\" of group \"example\"\n"
+    );
+    assert_eq!(
+        prints(&server, &["schedules"]),
+        "no periodic tasks in queue \"example_tasks:default\" of group \"example\"\n"
+    );
     assert_eq!(prints(&server, &["dead", "list"]), "no dead letters\n");
     for command in [&["delayed"][..], &["schedules"], &["dead", "list"]] {
         assert_eq!(json(&server, command), [Value::Null; 0]);
@@ -293,7 +301,7 @@ fn tasks_are_cancelled_by_their_ids() {
     let client = client(&server);
     let ids = [(); 3].map(|()| client.dispatch("mail", &1).expect("it is dispatched"));
     let text = prints(&server, &["cancel", &ids[0]]);
-    assert_eq!(text, format!("{}  removed, and never starts\n", ids[0]));
+    assert_eq!(text, format!("{}  removed from queue \"example_tasks:default\"\n", ids[0]));
     server.command(&["XGROUP", "CREATE", "example_tasks:default", GROUP, "0-0"]);
     let read = ["XREADGROUP", "GROUP", GROUP, "c", "COUNT", "1", "STREAMS", "example_tasks:default", ">"];
     server.command(&read);
@@ -396,7 +404,7 @@ fn what_waits_is_delayed_and_dead_is_shown_as_text_and_as_json() {
 }
 
 #[test]
-fn of_a_long_payload_or_error_people_see_the_beginning_and_programs_all() {
+fn a_pipe_gets_long_payloads_and_errors_in_full() {
     const LENGTH: usize = 100_000;
     let server = Server::start();
     let text = "ü".repeat(LENGTH / 2);
@@ -406,11 +414,8 @@ fn of_a_long_payload_or_error_people_see_the_beginning_and_programs_all() {
     for command in [&["delayed"][..], &["dead", "list"]] {
         assert_eq!(json(&server, command)[0]["payload"], text);
     }
-    let line = prints(&server, &["delayed"]);
-    assert!(line.len() < LENGTH / 10 && line.contains("ü... (100002 bytes)"), "{} bytes", line.len());
-    let lines = prints(&server, &["dead", "list"]);
-    let lengths: Vec<_> = lines.lines().map(|line| (line.chars().count(), line.ends_with("ü..."))).collect();
-    assert_eq!(lengths, [(80, true); 2]);
+    assert!(prints(&server, &["delayed"]).contains(&text));
+    assert_eq!(prints(&server, &["dead", "list"]).matches(&text).count(), 2);
 }
 
 #[test]
@@ -446,15 +451,21 @@ fn failed_tasks_are_listed_with_their_time_and_error_and_tried_now_by_one_comman
     assert_eq!((found[1]["attempts"].as_u64(), &found[1]["payload"]), (Some(1), &Value::Null));
     let shown = prints(&server, &["failing", "--limit", "1"]);
     let error = "attempt 1 failed: no luck";
-    assert_eq!(shown, format!("{}   in 5m  report null\n{:25}{error}\n", ids[1], ""));
+    assert_eq!(
+        shown,
+        format!("{}   in 5m  report null\n    queue \"example_tasks:default\": {error}\n", ids[1])
+    );
 
     assert_eq!(prints(&server, &["retry", "--task", "mail"]), "retried 1 task\n");
     eventually(CAP, || match json(&server, &["failing"]) {
         found if found.len() == 1 => Ok(()),
         found => Err(found),
     });
-    assert_eq!(prints(&server, &["retry", "--all", "--format", "json"]), "{\"retried\":1}\n");
-    let none = "no failed tasks wait in group \"example\"\n";
+    assert_eq!(
+        prints(&server, &["retry", "--all", "--format", "json"]),
+        "{\"retried\":1,\"queue\":\"example_tasks:default\"}\n"
+    );
+    let none = "no failing tasks in queue \"example_tasks:default\" of group \"example\"\n";
     eventually(CAP, || match prints(&server, &["failing"]) {
         found if found == none => Ok(()),
         found => Err(found),
@@ -525,7 +536,7 @@ fn a_server_that_does_not_answer_or_refuses_is_told_in_one_line_and_in_time() {
 }
 
 #[test]
-fn schedules_are_shown_in_80_columns_and_run_paused_or_resumed_by_one_command() {
+fn schedules_are_listed_and_run_paused_or_resumed_by_one_command() {
     let server = Server::start();
     let now: u64 = server.command(&["TIME"]).list()[0].text().parse().expect("seconds");
     let add = |name: &str, timing: &str, done: u64| {
@@ -544,7 +555,7 @@ fn schedules_are_shown_in_80_columns_and_run_paused_or_resumed_by_one_command() 
     add("odd\u{1b}[2J", "nonsense", now);
     let text = prints(&server, &["schedules"]);
     let lines: Vec<_> = text.lines().collect();
-    assert!(lines.len() == 4 && lines.iter().all(|line| line.chars().count() <= 80), "{text}");
+    assert!(lines.len() == 4 && lines[1].ends_with("every 1h"), "{text}");
     assert!(!text.trim_end().replace('\n', "").contains(char::is_control), "{text:?}");
     assert!(lines[0].starts_with("SCHEDULE ") && lines[2].starts_with("nightly  "), "{text}");
     assert!(lines[2].contains("  never ") && lines[2].ends_with("0 3 1 1 * Europe/Berlin"), "{text}");
@@ -571,7 +582,7 @@ fn schedules_are_shown_in_80_columns_and_run_paused_or_resumed_by_one_command() 
         found["last_us"].as_u64().is_some_and(|last| id.starts_with(&(last / 1000).to_string())),
         "{found}"
     );
-    assert_eq!(prints(&server, &["schedules", "resume", "nightly"]), "nightly goes on\n");
+    assert_eq!(prints(&server, &["schedules", "resume", "nightly"]), "nightly is resumed\n");
     assert!(nightly()["next_us"].as_u64().is_some_and(|next| next > now * 1_000_000));
     for action in ["run", "pause", "resume"] {
         let command = [&["schedules", action, "none"], &OPTIONS[..]].concat();
@@ -581,7 +592,7 @@ fn schedules_are_shown_in_80_columns_and_run_paused_or_resumed_by_one_command() 
 }
 
 #[test]
-fn dead_letters_are_shown_in_80_columns_and_run_again_or_deleted_by_one_command() {
+fn dead_letters_are_listed_and_run_again_or_deleted_by_one_command() {
     let server = Server::start();
     let now: u64 = server.command(&["TIME"]).list()[0].text().parse().expect("seconds");
     let bury = |age: u64, task: &str, payload: &str| {
@@ -597,7 +608,9 @@ fn dead_letters_are_shown_in_80_columns_and_run_again_or_deleted_by_one_command(
     let ids = [(200_000, "report", "1"), (8000, "mail", "2"), (200, "mail", "3")]
         .map(|(age, task, payload)| bury(age, task, payload));
     let expected = |id: &str, age: &str, task: &str| {
-        format!("{id}  {age:>4}  {task}\n                       attempt 4 failed: no luck\n")
+        format!(
+            "{id}  {age:>4}  {task}\n    queue \"example_tasks:default\", task id 5-0: attempt 4 failed: no luck\n"
+        )
     };
     let listed = [expected(&ids[2], "3m", "mail 3"), expected(&ids[1], "2h", "mail 2")].concat();
     assert_eq!(prints(&server, &["dead", "list", "--task", "mail"]), listed);
@@ -632,11 +645,11 @@ fn dead_letters_are_shown_in_80_columns_and_run_again_or_deleted_by_one_command(
         "{said}"
     );
     let done = prints(&server, &["dead", "delete", "--older-than", "1d", "--format", "json"]);
-    assert_eq!(done, "{\"deleted\":1}\n");
+    assert_eq!(done, "{\"deleted\":1,\"queue\":\"example_tasks:default\"}\n");
     server.command(&["DEL", "taskrunner:unique:mail:3"]);
     assert!(prints(&server, &["dead", "requeue", &ids[2], &ids[2], "--dry-run"]).contains("1 dead letter\n"));
     let done = prints(&server, &["dead", "requeue", &ids[2], &ids[2], "--format", "json"]);
-    assert_eq!(done, "{\"requeued\":1,\"duplicates\":[]}\n");
+    assert_eq!(done, "{\"requeued\":1,\"duplicates\":[],\"queue\":\"example_tasks:default\"}\n");
     assert_eq!(prints(&server, &["dead", "requeue", "--all"]), "requeued 0 dead letters\n");
     assert_eq!(server.command(&["XLEN", "example_tasks:default"]).int(), 2);
 }

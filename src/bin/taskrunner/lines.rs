@@ -207,20 +207,22 @@ impl JsonObject {
 
     /// Adds a field whose value is JSON text already, so that its numbers are not changed.
     pub(crate) fn json(mut self, key: &'static str, value: Option<&str>) -> Self {
+        self.0.push_str(&format!(",{}:{}", Value::from(key), value.unwrap_or("null")));
+        self
+    }
+
+    pub(crate) fn end(mut self) -> String {
+        self.0.push('}');
+        if !self.0.contains(char::is_control) {
+            return self.0;
+        }
         // JSON has U+0000 to U+001F only as white space, and the other control characters only in strings.
         let printable = |character: char| match character {
             ..' ' => " ".to_owned(),
             _ if character.is_control() => format!("\\u{:04x}", u32::from(character)),
             _ => character.to_string(),
         };
-        let value: String = value.unwrap_or("null").chars().map(printable).collect();
-        self.0.push_str(&format!(",{}:{value}", Value::from(key)));
-        self
-    }
-
-    pub(crate) fn end(mut self) -> String {
-        self.0.push('}');
-        self.0
+        self.0.chars().map(printable).collect()
     }
 
     fn add(mut self, key: &'static str, value: Value) -> Self {
