@@ -11,7 +11,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 REDIS_SERVER=$(tests/servers.sh)
-PROMTOOL=$(tests/servers.sh --promtool)
+# Without it, only the tests that need it fail.
+PROMTOOL=$(tests/servers.sh --promtool) || true
 export REDIS_SERVER PROMTOOL
 output=$(mktemp)
 trap 'rm -f "$output"' EXIT

@@ -16,7 +16,7 @@ use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
     AnyTask, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextInstance, TaskMessage, TextError,
-    Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
+    Transition, default_backoff, is_retry_of_other_group, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
@@ -99,7 +99,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
         call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
-    settle_failure(instance, queue, held, handler, message, lock, next, error);
+    settle_failure(instance, queue, held, handler, message, next, error);
 }
 
 /// Reports a task's error, and carries out its transition.
@@ -109,11 +109,11 @@ fn settle_failure(
     held: HeldEntry,
     handler: Option<&Handler>,
     message: Option<&TaskMessage<'_>>,
-    lock: Option<UniqueLock>,
     next: Transition,
     error: Error,
 ) {
     let (entry, before) = (held.entry(), held.entry().counts());
+    let lock = message.and_then(TaskMessage::lock);
     let report = |error| instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
     let uses_attempt = match &next {
         Transition::HandBack(_) => false,
@@ -134,7 +134,7 @@ fn settle_failure(
                 (Some(_), _) => report(error),
                 (None, ErrorKind::Payload) if before.unreadable_ms > 0 => log::debug!("{error}"),
                 (None, ErrorKind::Payload) => {
-                    report(error.and(", so it waits up to an hour for an instance that can"))
+                    report(error.and(", so it waits up to an hour for an instance that can"));
                 }
                 _ => report(
                     error.and(&format!(", and is tried again in {:?}", Duration::from_millis(millis(delay)))),

@@ -193,7 +193,7 @@ impl<'a> Fetcher<'a> {
         let stores = Vec::from_iter(queues.iter().map(|queue| &*queue.store));
         read_new(&stores, connection, consumer, count, block, &instance.stopping).inspect_err(|error| {
             queues.iter().for_each(|queue| {
-                queue.cursors.set_reply_lost(consumer, error.outcome() == Outcome::Unknown)
+                queue.cursors.set_reply_lost(consumer, error.outcome() == Outcome::Unknown);
             });
         })
     }

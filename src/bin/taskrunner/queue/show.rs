@@ -11,7 +11,7 @@ use super::text::UNREADABLE;
 use crate::args::queue::ShowOptions;
 use crate::lines::{Format, JsonObject, one_line, unix_us};
 use crate::output::CliError;
-use crate::record::{timestamp, until_due};
+use crate::record::{span, timestamp};
 
 pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
@@ -54,7 +54,10 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
 }
 
 fn text(task: &TaskInfo) -> Vec<String> {
-    let time = |time| format!("{} ({})", timestamp(time), until_due(time, SystemTime::now()));
+    let time = |time| match SystemTime::now() {
+        now if time < now => format!("{} ({} ago)", timestamp(time), span(time, now)),
+        now => format!("{} (in {})", timestamp(time), span(now, time)),
+    };
     let meaning = match task.state {
         TaskState::Unhandled => " (no instance has a handler for it)",
         TaskState::Failing => " (waiting for a retry)",
