@@ -92,7 +92,7 @@ fn an_instance_that_cannot_acquire_is_offered_surplus_less_and_less_often() {
 fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others_moving() {
     for seed in 0..5 {
         let mut fleet = Fleet::new(seed);
-        fleet.failing = Some("7");
+        fleet.failing.insert("7", MS);
         (0..3).for_each(|_| _ = fleet.start(0..22 + seed, None));
         fleet.run(3 * TTL);
         fleet.start(0..22 + seed, None);
@@ -103,6 +103,47 @@ fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others
         fleet.run(10 * TTL);
         assert_eq!(fleet.terms, terms, "seed {seed}");
     }
+}
+
+#[test]
+fn shards_that_fail_out_of_phase_neither_prevent_rebalancing_nor_keep_others_moving() {
+    for seed in 0..3 {
+        let mut fleet = Fleet::new(seed);
+        fleet
+            .failing
+            .extend(["1", "2", "3", "4", "5"].into_iter().zip([50, 300, 700, 1100, 1600].map(|it| it * MS)));
+        for _ in 0..3 {
+            fleet.start(0..65, None);
+            fleet.run(4 * TTL);
+        }
+        assert!(fleet.shares()[0] >= 16, "seed {seed}: {:?}", fleet.shares());
+        let terms = fleet.terms;
+        fleet.run(10 * TTL);
+        assert_eq!(fleet.terms, terms, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_instance_whose_work_always_fails_interrupts_only_one_share_per_wait() {
+    for (max, share) in [(None, 16), (Some(2), 2)] {
+        let mut fleet = balanced(5);
+        let terms = fleet.terms;
+        fleet.broken = Some(fleet.start(0..100, max));
+        fleet.run(10 * TTL);
+        assert!((share..=10 * share).contains(&(fleet.terms - terms)), "{max:?}: {}", fleet.terms - terms);
+    }
+}
+
+#[test]
+fn a_shard_that_nobody_can_acquire_does_not_prevent_rebalancing() {
+    let mut fleet = Fleet::new(6);
+    fleet.unacquirable = Some("7");
+    for _ in 0..2 {
+        fleet.start(0..21, None);
+        fleet.run(5 * TTL);
+    }
+    // It counts towards one of the shares.
+    assert!(matches!(fleet.shares()[..], [10, 10] | [9, 11]), "{:?}", fleet.shares());
 }
 
 /// `SIMULATED_LEASES` scales the search.

@@ -16,6 +16,8 @@ pub(super) struct Placement {
     pub(super) holder: Option<usize>,
     /// `None` if no member can take the shard.
     pub(super) assignee: Option<usize>,
+    /// Whether a member knows it but will not take it, usually because it has just failed there.
+    pub(super) is_avoided: bool,
     eligible: Vec<usize>,
 }
 
@@ -25,6 +27,7 @@ pub(super) fn assign<'a>(members: &[Member<'a>], caller: usize) -> BTreeMap<&'a 
     for (index, member) in members.iter().enumerate() {
         for known in &member.shards {
             let shard = shards.entry(known.name).or_default();
+            shard.is_avoided |= !known.is_eligible;
             if known.is_eligible && member.capacity > 0 {
                 shard.eligible.push(index);
             }

@@ -8,7 +8,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::assignment::assign;
+use super::assignment::{Placement, assign};
 use super::member::{KnownShard, Member, UNLIMITED};
 use super::probation::Probation;
 use crate::clock::Instant;
@@ -70,6 +70,10 @@ pub(crate) struct Balancer {
     probation: Probation,
     /// Whether it has been a member for a ttl, and is not on probation.
     is_established: bool,
+    /// Since when its share has been smaller than failing shards can explain.
+    starved_since: Option<Instant>,
+    /// Whether that has lasted a ttl. It happens briefly whenever the pauses of a failed share end one by one.
+    is_starved: bool,
     /// Whether something has changed here since the last request.
     has_changed: bool,
     /// Whether the record may have changed since the last request.
@@ -96,6 +100,8 @@ impl Balancer {
             registered: None,
             probation: Probation::default(),
             is_established: false,
+            starved_since: None,
+            is_starved: false,
             has_changed: true,
             is_notified: false,
             reassign_at: now,
@@ -173,11 +179,17 @@ impl Balancer {
     pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
         let lifetime = self.lifetime();
         self.registered.take_if(|(_, latest)| now >= *latest + lifetime);
-        let is_contending =
-            self.shards.values().any(|it| it.is_candidate && it.activity == Activity::Contending);
+        // A shard that is open to all and still free says nothing about this instance.
+        let is_open = |it: &LocalShard| it.free_since.is_some_and(|since| now >= since + self.open_after());
+        let is_contending = self
+            .shards
+            .values()
+            .any(|it| it.is_candidate && it.activity == Activity::Contending && !is_open(it));
         let is_established = !self.probation.update(now, is_contending, self.timing.ttl)
             && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
+        let is_starved = self.starved_since.is_some_and(|since| now >= since + self.timing.ttl);
+        self.has_changed |= mem::replace(&mut self.is_starved, is_starved) != is_starved;
         if mem::take(&mut self.has_changed) {
             self.forget_removed();
             let texts = self.member().encode();
@@ -231,6 +243,11 @@ impl Balancer {
         self.timing.ttl - self.heartbeat_interval()
     }
 
+    /// How long a free shard is reserved for its assignee, who is not at fault if strict mode parks the lease.
+    fn open_after(&self) -> Duration {
+        self.timing.ttl + self.timing.strict.map_or(Duration::ZERO, |strict| strict.longest)
+    }
+
     fn capacity(&self) -> u32 {
         if self.is_candidate { self.max } else { 0 }
     }
@@ -258,7 +275,8 @@ impl Balancer {
             id: &self.entry.id,
             capacity: self.capacity().saturating_sub(taken),
             // An instance whose work fails must not be handed one healthy shard after another.
-            is_settled: self.is_established && !self.shards.values().any(LocalShard::is_impaired),
+            is_settled: self.is_established
+                && (self.is_starved || !self.shards.values().any(LocalShard::is_impaired)),
             shards: shards.collect(),
         }
     }
@@ -273,8 +291,10 @@ impl Balancer {
         let active = self.shards.values().filter(|shard| shard.is_active()).count();
         // Enforces the maximum whatever the assignment says, counting shards that are still being handed over.
         let mut room = (self.capacity() as usize).saturating_sub(active).min(STARTS_PER_ROUND);
-        // Strict mode may park a lease, which is no fault of the assignee.
-        let open_after = self.timing.ttl + self.timing.strict.map_or(Duration::ZERO, |strict| strict.longest);
+        let known = self.shards.keys().filter_map(|name| placements.get(&**name));
+        let is_starved = self.shards.values().any(LocalShard::is_impaired) && is_starved(&members, me, known);
+        self.starved_since = is_starved.then(|| self.starved_since.unwrap_or(now));
+        let open_after = self.open_after();
         for (name, shard) in &mut self.shards {
             let Some(placement) = placements.get(&**name) else { continue };
             shard.free_since = placement.holder.is_none().then(|| shard.free_since.unwrap_or(now));
@@ -292,6 +312,18 @@ impl Balancer {
             }
         }
     }
+}
+
+/// Whether `me` would be owed surplus even if it held every failing shard.
+///
+/// A few shards that fail everywhere must not stop rebalancing. Counting them all towards `me` still holds back an
+/// instance on which a whole share fails, and keeps healthy shards in place while the failing ones move around.
+fn is_starved<'a>(members: &[Member<'_>], me: usize, shards: impl Iterator<Item = &'a Placement>) -> bool {
+    let mut loads = vec![0; members.len()];
+    for member in shards.filter_map(|shard| if shard.is_avoided { Some(me) } else { shard.holder }) {
+        loads[member] += 1;
+    }
+    loads[me] < members[me].capacity && loads.iter().any(|load| loads[me] + 1 < *load)
 }
 
 fn take_one(count: &mut usize) -> bool {

@@ -25,8 +25,12 @@ type Change = Box<dyn FnOnce(&mut Balancer)>;
 pub(super) struct Fleet {
     pub(super) now: Duration,
     pub(super) instances: Vec<ShardedInstance>,
-    /// The shard whose work always fails. Its terms are not counted.
-    pub(super) failing: Option<&'static str>,
+    /// The shards whose work always fails, and after how long. Their terms are not counted.
+    pub(super) failing: BTreeMap<&'static str, Duration>,
+    /// The shard whose lease commands never arrive.
+    pub(super) unacquirable: Option<&'static str>,
+    /// The instance on which all work fails.
+    pub(super) broken: Option<usize>,
     pub(super) terms: usize,
     pub(super) lease_commands: usize,
     pub(super) heartbeats: usize,
@@ -75,7 +79,9 @@ impl Fleet {
         Self {
             now: Duration::ZERO,
             instances: Vec::new(),
-            failing: None,
+            failing: BTreeMap::new(),
+            unacquirable: None,
+            broken: None,
             terms: 0,
             lease_commands: 0,
             heartbeats: 0,
@@ -288,7 +294,8 @@ impl Fleet {
         let name = Arc::clone(&address.1);
         self.instances[address.0].changes.push(Box::new(move |it| it.observe(&name, activity)));
         for effect in effects {
-            let fails = self.failing == Some(&*address.1);
+            let fails_after =
+                self.failing.get(&*address.1).copied().or((self.broken == Some(address.0)).then_some(MS));
             let election = self.election(address).expect("it has just run");
             match effect {
                 Effect::Send { op, action, until } => self.send(address.clone(), op, action, until),
@@ -297,13 +304,13 @@ impl Fleet {
                     (election.deadline, election.leads, election.works) = (deadline, true, true);
                     self.check_promotion(address, token);
                     self.handle(address, Input::WorkStarted { token });
-                    match fails {
-                        true => self.input_at(
-                            now.at + MS,
+                    match fails_after {
+                        Some(delay) => self.input_at(
+                            now.at + delay,
                             address,
                             Input::WorkReturned { token, has_failed: true },
                         ),
-                        false => self.terms += 1,
+                        None => self.terms += 1,
                     }
                 }
                 Effect::Renewed { deadline, .. } => election.deadline = deadline,
@@ -311,7 +318,7 @@ impl Fleet {
                     election.leads = false;
                     let is_slow = self.now < self.instances[address.0].slow_until;
                     let ends_in = if is_slow { 2 * TTL } else { 100 * MS }.mul_f64(now.dice);
-                    if !fails {
+                    if fails_after.is_none() {
                         self.input_at(
                             now.at + ends_in,
                             address,
@@ -346,7 +353,7 @@ impl Fleet {
             Action::Release { token } => ScriptCall::Release { token, notify: false },
             other => panic!("a shard has sent {other:?}"),
         };
-        if self.now < self.instances[who].leases_cut_until {
+        if self.now < self.instances[who].leases_cut_until || self.unacquirable == Some(&*address.1) {
             return;
         }
         self.transmit(who, None, move |fleet| {
