@@ -3,6 +3,7 @@
 //! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
 //! effect.
 
+pub(crate) mod lua;
 pub(crate) mod membership;
 mod memory;
 pub(crate) mod record;

@@ -15,6 +15,7 @@ pub use check::Finding;
 use eviction::EvictionCheck;
 use redis::{Cmd, Value};
 
+use super::lua::lua;
 use super::membership::MembershipSession;
 use super::record::{RecordSession, UNUSED};
 use super::strict::{
@@ -433,14 +434,14 @@ fn read_notification(channel: &str, payload: &str, groups: &[Group]) -> Option<L
 }
 
 macro_rules! script {
-    ($($file:literal),+) => {
-        concat!(include_str!("redis/scripts/prelude.lua"), $(include_str!(concat!("redis/scripts/", $file))),+)
+    ($([$head:literal])? $($file:literal),+) => {
+        lua!($($head,)? include_str!("redis/scripts/prelude.lua"), $(include_str!(concat!("redis/scripts/", $file))),+)
     };
 }
 
-const ACQUIRE: &str = concat!("local metadata\n", script!("term_began.lua", "acquire.lua"));
+const ACQUIRE: &str = script!(["local metadata\n"] "term_began.lua", "acquire.lua");
 const ACQUIRE_WITH_METADATA: &str =
-    concat!("local metadata = table.remove(ARGV, 1)\n", script!("term_began.lua", "acquire.lua"));
+    script!(["local metadata = table.remove(ARGV, 1)\n"] "term_began.lua", "acquire.lua");
 const RENEW: &str = script!("renew.lua");
 const RELEASE: &str = script!("term_ended.lua", "release.lua");
 const LOOK: &str = script!("look.lua");

@@ -4,10 +4,13 @@ use redis::Value;
 
 use crate::clock::Instant;
 use crate::election::key::Group;
+use crate::election::store::lua::lua;
 use crate::election::store::membership::{
     MemberEntry, MembershipReply, MembershipRequest, MembershipSession,
 };
 use crate::redis::{CallError, Connection, Deadline, Lookups, Request};
+
+const SCRIPT: &str = lua!(include_str!("scripts/membership.lua"));
 
 pub(super) struct RedisMembership(pub(super) Connection);
 
@@ -20,7 +23,7 @@ impl MembershipSession for RedisMembership {
     ) -> Result<MembershipReply, CallError> {
         let key = group.membership();
         let mut command = redis::cmd("EVAL");
-        command.arg(include_str!("scripts/membership.lua")).arg(1).arg(&key).arg(request.known.join(" "));
+        command.arg(SCRIPT).arg(1).arg(&key).arg(request.known.join(" "));
         if let Some((entry, lifetime)) = &request.entry {
             command.arg(group.name()).arg(format!("{}:wake", group.membership_changes().lease()));
             command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);

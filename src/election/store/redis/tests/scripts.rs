@@ -257,3 +257,21 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
         assert!(is_own || lease.holder.as_str().len() < 2_000);
     }
 }
+
+#[test]
+fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
+    let calls = [
+        (ACQUIRES, ScriptCall::Acquire { attempt: 7, floor: 41, strict: None }, 7908),
+        (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
+        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 3866),
+        (Action::Look, ScriptCall::Look, 2987),
+    ];
+    for (action, call, released) in calls {
+        let mut bytes = command(&operation(action), &call).get_packed_command().len();
+        println!("{action:?}: {bytes} bytes");
+        if action == ACQUIRES {
+            bytes += include_str!("../scripts/eviction.lua").len();
+        }
+        assert!(bytes <= released, "{action:?} sends {bytes} bytes");
+    }
+}
