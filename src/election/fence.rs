@@ -4,9 +4,10 @@ use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Val
 
 use super::error::Error;
 use super::leadership::Leadership;
+use super::store::lua::lua;
 use crate::log;
 
-const SCRIPT: &str = include_str!("store/redis/scripts/fenced_write.lua");
+const SCRIPT: &str = lua!(include_str!("store/redis/scripts/fenced_write.lua"));
 
 /// Lua's stack holds about 8,000 values. A longer command would fail after the ones before it had run.
 const MOST_ARGUMENTS: usize = 7000;
@@ -44,9 +45,12 @@ impl Fence {
     /// `keys` lists the keys that the commands use, as for any Redis script. The call takes one round trip, and only
     /// the connection's own timeouts limit it.
     ///
+    /// Leader work can still write during its grace period, so that it can save a last checkpoint. A loop must therefore
+    /// call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
+    ///
     /// # Errors
     ///
-    /// - [`NotLeading`](super::ErrorKind::NotLeading) if the term has ended or the fence rejects it. No command has
+    /// - [`NotLeading`](super::ErrorKind::NotLeading) if the term is over or the fence rejects it. No command has
     ///   run, and an instance that still considered itself the leader steps down.
     /// - [`Transient`](super::ErrorKind::Transient) if the connection failed or the server is unavailable. The commands
     ///   may have run.
@@ -60,7 +64,9 @@ impl Fence {
         keys: &[&str],
         commands: &Pipeline,
     ) -> Result<T, Error> {
-        self.leadership.check()?;
+        if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
+            return Err(Error::not_leading(self.leadership.token()));
+        }
         match self.script_call(keys, commands)?.query(connection).map_err(Error::fenced_write)? {
             Value::Nil => Err(self.rejected()),
             Value::Array(replies) if !commands.is_empty() => {

@@ -177,9 +177,20 @@ impl Leadership {
 
     /// Notes that the leader work begins to run, or has ended.
     pub(crate) fn set_working(&self, works: bool) {
-        if let Some(term) = self.shared.lock().term.as_mut().filter(|term| term.token == self.token) {
+        let mut state = self.shared.lock();
+        state.working = (works && !state.remaining(self.token).is_zero()).then_some(self.token);
+        if let Some(term) = state.term.as_mut().filter(|term| term.token == self.token) {
             term.alive_at = works.then(Instant::now);
         }
+    }
+
+    /// Whether the term ended before its deadline, and its leader work is still within the grace period.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        let state = self.shared.lock();
+        state.working == Some(self.token)
+            && state.term.is_none()
+            && state.status.overrun.is_none()
+            && state.outcome.is_none()
     }
 }
 
@@ -211,6 +222,8 @@ pub(crate) struct SharedState {
 impl RefUnwindSafe for SharedState {}
 
 struct ElectorState {
+    /// The token of the term whose leader work is running, unless that term has expired.
+    working: Option<u64>,
     term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
     outcome: Option<Result<(), Error>>,
@@ -251,7 +264,8 @@ impl ElectorState {
 impl SharedState {
     pub(crate) fn new(step_down: impl Fn(u64) + Send + Sync + 'static) -> Self {
         let (status, measurements) = (Status::default(), Measurements::default());
-        let state = ElectorState { term: None, outcome: None, obstacle: None, status, measurements };
+        let state =
+            ElectorState { working: None, term: None, outcome: None, obstacle: None, status, measurements };
         Self {
             state: Mutex::new(state),
             changed: Condvar::new(),
@@ -367,6 +381,9 @@ impl SharedState {
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
     pub(crate) fn end_term(&self) -> Instant {
         let mut state = self.lock();
+        if state.term.is_some() && state.valid_term().is_none() {
+            state.working = None;
+        }
         let now = Instant::now();
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;

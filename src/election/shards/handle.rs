@@ -140,6 +140,9 @@ impl Shards {
     /// until another call passes `true`. It waits for at most the grace period plus three call limits. With `true`, or
     /// from leader work, it returns at once.
     ///
+    /// If the store refuses a release permanently, the error goes to `on_error` and the log, and the call does not wait
+    /// for that lease to expire.
+    ///
     /// # Errors
     ///
     /// - [`Timeout`](ErrorKind::Timeout) if the handover is not complete. It continues in the background.
@@ -230,6 +233,13 @@ impl Shards {
     #[must_use]
     pub fn group(&self) -> &str {
         self.group.name()
+    }
+
+    /// The hash tag of all keys of the group, without braces. In a cluster, data for
+    /// [`Fence::by_lease`](crate::election::Fence::by_lease) needs the same tag.
+    #[must_use]
+    pub fn hash_tag(&self) -> &str {
+        self.group.lease()
     }
 
     /// Waits for the threads, and returns what those that are left are doing.

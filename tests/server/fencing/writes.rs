@@ -91,3 +91,34 @@ fn errors_say_what_is_wrong_and_leave_the_term_alone() {
     );
     assert!(term.is_valid());
 }
+
+#[test]
+fn work_saves_a_checkpoint_during_a_handover_but_not_after_it() {
+    let server = Server::start();
+    let mut connection = connect(&server.url());
+    let elector = long_lease(&server.url(), "checkpoint").start().expect("good options");
+    let term = leads(&elector);
+    let fences = [Fence::by_lease(&term), Fence::by_key(&term, "fence")];
+    let mut save =
+        || fences.each_ref().map(|it| it.exec(&mut connection, &["n"], pipe().incr("n", 1)).is_ok());
+    let ended = elector.run(|term| {
+        elector.stop()?;
+        assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
+        assert_eq!(save(), [true; 2]);
+        Ok(())
+    });
+    ended.expect("a clean stop");
+    assert_eq!(save(), [false; 2]);
+    assert_eq!(server.command(&["GET", "n"]).text(), "2");
+}
+
+#[test]
+fn a_stale_replica_does_not_end_the_term() {
+    let (server, empty, replica) = (Server::start(), Server::start(), Server::start());
+    replica.command(&["REPLICAOF", "127.0.0.1", &empty.port().to_string()]);
+    let elector = long_lease(&server.url(), "replica").start().expect("good options");
+    let term = leads(&elector);
+    let result = Fence::by_lease(&term).exec(&mut connect(&replica.url()), &["n"], pipe().set("n", 1));
+    assert_eq!(result.expect_err("read-only").kind(), ErrorKind::Transient);
+    assert!(term.is_valid());
+}

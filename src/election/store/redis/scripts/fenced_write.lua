@@ -7,7 +7,11 @@ if ARGV[1] == 'lease' then
   local term = redis.call('HMGET', KEYS[2], 'token', 'holder')
   local holder = redis.call('GET', KEYS[1])
   -- Parking a lease changes the holder and keeps the token.
-  if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then return false end
+  if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then
+    -- A replica's data may be stale. This write changes nothing, but a replica refuses it.
+    local probe = redis.pcall('HDEL', KEYS[2], '')
+    return type(probe) == 'table' and probe.err:find('READONLY') and redis.error_reply('READONLY this is a replica') or false
+  end
 else
   local highest = redis.call('GET', KEYS[1]) or '0'
   if not highest:match('^%d+$') then
