@@ -293,13 +293,14 @@ impl Builder {
         self.leader_work.is_some()
     }
 
-    /// Checks the timing options, name and metadata as [`start`](Self::start) does, without contacting the store.
+    /// Checks the timing options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
     ///
     /// # Errors
     ///
     /// [`Permanent`](super::ErrorKind::Permanent) if one is invalid.
     pub fn validate(&self) -> Result<(), Error> {
         self.options.check()?;
+        Group::new(&self.group)?;
         self.identity.check()
     }
 
@@ -374,5 +375,16 @@ impl fmt::Debug for Builder {
             .field("name", &self.identity.name)
             .field("options", &self.options)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::election::{Elector, MemoryStore};
+
+    #[test]
+    fn validate_refuses_an_empty_group() {
+        let is_valid = |group| Elector::builder(MemoryStore::new(), group).validate().is_ok();
+        assert_eq!(["", "job"].map(is_valid), [false, true]);
     }
 }

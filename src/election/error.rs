@@ -172,8 +172,7 @@ impl Error {
     /// Whether an error of leader work only says that the term with this token has ended, however it was wrapped.
     pub(crate) fn is_end_of_term(error: &(dyn StdError + 'static), token: u64) -> bool {
         let mut causes = std::iter::successors(Some(error), |&error| error.source());
-        error.downcast_ref::<Self>().is_some_and(|error| error.kind == ErrorKind::NotLeading)
-            || causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
+        causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
     }
 
     pub(crate) fn fenced_write(error: redis::RedisError) -> Self {

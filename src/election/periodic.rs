@@ -69,15 +69,7 @@ pub fn once_per(
     let ended = elector.run(|leadership| {
         if let Some(work) = work.take() {
             result = Some(match run.past_run() {
-                Ok(None) => {
-                    let done = run_recorded(&runs, &leadership, work);
-                    // First, because work that loses its leadership returns an error of its own.
-                    leadership
-                        .check()
-                        .and_then(|()| done.map_err(Error::work_failed))
-                        .and_then(|()| run.record(&leadership))
-                        .map(|()| None)
-                }
+                Ok(None) => run_recorded(&run, &runs, &leadership, work).map(|()| None),
                 done => done,
             });
         }
@@ -90,10 +82,11 @@ pub fn once_per(
 
 /// Runs the work even if it cannot be recorded. Its error is not stored, because it may contain secrets.
 fn run_recorded(
+    request: &PeriodicRun,
     runs: &RunLog,
     leadership: &Leadership,
     work: impl FnOnce(&Leadership) -> WorkResult,
-) -> WorkResult {
+) -> Result<(), Error> {
     let run = runs.start(leadership, None);
     leadership.check()?;
     let result = work(leadership);
@@ -102,6 +95,10 @@ fn run_recorded(
         Ok(()) => RunOutcome::Succeeded,
         Err(_) => RunOutcome::Failed,
     };
+    // The check comes first, because work that loses its leadership returns an error of its own.
+    let result = leadership.check().and_then(|()| result.map_err(Error::work_failed));
+    // Before the history: this write keeps others from repeating the work, and it waits out an outage.
+    let result = result.and_then(|()| request.record(leadership));
     if let Err(error) = run.and_then(|run| runs.finish(&run, outcome, "")) {
         log::warn!("the history lacks the outcome of a run: {error}");
     }

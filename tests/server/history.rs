@@ -116,6 +116,11 @@ fn lists_shards_once_and_leaders_with_metadata(store: &(impl LeaseStore + Clone)
     assert_eq!(rows, [Some(("api", GroupKind::Election)), Some(("feeds", GroupKind::Shards))]);
     assert_eq!(found[0].lease.leader.as_ref().and_then(|it| it.metadata.as_deref()), Some("port 80"));
     assert!(group_status(store, "feeds").expect("readable").exists);
+
+    let _namesake = leader(store, "feeds");
+    let found = groups(store).expect("readable");
+    let rows: Vec<_> = found[1..].iter().map(|it| (it.kind, it.lease.leader.is_some())).collect();
+    assert_eq!(rows, [(Some(GroupKind::Election), true), (Some(GroupKind::Shards), false)]);
 }
 
 #[test]
@@ -268,4 +273,43 @@ fn a_read_only_user_lists_the_groups_that_it_may_see_among_many_keys() {
         found,
         [(Some("ours"), Some(GroupKind::Election), key_of("ours")), (None, None, key_of("go"))]
     );
+}
+
+#[test]
+fn a_log_refuses_the_term_of_a_shard_or_another_group() {
+    let store = MemoryStore::new();
+    let (log, other) = (RunLog::open(&store, "job").expect("a good name"), leader(&store, "other"));
+    let shards = Shards::builder(store, "job", ["a"]).start().expect("good options");
+    for term in [leads(&other), eventually(CAP, || shards.leadership("a").ok_or("not held"))] {
+        assert_eq!(log.start(&term, None).expect_err("foreign").kind(), ErrorKind::Permanent);
+        assert_eq!(log.set_due(&term, None, None).expect_err("foreign").kind(), ErrorKind::Permanent);
+    }
+}
+
+#[test]
+fn a_run_cannot_end_as_running() {
+    let store = MemoryStore::new();
+    let (log, elector) = (RunLog::open(&store, "job").expect("a good name"), leader(&store, "job"));
+    let run = log.start(&leads(&elector), None).expect("it leads");
+    assert_eq!(log.finish(&run, RunOutcome::Running, "").expect_err("no end").kind(), ErrorKind::Permanent);
+}
+
+#[test]
+fn periodic_work_that_ends_in_a_short_outage_is_recorded_as_a_success() {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    std::thread::scope(|scope| {
+        let done = once_per(&open(&proxy.url()), "job", LONG, |_| {
+            proxy.refuse(true);
+            proxy.reset_all();
+            scope.spawn(|| {
+                // Longer than a run log retries.
+                std::thread::sleep(1300 * MS);
+                proxy.refuse(false);
+            });
+            Ok(())
+        });
+        assert_eq!(done.expect("recorded"), None);
+    });
+    assert_eq!(outcomes(&open(&server.url())), [RunOutcome::Succeeded]);
 }

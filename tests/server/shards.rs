@@ -2,7 +2,7 @@
 
 use crossbeam_channel::unbounded;
 use serde_json::{Value, json};
-use taskrunner::election::{ErrorKind, Fence, Operation, Shards, ShardsBuilder, Strict};
+use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, ShardsBuilder, Strict};
 
 use crate::following::{RELEASED, login};
 use crate::support::command_line::taskrunner;
@@ -96,6 +96,7 @@ fn each_shard_fences_its_own_writes() {
     let server = Server::start();
     let shards = start(feeds(&server.url(), 2));
     hold(&[&shards], 2);
+    assert_eq!(server.command(&["EXISTS", &format!("{{{}}}:shards", shards.hash_tag())]).int(), 1);
     let held = shards.held();
     shards.remove("feed {0}").expect("it runs");
     hold(&[&shards], 1);
@@ -158,4 +159,13 @@ fn the_command_shows_who_holds_what_to_a_read_only_user() {
     let two = start(feeds(&server.url(), 2));
     hold(&[&two], 1);
     assert_eq!(show("--check").0, Some(0));
+}
+
+#[test]
+fn work_that_passes_on_the_end_of_another_term_has_failed() {
+    let (server, other, (errors, reported)) = (Server::start(), Leadership::for_test(1), unbounded());
+    other.step_down();
+    let builder = feeds(&server.url(), 1).lead(move |_, _| Ok(other.check()?));
+    let _shards = start(builder.on_error(move |_, error| _ = errors.send(error.kind())));
+    assert_eq!(reported.recv_timeout(CAP), Ok(ErrorKind::Failed));
 }

@@ -8,7 +8,8 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::callbacks::PromotionSignal;
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::election::error::Error;
+use crate::election::error::{Error, ErrorKind};
+use crate::election::key::Group;
 use crate::election::leadership::Leadership;
 use crate::panics::caught;
 
@@ -70,7 +71,7 @@ impl LeaderWork {
             }
             leadership.set_working(true);
             guard.failure = match caught(|| work(leadership)) {
-                Ok(result) => failure(result, guard.leadership.token()),
+                Ok(result) => failure(result, &guard.leadership),
                 Err(panic) => Some(Error::panicked("the leader work", &panic)),
             };
         })?;
@@ -103,7 +104,8 @@ impl LeaderWork {
         leadership.set_working(true);
         let panic = "its message went on to the caller of run()";
         guard.failure = Some(Error::panicked("the leader work", panic));
-        guard.failure = failure(self.owner.run_as(ThreadRole::LeaderWork, || work(leadership)), token);
+        guard.failure =
+            failure(self.owner.run_as(ThreadRole::LeaderWork, || work(leadership)), &guard.leadership);
         guard.wait();
         Ok(())
     }
@@ -124,8 +126,13 @@ impl LeaderWork {
 }
 
 /// Why the work has failed, if it has. That its term has ended is no failure.
-fn failure(result: WorkResult, token: u64) -> Option<Error> {
-    result.err().filter(|error| !Error::is_end_of_term(&**error, token)).map(Error::work_failed)
+fn failure(result: WorkResult, leadership: &Leadership) -> Option<Error> {
+    let error = result.err()?;
+    let is_not_leading = error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);
+    // A shard whose work passes on the end of another term would otherwise stay held with no work.
+    let is_held_shard = leadership.group().is_some_and(Group::is_shard) && leadership.is_valid();
+    let has_ended = Error::is_end_of_term(&*error, leadership.token()) || is_not_leading && !is_held_shard;
+    (!has_ended).then(|| Error::work_failed(error))
 }
 
 /// Reports to the driver that leader work has returned or panicked, when it is dropped.

@@ -51,6 +51,9 @@ pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
             if has_shards[lease]
                 && let Some(name) = session.sharded_name(lease)?
             {
+                // An election of the same name is a separate group.
+                groups.push(record.status(lease, None));
+                record = RawRecord { holder: None, remaining: None, fields: Default::default(), ..record };
                 record.mark_sharded(name);
             }
             Ok(record)

@@ -24,6 +24,9 @@ const LONGEST_DETAIL: usize = 200;
 ///
 /// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
 /// transient errors for a second, and blocks for at most 5 s. [The guide](crate::guide::history) has an example.
+///
+/// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
+/// is ending a run as [`Running`](RunOutcome::Running).
 pub struct RunLog {
     session: Mutex<Box<dyn RecordSession>>,
     group: Group,
@@ -65,7 +68,7 @@ impl RunLog {
         last_due: Option<SystemTime>,
         next_due: Option<SystemTime>,
     ) -> Result<(), Error> {
-        self.update(leadership.token(), |_, fields| {
+        self.update(self.token_of(leadership)?, |_, fields| {
             fields.push(time_field("next_due", next_due));
             fields.extend(last_due.map(|_| time_field("last_due", last_due)));
             Ok(())
@@ -81,7 +84,7 @@ impl RunLog {
     ///
     /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term has ended, or why the store did not answer.
     pub fn start(&self, leadership: &Leadership, due: Option<SystemTime>) -> Result<RunRecord, Error> {
-        let token = leadership.token();
+        let token = self.token_of(leadership)?;
         self.update(token, |record, fields| {
             leadership.check()?;
             let instance = record.current_token().and(record.holder.clone());
@@ -137,6 +140,18 @@ impl RunLog {
         self.end(run, outcome, detail, Some(last_due))
     }
 
+    fn token_of(&self, leadership: &Leadership) -> Result<u64, Error> {
+        match leadership.group() {
+            Some(group) if group.lease() != self.group.lease() => Err(Error::options(format!(
+                "the run log of group {:?} cannot record a term of {:?}; {}",
+                self.group.name(),
+                group.name(),
+                if group.is_shard() { "shards keep no history" } else { "open it with the elector's group" },
+            ))),
+            _ => Ok(leadership.token()),
+        }
+    }
+
     fn end(
         &self,
         run: &RunRecord,
@@ -144,6 +159,9 @@ impl RunLog {
         detail: &str,
         done: Option<SystemTime>,
     ) -> Result<(), Error> {
+        if outcome == RunOutcome::Running {
+            return Err(Error::options("a run cannot end with the outcome Running"));
+        }
         self.update(run.token, |record, fields| {
             let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
             let entry = RunRecord { ended_at, outcome, detail, ..run.clone() }.encode();
