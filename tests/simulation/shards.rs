@@ -114,7 +114,7 @@ fn shards_that_fail_out_of_phase_neither_prevent_rebalancing_nor_keep_others_mov
             .extend(["1", "2", "3", "4", "5"].into_iter().zip([50, 300, 700, 1100, 1600].map(|it| it * MS)));
         for _ in 0..3 {
             fleet.start(0..65, None);
-            fleet.run(4 * TTL);
+            fleet.run(6 * TTL);
         }
         assert!(fleet.shares()[0] >= 16, "seed {seed}: {:?}", fleet.shares());
         let terms = fleet.terms;

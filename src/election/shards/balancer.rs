@@ -72,7 +72,7 @@ pub(crate) struct Balancer {
     is_established: bool,
     /// Since when its share has been smaller than failing shards can explain.
     starved_since: Option<Instant>,
-    /// Whether that has lasted a ttl. It happens briefly whenever the pauses of a failed share end one by one.
+    /// Whether that has outlasted a pause by a ttl, which a single burst of failures cannot cause.
     is_starved: bool,
     /// Whether something has changed here since the last request.
     has_changed: bool,
@@ -188,7 +188,8 @@ impl Balancer {
         let is_established = !self.probation.update(now, is_contending, self.timing.ttl)
             && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
-        let is_starved = self.starved_since.is_some_and(|since| now >= since + self.timing.ttl);
+        let is_starved =
+            self.starved_since.is_some_and(|since| now >= since + self.timing.wait + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_starved, is_starved) != is_starved;
         if mem::take(&mut self.has_changed) {
             self.forget_removed();
