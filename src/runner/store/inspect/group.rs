@@ -93,6 +93,6 @@ impl QueueStore {
         let registry = self.read_registry(connection)?;
         let queues = registry.queues().chain([self.options.clone()]);
         let queues = BTreeMap::from_iter(queues.map(|queue| (queue.name_in(&self.keys.group), queue)));
-        queues.values().map(|queue| self.inspect_with(&registry, queue)).collect()
+        queues.values().map(|queue| self.inspect_with(connection, &registry, queue)).collect()
     }
 }

@@ -23,14 +23,28 @@ impl QueueStore {
         queue: &Queue,
     ) -> Result<InspectedQueue, Error> {
         queue.check(&self.keys.group)?;
-        self.inspect_with(&self.read_registry(connection)?, queue)
+        let registry = self.read_registry(connection)?;
+        self.inspect_with(connection, &registry, queue)
     }
 
-    pub(super) fn inspect_with(&self, registry: &Registry, queue: &Queue) -> Result<InspectedQueue, Error> {
+    pub(super) fn inspect_with(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        queue: &Queue,
+    ) -> Result<InspectedQueue, Error> {
         let name = queue.name_in(&self.keys.group);
         let unregistered = if name == *self.name { &self.options } else { queue };
         let store = self.sibling(registry.get(&name).as_ref().unwrap_or(unregistered))?;
-        Ok(InspectedQueue { delayed_sets: store.delayed_sets(registry), store })
+        let mut delayed_sets = store.delayed_sets(registry);
+        // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
+        // misspelt or newly added queue would delete them.
+        let is_main = !registry.past_main_queues().is_empty()
+            || (name == *self.name && self.options.may_have_older_leader(&self.keys.group));
+        if !is_main && !store.read_backlog(connection)?.has_group {
+            delayed_sets.retain(|key| *key != self.keys.delayed);
+        }
+        Ok(InspectedQueue { store, delayed_sets })
     }
 }
 

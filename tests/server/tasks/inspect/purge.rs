@@ -95,3 +95,12 @@ fn a_purge_keeps_the_tasks_of_another_queue_in_the_shared_delayed_set() {
     assert_eq!(shop.inspector.purge("queue", &[Delayed], drop).expect("a purge"), 1);
     assert_eq!(shop.server.command(&["ZRANGE", key, "0", "0"]).list()[0].text(), theirs);
 }
+
+#[test]
+fn the_delayed_tasks_of_a_go_group_are_purged_only_with_the_queue_that_it_reads() {
+    let shop = Shop::new();
+    shop.server.command(&["XGROUP", "CREATE", "go:tasks", "shop", "0", "MKSTREAM"]);
+    shop.server.command(&["ZADD", "taskrunner:shop:delayed_tasks", "1", r#"{"id":"a","task":"job"}"#]);
+    let purge = |queue| shop.inspector.purge(queue, TaskState::QUEUED, drop).expect("a purge");
+    assert_eq!(["typo", "go:typo", "go:tasks"].map(purge), [0, 0, 1]);
+}
