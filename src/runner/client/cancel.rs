@@ -5,14 +5,14 @@ use super::handle::{Backend, Client};
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{Cancellation, DelayedMessage};
+use crate::runner::model::{Cancellation, DelayedMessage, Task};
 
 impl Client {
     /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
     /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
     /// It looks only in this client's queue, and tasks in different queues can have the same id. For a task that went to
-    /// another queue, call it on [`for_queue`](Self::for_queue).
+    /// another queue, use [`Task::cancel`], or call it on [`for_queue`](Self::for_queue).
     ///
     /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another
     /// one can be dispatched: at once if it was removed, otherwise when it has ended.
@@ -65,5 +65,16 @@ impl Client {
         // An entry without a valid queue can only be in the shared set, or have been listed by this client.
         let client = self.for_queue(&queue).unwrap_or_else(|_| self.clone());
         client.with_store(|store, connection| store.remove_delayed_entry(connection, entry))
+    }
+}
+
+impl<P> Task<P> {
+    /// Like [`Client::cancel`], in the queue to which [`dispatch`](Self::dispatch) sends this task.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::cancel`].
+    pub fn cancel(&self, client: &Client, id: &str) -> Result<Cancellation, Error> {
+        client.for_queue(self.as_ref().queue().unwrap_or(client.queue_name()))?.cancel(id)
     }
 }

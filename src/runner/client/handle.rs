@@ -46,6 +46,8 @@ struct ClientState {
     main: Arc<Destination>,
     /// The runner's other queues, for their options.
     added_queues: Vec<Queue>,
+    /// As of the last registration that succeeded.
+    registry: Mutex<Arc<Registry>>,
     /// By the name that was asked for.
     others: Mutex<HashMap<String, Arc<Destination>>>,
     tasks: Arc<TasksByName<AnyTask>>,
@@ -62,8 +64,8 @@ struct Destination {
     backend: Backend,
     queue: Queue,
     name: Arc<str>,
-    /// When the queue was last registered, and what the registry had then.
-    registered: Mutex<Option<(Instant, Arc<Registry>)>>,
+    /// When the queue was last registered.
+    registered: Mutex<Option<Instant>>,
 }
 
 impl Destination {
@@ -213,6 +215,7 @@ impl Client {
             group,
             main: Arc::clone(&main),
             added_queues: settings.added_queues.clone(),
+            registry: Mutex::default(),
             others: Mutex::default(),
             tasks,
             call_limit: settings.call_limit,
@@ -245,12 +248,15 @@ impl Client {
         limit: Duration,
     ) -> Result<Arc<Registry>, Error> {
         let registered = || self.1.registered.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, registry)) = registered().as_ref().filter(|(at, _)| at.elapsed() < REGISTER_EVERY) {
-            return Ok(Arc::clone(registry));
+        let known = || self.0.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        if registered().is_none_or(|at| at.elapsed() >= REGISTER_EVERY) {
+            let registry = store.register(connection, limit)?;
+            if !registry.is_empty() {
+                *known() = Arc::new(registry);
+            }
+            *registered() = Some(Instant::now());
         }
-        let registry = Arc::new(store.register(connection, limit)?);
-        *registered() = Some((Instant::now(), Arc::clone(&registry)));
-        Ok(registry)
+        Ok(Arc::clone(&known()))
     }
 
     pub(super) fn is_main_queue(&self) -> bool {

@@ -71,7 +71,8 @@ impl<'a> Preparer<'a> {
         let payload = to_json(name, payload)?;
         let headers =
             self.headers.as_ref().map(|headers| format!(r#","headers":{headers}"#)).unwrap_or_default();
-        let lock = if with_lock { self.task.lock(&payload)? } else { None };
+        // If the key's closure fails, the leader calls it again and reports that.
+        let lock = if with_lock { self.task.lock(&payload).unwrap_or_default() } else { None };
         let lock = lock
             .map(|(lock, lasts)| format!(r#","lock":{}"#, json!([lock, millis(lasts)])))
             .unwrap_or_default();

@@ -8,6 +8,7 @@ use super::term::Chores;
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::predicted_wait;
+use crate::runner::settings::Queue;
 use crate::runner::store::BoundedConnection;
 
 #[derive(Default)]
@@ -21,6 +22,14 @@ pub(super) struct GroupBacklog {
     pub(super) workers: u32,
 }
 
+/// Which queues count.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum CountedQueues {
+    All,
+    /// Not those that are paused or that no runner has ever served, since more workers would not shorten them.
+    Runnable,
+}
+
 /// When to read each queue again that has failed, so that a node that hangs takes little of the leader's time.
 #[derive(Debug, Default)]
 pub(super) struct BacklogReader(HashMap<String, Instant>);
@@ -32,6 +41,7 @@ impl BacklogReader {
         chores: &Chores,
         connection: &mut BoundedConnection,
         average: Duration,
+        counted: CountedQueues,
     ) -> Result<GroupBacklog, Error> {
         let (main, mut queues) = (&chores.store, HashMap::new());
         let instances = main.count_instances(connection)?;
@@ -43,7 +53,10 @@ impl BacklogReader {
         // The options of whoever serves a queue come last, and win.
         let (served, unserved): (Vec<_>, _) =
             chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
-        for queue in unserved.into_iter().chain(registry.queues()).chain(served) {
+        let counts = |queue: &Queue| {
+            counted == CountedQueues::All || registry.retention(&queue.name_in(&main.keys.group)).is_some()
+        };
+        for queue in unserved.into_iter().chain(registry.queues().filter(counts)).chain(served) {
             queues.insert(queue.name_in(&main.keys.group), queue);
         }
         self.0.retain(|name, retry_at| *retry_at > Instant::now() && queues.remove(name).is_some());
@@ -51,7 +64,13 @@ impl BacklogReader {
         for (name, queue) in &queues {
             let began = Instant::now();
             let read = main.sibling(queue).and_then(|store| {
-                let backlog = store.read_backlog(connection)?;
+                let mut backlog = store.read_backlog(connection)?;
+                if counted == CountedQueues::Runnable
+                    && backlog.length > 0
+                    && store.is_queue_paused(connection)?
+                {
+                    backlog.length = 0;
+                }
                 let is_needed = store.name != main.name && backlog.length > 0;
                 Ok((backlog, if is_needed { store.count_instances(connection)? } else { instances }))
             });

@@ -8,7 +8,7 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backlog::BacklogReader;
+use super::backlog::{BacklogReader, CountedQueues};
 use super::closures::{CHECK_EVERY, PendingCalls};
 use super::term::LeaderTerm;
 use crate::clock::Instant;
@@ -53,7 +53,7 @@ pub(super) fn measure(
         collected.average = sum.average();
     }
     if chores.has_measurement_callback {
-        let backlog = collected.backlog.read(chores, connection, collected.average)?;
+        let backlog = collected.backlog.read(chores, connection, collected.average, CountedQueues::All)?;
         let found = Measurement {
             predicted_wait: backlog.predicted_wait,
             timings,
@@ -164,7 +164,7 @@ fn read_load(
     average: Duration,
     reader: &mut BacklogReader,
 ) -> Result<Load, Error> {
-    let backlog = reader.read(term.chores, connection, average)?;
+    let backlog = reader.read(term.chores, connection, average, CountedQueues::Runnable)?;
     Ok(Load {
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,

@@ -93,10 +93,8 @@ impl Router {
         set: DelayedSet,
     ) -> Result<Self, Error> {
         let (store, mut router) = (term.store(), Self::of(term.chores, term.store(), set));
-        // Such entries come from older producers, which cannot have meant this leader's queue if the group has another.
-        if set == DelayedSet::Shared && !store.options.may_have_older_leader(&store.keys.group) {
-            let registry = store.read_registry(connection)?;
-            router.default = registry.main_queues().first().map_or(router.default, |name| (*name).into());
+        if set == DelayedSet::Shared {
+            router.default = store.queue_of_older_producers(connection)?;
         }
         Ok(router)
     }

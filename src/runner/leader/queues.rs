@@ -31,9 +31,6 @@ const CONSUMER_IDLE: Duration = Duration::from_secs(10 * 60);
 const READ_REGISTRY_EVERY: Duration = Duration::from_secs(5);
 /// How long an empty queue stays in the registry after its last use.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a queue is watched after the registry has lost it: longer than a client believes it to be registered.
-const WATCH_LOST_FOR: Duration = Duration::from_secs(15);
-const WATCH_LOST_EVERY: Duration = Duration::from_secs(1);
 /// Beyond this many threads, a queue gets one only once a runner serves it. Until then its tasks could not run anyway.
 const MAX_THREADS: usize = 100;
 
@@ -47,8 +44,6 @@ pub(super) struct QueueChores<'a> {
     delayed: DelayedScheduler,
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
-    /// Since when the registry has lacked this queue.
-    lost_at: Option<Instant>,
     is_forgotten: bool,
 }
 
@@ -72,7 +67,6 @@ impl<'a> QueueChores<'a> {
             delayed: DelayedScheduler::of(DelayedSet::Own),
             periodic: PeriodicScheduler::default(),
             sweeper: Sweeper::default(),
-            lost_at: None,
             is_forgotten: false,
         }
     }
@@ -122,13 +116,14 @@ impl<'a> QueueChores<'a> {
         let registry = store.read_registry(connection)?;
         let Some(unused_for) = registry.unused_for(&store.name) else {
             // Set first, so that an operator can also remove a queue that the leader cannot read.
-            self.is_forgotten = self.lost_at.get_or_insert_with(Instant::now).elapsed() > WATCH_LOST_FOR;
+            let is_configured = |queue: &Queue| queue.name_in(&store.keys.group) == *store.name;
+            self.is_forgotten = !self.term.chores.settings.queues().any(is_configured);
             if !store.is_unused(connection)? {
                 store.register(connection, connection.call_limit())?;
+                self.is_forgotten = false;
             }
-            return Ok(Instant::now() + WATCH_LOST_EVERY);
+            return Ok(Instant::now() + CLEAN_UP_EVERY);
         };
-        self.lost_at = None;
         if unused_for > FORGET_AFTER && store.is_unused(connection)? {
             self.is_forgotten = self.term.fenced.forget_queue(connection, &registry)?;
         }

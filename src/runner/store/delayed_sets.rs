@@ -111,9 +111,10 @@ impl QueueStore {
         };
         // Rounded up, since a task must not run early.
         let micros = time.as_nanos().div_ceil(1000).to_string();
+        let wakes_all = if set == DelayedSet::Own { "1" } else { "0" };
         let commands = drafts.map(|draft| {
             let draft = draft?;
-            let arguments = [mode, &micros, &draft.before_time, &draft.after_time, &channel];
+            let arguments = [mode, &micros, &draft.before_time, &draft.after_time, &channel, wakes_all];
             Ok((scripts::DISPATCH_DELAYED.eval_with(&[&key], &arguments), draft.after_time.len(), draft))
         });
         send_in_parts(connection, replicas, task, &key, commands, |draft, reply: Reply| {

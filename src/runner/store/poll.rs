@@ -12,7 +12,7 @@ use super::connection::BoundedConnection;
 use super::keys::replication;
 use super::notifications::Topic;
 use super::queue::QueueStore;
-use super::registry::REGISTER_QUEUES;
+use super::registry::{self, REGISTER_QUEUES, Registry};
 use super::reply::{int, list, malformed, text, texts};
 use super::scripts::{self, Script};
 use super::stats::INSTANCE_LASTS;
@@ -67,6 +67,8 @@ pub(crate) struct PollReply {
     pub(crate) versions: Vec<(Topic, String)>,
     /// The other consumer groups of each queue that is served.
     pub(crate) other_groups: Vec<Vec<String>>,
+    /// `None` if it could not be read.
+    pub(crate) registry: Option<Registry>,
 }
 
 impl QueueStore {
@@ -93,12 +95,16 @@ impl QueueStore {
         if keys.is_cluster {
             self.record_instance(connection, id, host, workers, served)?;
             // The leader reports what is wrong with the registry.
-            self.register_runner(connection, queues).ok();
+            let registry = self.register_runner(connection, queues).ok();
             // The fetchers report what is wrong with the stream's node.
             let groups = served.iter().map_while(|Self { keys, .. }| {
                 connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
             });
-            return Ok(PollReply { other_groups: groups.map(texts).collect(), ..PollReply::default() });
+            return Ok(PollReply {
+                other_groups: groups.map(texts).collect(),
+                registry,
+                ..PollReply::default()
+            });
         }
         let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
         let of_served = Vec::from_iter(
@@ -143,9 +149,9 @@ fn parse(reply: Value) -> Option<PollReply> {
         (Topic::CapacityChanged, capacity),
         (Topic::SchedulesChanged, schedules),
         (Topic::PauseChanged, paused),
-        (Topic::QueuesChanged, queues),
     ];
     Some(PollReply {
+        registry: registry::parse(queues),
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
         versions: versions
             .iter()

@@ -1,6 +1,7 @@
 //! The registry of a group's queues. Runners renew their queues with each poll, and clients those that they dispatch to.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Value, cmd};
@@ -13,7 +14,7 @@ use super::queue::QueueStore;
 use super::reply::{int, list, malformed, pairs, text};
 use super::scripts::Script;
 use crate::redis::{Outcome, Reply};
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Retention, millis};
 use crate::runner::settings::{Queue, Settings};
 
@@ -86,8 +87,8 @@ impl Registry {
         Some(Duration::from_millis(self.now_ms.saturating_sub(self.queues.get(name)?.used_ms)))
     }
 
-    /// The main queues of the live runners, except those that [no older instance has](Queue::may_have_older_leader).
-    pub(crate) fn main_queues(&self) -> Vec<&str> {
+    /// The main queues that live runners serve, except those that [no older instance has](Queue::may_have_older_leader).
+    pub(super) fn main_queues(&self) -> Vec<&str> {
         self.names().filter(|name| self.now_ms.abs_diff(self.queues[*name].main_ms) <= MAIN_LASTS).collect()
     }
 
@@ -147,20 +148,51 @@ impl QueueStore {
                 spares_format_1,
             };
             let options = if queue.weight > 0 { json!(options).to_string() } else { String::new() };
-            json!([queue.name_in(group), index == 0 && queue.may_have_older_leader(group), options])
+            json!([
+                queue.name_in(group),
+                index == 0 && queue.weight > 0 && queue.may_have_older_leader(group),
+                options
+            ])
         });
         serde_json::Value::from_iter(configured.chain(others.map(|name| json!([name, false, ""]))))
             .to_string()
     }
 
     /// Writes a runner's [`registration`](Self::registration) in a call of its own.
-    pub(super) fn register_runner(
+    pub(crate) fn register_runner(
         &self,
         connection: &mut BoundedConnection,
         queues: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<Registry, Error> {
         let reply = self.send_registration(connection, connection.call_limit(), queues);
-        self.parse_registry(reply, "register").map(drop)
+        self.parse_registry(reply, "register")
+    }
+
+    /// The queue for delayed tasks that name none, if this is the leader's main queue. They come from older producers,
+    /// which cannot have meant a queue that was added for a specialized instance.
+    pub(crate) fn queue_of_older_producers(
+        &self,
+        connection: &mut BoundedConnection,
+    ) -> Result<Arc<str>, Error> {
+        let (own, may_be_theirs) =
+            (Arc::clone(&self.name), self.options.may_have_older_leader(&self.keys.group));
+        if may_be_theirs && self.options.weight > 0 {
+            return Ok(own);
+        }
+        let registered =
+            self.read_registry(connection)?.queues.into_iter().filter(|(_, queue)| queue.main_ms > 0);
+        if let Some((name, _)) = registered.max_by_key(|(name, queue)| (**name == *own, queue.main_ms)) {
+            return Ok(name.into());
+        }
+        if may_be_theirs {
+            return Ok(own);
+        }
+        let default = self.sibling(&Queue::default())?;
+        match default.is_nonzero(connection, "EXISTS", std::slice::from_ref(&default.keys.stream)) {
+            Ok(true) => Ok(default.name),
+            Err(error) if error.kind() != ErrorKind::Permanent => Err(error),
+            _ => Ok(own),
+        }
     }
 
     /// Whether the queue has no task in any state, no schedule and no pause.
@@ -216,7 +248,7 @@ impl FencedStore<'_> {
 }
 
 /// Skips fields that are not entries of a queue.
-fn parse(reply: Value) -> Option<Registry> {
+pub(super) fn parse(reply: Value) -> Option<Registry> {
     let [now, fields] = <[Value; 2]>::try_from(list(reply)?).ok()?;
     let queue = |(name, entry): (Value, Value)| {
         let mut parts = text(&entry)?.splitn(3, ' ');

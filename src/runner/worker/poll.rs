@@ -8,18 +8,21 @@ use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, PollRequest, Topic};
+use crate::runner::store::{BoundedConnection, PollRequest, Registry, Topic};
 
 /// How soon a promotion shortens the interval.
 const ROLE_CHECK: Duration = Duration::from_secs(1);
 /// With a poll every 2 s, the leader checks the schedules every 10 s.
 const SCHEDULES_PAUSE: Duration = Duration::from_secs(9);
+/// Longer than a client goes without registering a queue that it uses.
+const RECENTLY_USED: Duration = Duration::from_secs(30);
 
 /// What the earlier polls have found.
 #[derive(Debug, Default)]
 pub(super) struct PollState {
     polled_at: Option<Instant>,
     schedules_at: Option<Instant>,
+    registry: Registry,
     /// By topic.
     versions: [String; Topic::ALL.len()],
     /// The queues and groups that a warning has named.
@@ -65,7 +68,32 @@ impl PollState {
             .iter()
             .zip(reply.other_groups)
             .for_each(|(queue, groups)| self.warn_of_shared_stream(queue, &groups));
+        self.compare_queues(instance, connection, reply.registry)?;
         Ok(now + ROLE_CHECK)
+    }
+
+    /// Wakes the leader if the queues have changed. After a flush, restores those that clients believe to be registered.
+    fn compare_queues(
+        &mut self,
+        instance: &Instance,
+        connection: &mut BoundedConnection,
+        registry: Option<Registry>,
+    ) -> Result<(), Error> {
+        let (store, before) = (&instance.store, &self.registry);
+        if registry.as_ref().is_none_or(|registry| registry.names().ne(before.names())) {
+            instance.wake(Topic::QueuesChanged);
+        }
+        let Some(registry) = registry else { return Ok(()) };
+        let is_lost = |name: &&str| {
+            registry.unused_for(name).is_none() && before.unused_for(name) < Some(RECENTLY_USED)
+        };
+        let lost = Vec::from_iter(before.names().filter(is_lost));
+        self.registry = match lost.is_empty() {
+            true => registry,
+            false => store
+                .register_runner(connection, &store.registration(&instance.settings, lost.into_iter()))?,
+        };
+        Ok(())
     }
 
     /// Warns once for each group from which this one deletes tasks.

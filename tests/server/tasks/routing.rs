@@ -126,7 +126,7 @@ fn cancelling_never_guesses_the_queue() {
     let bulk = client.for_queue("bulk").expect("a name");
     let id = note().dispatch(&bulk, &1).expect("dispatched");
     server.command(&["XADD", "shop:queue", &id, "payload", "{}"]);
-    assert_eq!(bulk.cancel(&id).expect("an answer"), Cancellation::Removed);
+    assert_eq!(note().queue("bulk").cancel(&client, &id).expect("an answer"), Cancellation::Removed);
     assert_eq!((length(&client, "queue"), length(&client, "bulk")), (1, 0));
 
     let [a, b, c] =
@@ -200,8 +200,10 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
             .start()
             .expect("it starts");
         older.wait_for_leadership(CAP).expect("it leads");
-        let (id, now) =
-            (older.status().leader.expect("it leads").id, UNIX_EPOCH.elapsed().expect("a clock").as_millis());
+        let (id, now) = (
+            eventually(CAP, || older.status().leader.ok_or("no status yet")).id,
+            UNIX_EPOCH.elapsed().expect("a clock").as_millis(),
+        );
         server.command(&["HSET", "taskrunner:shop:instances", &id, &format!("{now} 10 host")]);
         let client = connect(&server.url(), "shop");
         let due = || note().prepare(&client).at(UNIX_EPOCH);
@@ -236,12 +238,29 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
 
 #[test]
 fn a_delayed_task_of_an_older_producer_goes_to_the_main_queue_under_a_specialized_leader() {
-    let server = Server::start();
-    let _leader = lead(TaskRunner::builder(server.url(), "shop").queue("bulk".into()));
-    let (_runner, runs) = start(TaskRunner::builder(server.url(), "shop"));
-    becomes(2, || server.command(&["HLEN", REGISTRY]).int());
-    server.command(&["ZADD", SHARED, "1", r#"{"id":"a","task":"note","time":1,"payload":5,"headers":[]}"#]);
-    assert_eq!(runs.recv_timeout(CAP), Ok(5));
+    // The other instances have registered their queue and are down, or are too old to register it.
+    let (registered, exists) = (
+        ["HSET", REGISTRY, "jobs:mail", "9999999999999 1 "],
+        ["XGROUP", "CREATE", "shop:queue", "shop", "0", "MKSTREAM"],
+    );
+    for (main, trace, expected) in [
+        (Queue::default().weight(0), &registered[..], "jobs:mail"),
+        (Queue::named("bulk"), &registered[..], "jobs:mail"),
+        (Queue::named("bulk"), &exists[..], "shop:queue"),
+    ] {
+        let server = Server::start();
+        server.command(trace);
+        let _leader = lead(TaskRunner::builder(server.url(), "shop").queue(main).add_queue("urgent"));
+        becomes(1, || server.command(&["HEXISTS", REGISTRY, "urgent"]).int());
+        server.command(&[
+            "ZADD",
+            SHARED,
+            "1",
+            r#"{"id":"a","task":"note","time":1,"payload":5,"headers":[]}"#,
+        ]);
+        server.command(&["PUBLISH", &format!("{SHARED}:wake"), "1"]);
+        becomes(1, || server.command(&["XLEN", expected]).int());
+    }
 }
 
 #[test]
@@ -267,6 +286,9 @@ fn a_leader_moves_the_retries_of_other_queues_and_prunes_each_by_its_own_retenti
 #[test]
 fn a_broken_queue_holds_up_no_other_and_the_load_covers_the_rest() {
     let (bench, often) = (Bench::new("broken"), Duration::from_millis(50));
+    let (gone, _) = start(bench.builder().add_queue("q:broken").add_queue("q:a").add_queue("q:paused"));
+    becomes(4, || bench.server.command(&["HLEN", &format!("taskrunner:{}:queues", bench.group)]).int());
+    gone.client().inspector().pause("q:paused").and(gone.stop(CAP)).expect("it pauses and stops");
     let ((measured, measurements), (decided, loads)) = (unbounded(), unbounded());
     let builder = bench.builder().measure_every(often).decide_every(often);
     let builder = builder.on_measured(move |it| _ = measured.send((it.length, it.length_is_estimate)));
@@ -276,16 +298,18 @@ fn a_broken_queue_holds_up_no_other_and_the_load_covers_the_rest() {
     let shared = format!("taskrunner:{}:delayed_tasks", bench.group);
     bench.server.command(&["ZADD", &shared, "-1", r#"{"id":"a","task":"note","queue":"q:broken"}"#]);
     let client = runner.client().clone();
-    for queue in ["q:broken", "q:a", "q:b", "tests:queue"] {
+    for queue in ["q:broken", "q:a", "q:paused", "q:typo", "tests:queue"] {
         note().queue(queue).dispatch_at(&client, &1, UNIX_EPOCH).expect("dispatched");
     }
     bench.tells(ErrorKind::Permanent, "q:broken");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
-    let all_say =
-        |expected| [&measurements, &loads].map(|seen| becomes(Some(expected), || seen.try_iter().last()));
-    all_say((2, true));
+    let all_say = |runnable, is_estimate| {
+        becomes(Some((runnable, is_estimate)), || loads.try_iter().last());
+        becomes(Some((runnable + 2, is_estimate)), || measurements.try_iter().last());
+    };
+    all_say(1, true);
     bench.server.command(&["DEL", "q:broken"]);
-    all_say((4, false));
+    all_say(3, false);
 }
 
 #[test]
@@ -322,12 +346,11 @@ fn the_registry_survives_a_flush_and_forgets_only_empty_queues() {
         names.sort();
         names.join(" ")
     };
-    let _leader = lead(TaskRunner::builder(server.url(), "shop").add_queue("served"));
     let (client, task) = (connect(&server.url(), "shop"), note().queue("unserved"));
     task.dispatch_at(&client, &1, UNIX_EPOCH).expect("dispatched");
+    let _leader = lead(TaskRunner::builder(server.url(), "shop").add_queue("served"));
     becomes(("full queue served unserved".to_owned(), 1), || (names(), length(&client, "unserved")));
     server.command(&["FLUSHALL"]);
-    task.dispatch(&client, &1).expect("dispatched");
     becomes("queue served unserved".to_owned(), names);
 }
 

@@ -80,9 +80,9 @@ impl<'a> Dispatcher<'a> {
             let is_single = payloads.size_hint().1 == Some(1);
             let (began, registry) = (Instant::now(), client.registry(store, connection, limit));
             let left = limit.saturating_sub(began.elapsed());
-            // In a group with several queues, the leader may not know the task.
-            let with_lock = registry.as_ref().is_ok_and(|it| it.names().any(|name| name != &*store.name))
-                || !client.is_main_queue();
+            // The leader may not know the task. Only a group with a single queue is spared the call of the key's closure.
+            let is_only_queue = registry.as_ref().is_ok_and(|it| it.names().eq([&*store.name]));
+            let with_lock = !(is_only_queue && client.is_main_queue() && self.task.has_key_closure());
             let mut drafts =
                 payloads.by_ref().map(|payload| preparer.draft(payload.borrow(), with_lock)).peekable();
             let set = match (registry, &self.headers) {

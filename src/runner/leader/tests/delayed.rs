@@ -432,7 +432,8 @@ fn what_the_dead_refuse_stays_and_holds_up_nothing_behind_it_however_many_they_a
             add(&server, "1", &format!("poison {number}"));
         }
         if is_of_rights {
-            let keys = ["~taskrunner:*", "~{taskrunner:*", "~tests:queue", "~{tests:*"];
+            let keys =
+                ["~taskrunner:*", "~{taskrunner:*", "~tests:queue", "~tests:queue:index*", "~{tests:*"];
             leader.is_user_with(&server, &[&keys[..], &["+@all"]].concat());
         } else {
             server.command(&["SET", DEAD, "no stream"]);

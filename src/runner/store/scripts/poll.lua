@@ -6,7 +6,7 @@
 -- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms, the queues to register,
 -- the channel that announces new ones.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
--- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; a digest of the queues.
+-- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry.
 record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
 record({KEYS[1]}, {ARGV[1], ARGV[2], ARGV[3], ARGV[4], '0'})
 local time, ahead = redis.call('TIME'), tonumber(ARGV[6])
@@ -40,11 +40,7 @@ for i = 9, #KEYS, 3 do
   groups[#groups + 1] = other_groups({KEYS[i]}, {ARGV[5]})
 end
 -- The leader reports a registry that cannot be read.
-local names = {}
-pcall(function()
-  local all = register_queues(KEYS[8], ARGV[9], ARGV[10])[2]
-  for i = 1, #all, 2 do names[#names + 1] = all[i] end
-end)
+local is_registered, registry = pcall(register_queues, KEYS[8], ARGV[9], ARGV[10])
 return {
   may_reclaim,
   ahead > 0 and any_due(KEYS[3], now + ahead),
@@ -54,5 +50,5 @@ return {
   digest(paused),
   groups,
   ahead > 0 and any_due(KEYS[7], (now + ahead) / 1000),
-  digest(names),
+  is_registered and registry,
 }
