@@ -234,7 +234,7 @@ impl ScheduleTiming {
     fn every(interval: Duration) -> Result<Self, String> {
         if interval < SHORTEST_INTERVAL || interval > LONGEST_INTERVAL {
             return Err(format!(
-                "the interval ({interval:?}) must be from {SHORTEST_INTERVAL:?} to {LONGEST_INTERVAL:?}"
+                "the interval ({interval:?}) must be from {SHORTEST_INTERVAL:?} to 366 days"
             ));
         }
         let ms = millis(interval);

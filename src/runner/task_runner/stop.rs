@@ -267,7 +267,9 @@ fn overrun(threads: usize, busy: u32, is_worker: bool, waited: Duration) -> Opti
 impl Drop for TaskRunner {
     /// Stops without a grace period, and logs an error.
     fn drop(&mut self) {
-        if let Err(error) = self.stop(Duration::ZERO) {
+        // An earlier call has returned its error already.
+        let was_stopped = self.stop_state().result.is_some();
+        if !was_stopped && let Err(error) = self.stop(Duration::ZERO) {
             log::warn!("a task runner was dropped and could not stop cleanly: {error}");
         }
     }
