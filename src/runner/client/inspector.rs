@@ -50,7 +50,17 @@ impl Inspector {
         self.client.with_store(|store, connection| store.group_exists(connection))
     }
 
-    /// The group's queues, sorted by name. The client's own queue is always among them.
+    /// The names of the group's queues, sorted. The client's own queue is always among them.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn queue_names(&self) -> Result<Vec<String>, Error> {
+        self.client.with_store(|store, connection| store.queue_names(connection))
+    }
+
+    /// The same queues as [`queue_names`](Self::queue_names), with their statistics. It fails if any cannot be read; to
+    /// read them one by one, use [`Client::for_queue`] and [`Client::stats`].
     ///
     /// # Errors
     ///
@@ -61,7 +71,8 @@ impl Inspector {
 
     /// The live instances, sorted by host. Go instances are not listed, and a killed instance stays for up to 15 s.
     ///
-    /// It reads at most 10,000 running tasks for each queue; [`list`](Self::list) has them all.
+    /// It reads at most 10,000 running tasks for each queue; [`list`](Self::list) has them all. A queue that cannot be
+    /// read is skipped, with a warning in the log.
     ///
     /// # Errors
     ///
@@ -72,7 +83,8 @@ impl Inspector {
 
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
     ///
-    /// Some lookups have to scan the queue; see [Inspecting tasks](crate::guide::inspecting#what-a-lookup-costs).
+    /// Some lookups have to scan the queue, and an oversized delayed task that was postponed can be missed; see
+    /// [Inspecting tasks](crate::guide::inspecting#what-a-lookup-costs).
     ///
     /// # Errors
     ///
@@ -119,7 +131,7 @@ impl Inspector {
     /// Returns how many it deleted, and passes the number so far to `progress` after each step of up to 1,000.
     ///
     /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Other groups that share
-    /// the stream still run its tasks.
+    /// the stream still run its tasks, unless this group's runners have [`Queue::delete_on_ack`] on.
     ///
     /// # Errors
     ///

@@ -146,9 +146,7 @@ pub struct TaskPage {
 pub struct QueueInfo {
     /// Its name, as [`Queue::named`](crate::runner::Queue::named) takes it.
     pub name: String,
-    /// Whether it is paused.
-    pub is_paused: bool,
-    /// Its statistics.
+    /// Its statistics, including whether it is paused.
     pub stats: Stats,
 }
 

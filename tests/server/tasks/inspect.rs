@@ -183,16 +183,19 @@ fn a_task_is_found_and_listed_in_every_state_with_its_details() {
 
 #[test]
 fn the_queues_of_a_group_are_listed_with_their_pauses() {
-    let Shop { client, inspector, .. } = &Shop::new();
+    let Shop { server, client, inspector, .. } = &Shop::new();
     assert!(!inspector.group_exists().expect("a reply"));
     client.prepare("job").queue("mail").send("wait").expect("it is added");
     assert!(inspector.group_exists().expect("a reply"));
     assert_eq!([(); 2].map(|()| inspector.pause("bulk").expect("a reply")), [true, false]);
     let queues = inspector.queues().expect("a list");
     let queues =
-        Vec::from_iter(queues.iter().map(|queue| (&*queue.name, queue.is_paused, queue.stats.length)));
+        Vec::from_iter(queues.iter().map(|queue| (&*queue.name, queue.stats.is_paused, queue.stats.length)));
     assert_eq!(queues, [("bulk", true, 0), ("mail", false, 1), ("queue", false, 0)]);
     assert_eq!([(); 2].map(|()| inspector.resume("bulk").expect("a reply")), [true, false]);
+    server.command(&["SET", "shop:bulk", "not a stream"]);
+    assert_eq!(inspector.queue_names().expect("a list"), ["bulk", "mail", "queue"]);
+    assert_eq!(inspector.instances().expect("a broken queue is skipped"), []);
 }
 
 #[test]
@@ -247,6 +250,7 @@ fn a_filtered_page_examines_a_bounded_number_of_tasks() {
     assert_eq!(first.tasks, []);
     let query = query.after(first.next.expect("more pages"));
     assert_eq!(shop.inspector.list("queue", &query).expect("a page").tasks.len(), 2);
+    shop.dispatch("job", "after the first page", 1);
     assert_eq!(shop.ids(query), jobs);
 }
 

@@ -1,15 +1,17 @@
 //! A group's queues and instances.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use redis::{Value, cmd};
 
 use super::queue::InspectedQueue;
+use crate::log;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::queue::QueueStore;
+use crate::runner::store::registry::Registry;
 use crate::runner::store::stats::read_instances;
 
 /// How many pages of each queue's running tasks the list of instances reads.
@@ -41,12 +43,12 @@ impl QueueStore {
     }
 
     pub(crate) fn queue_infos(&self, connection: &mut BoundedConnection) -> Result<Vec<QueueInfo>, Error> {
-        let (leader, queues) = (self.leader()?, self.inspect_all(connection)?);
-        let describe = |InspectedQueue { store, .. }: &InspectedQueue| {
-            let stats = store.stats(connection, leader.clone())?;
-            Ok(QueueInfo { name: store.name.to_string(), is_paused: stats.is_paused, stats })
+        let (leader, registry) = (self.leader()?, self.read_registry(connection)?);
+        let describe = |name: String| {
+            let queue = self.inspect_with(connection, &registry, &Queue::named(&name))?;
+            Ok(QueueInfo { name, stats: queue.store.stats(connection, leader.clone())? })
         };
-        queues.iter().map(describe).collect()
+        self.names_in(&registry).into_iter().map(describe).collect()
     }
 
     pub(crate) fn instance_infos(
@@ -70,29 +72,45 @@ impl QueueStore {
                 }
             }));
         instances.sort_by(|a, b| (&a.host, &a.id).cmp(&(&b.host, &b.id)));
-        for queue in self.inspect_all(connection)? {
-            let mut query = TaskQuery::new(TaskState::Running).limit(u32::MAX);
-            for _ in 0..RUNNING_PAGES {
-                let page = queue.list(connection, &query)?;
-                for task in page.tasks {
-                    if let Some(instance) =
-                        instances.iter_mut().find(|instance| Some(&instance.host) == task.host.as_ref())
-                    {
-                        instance.running.push(task);
-                    }
-                }
-                let Some(cursor) = page.next else { break };
-                query = query.after(cursor);
+        let registry = self.read_registry(connection)?;
+        for name in self.names_in(&registry) {
+            let queue = self.inspect_with(connection, &registry, &Queue::named(name));
+            if let Err(error) = queue.and_then(|queue| queue.add_running(connection, &mut instances)) {
+                log::warn!("the list of instances lacks some running tasks: {error}");
             }
         }
         Ok(instances)
     }
 
-    /// The registered queues and this one, sorted by name.
-    fn inspect_all(&self, connection: &mut BoundedConnection) -> Result<Vec<InspectedQueue>, Error> {
-        let registry = self.read_registry(connection)?;
-        let queues = registry.queues().chain([self.options.clone()]);
-        let queues = BTreeMap::from_iter(queues.map(|queue| (queue.name_in(&self.keys.group), queue)));
-        queues.values().map(|queue| self.inspect_with(connection, &registry, queue)).collect()
+    pub(crate) fn queue_names(&self, connection: &mut BoundedConnection) -> Result<Vec<String>, Error> {
+        Ok(self.names_in(&self.read_registry(connection)?))
+    }
+
+    /// The names of the registered queues and this one, sorted.
+    fn names_in(&self, registry: &Registry) -> Vec<String> {
+        BTreeSet::from_iter(registry.names().chain([&*self.name])).into_iter().map(str::to_owned).collect()
+    }
+}
+
+impl InspectedQueue {
+    fn add_running(
+        &self,
+        connection: &mut BoundedConnection,
+        instances: &mut [InstanceInfo],
+    ) -> Result<(), Error> {
+        let mut query = TaskQuery::new(TaskState::Running).limit(u32::MAX);
+        for _ in 0..RUNNING_PAGES {
+            let page = self.list(connection, &query)?;
+            for task in page.tasks {
+                if let Some(instance) =
+                    instances.iter_mut().find(|instance| Some(&instance.host) == task.host.as_ref())
+                {
+                    instance.running.push(task);
+                }
+            }
+            let Some(cursor) = page.next else { break };
+            query = query.after(cursor);
+        }
+        Ok(())
     }
 }

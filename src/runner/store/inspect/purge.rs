@@ -3,9 +3,10 @@
 use redis::{FromRedisValue, Value};
 
 use super::queue::{InspectedQueue, SETS};
+use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
-use crate::runner::model::{TaskMessage, TaskState};
+use crate::runner::model::{TaskMessage, TaskState, UniqueLock};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::without_cut_payload;
 use crate::runner::store::index::STREAMS;
@@ -15,6 +16,8 @@ use crate::runner::store::scripts::Script;
 const PURGE: Script = Script(&[STREAMS, SETS, include_str!("../scripts/inspect/purge.lua")]);
 const OTHER_GROUPS: Script = Script(&[include_str!("../scripts/other_groups.lua")]);
 
+/// For how many call limits a step keeps releasing locks despite failures.
+const RELEASE_CALL_LIMITS: u32 = 10;
 /// The order in which tasks move, so that one that moves meanwhile is deleted in its next state.
 const ORDER: [TaskState; 5] =
     [TaskState::Delayed, TaskState::Failing, TaskState::Waiting, TaskState::Unhandled, TaskState::Dead];
@@ -26,20 +29,44 @@ impl InspectedQueue {
         states: &[TaskState],
         progress: &mut dyn FnMut(u64),
     ) -> Result<u64, Error> {
+        let (store, keys) = (&self.store, &self.store.keys);
+        let others = connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]));
+        let others = others.and_then(|others| list(others).ok_or_else(malformed));
+        let is_shared =
+            !others.map_err(|error| Error::call(format!("purge queue {:?}", store.name), error))?.is_empty();
+        if is_shared && states.contains(&TaskState::Waiting) && !store.read_backlog(connection)?.has_group {
+            return Err(Error::options(format!(
+                "queue {:?} was not purged: other groups use it, and group {:?} has never read it; check both names",
+                store.name, keys.group,
+            )));
+        }
         let mut deleted = 0;
         for state in ORDER.into_iter().filter(|state| states.contains(state)) {
             for key in self.keys_of(state) {
-                let result = self.purge_key(connection, state, &key, |count| {
+                let result = self.purge_key(connection, state, &key, is_shared, |count| {
                     deleted += count;
                     progress(deleted);
                 });
                 result.map_err(|error| {
                     let (queue, tasks) = (&self.store.name, counted(deleted, "task"));
                     Error::call(format!("finish purging queue {queue:?} after deleting {tasks}"), error)
+                        .and("; the unique locks of the last step may stay until they expire")
                 })?;
             }
         }
         Ok(deleted)
+    }
+
+    /// Goes on after a failure, since the tasks are gone and other cluster nodes may work. Returns the first error.
+    fn release_all(&self, connection: &mut BoundedConnection, locks: &[UniqueLock]) -> Result<(), CallError> {
+        let (mut result, end) = (Ok(()), Instant::now() + connection.call_limit() * RELEASE_CALL_LIMITS);
+        for locks in locks.chunks(self.store.locks_per_call()) {
+            result = result.and(self.store.release_locks(connection, locks).collect());
+            if result.is_err() && Instant::now() >= end {
+                break;
+            }
+        }
+        result
     }
 
     fn purge_key(
@@ -47,31 +74,31 @@ impl InspectedQueue {
         connection: &mut BoundedConnection,
         state: TaskState,
         key: &str,
+        is_shared: bool,
         mut on_deleted: impl FnMut(u64),
     ) -> Result<(), CallError> {
         let (store, keys) = (&self.store, &self.store.keys);
-        let (other_keys, is_shared) = match state {
-            TaskState::Delayed => (Vec::new(), false),
+        let (other_keys, keeps) = match state {
+            TaskState::Delayed => (Vec::new(), self.has_other_main && key == keys.delayed),
             TaskState::Failing => (vec![keys.retries_index(), keys.cancelled()], false),
-            TaskState::Dead => {
-                let others = connection
-                    .send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]))?;
-                (vec![keys.dead_index()], !list(others).ok_or_else(malformed)?.is_empty())
-            }
-            _ => (vec![keys.stream_index(), keys.cancelled()], !store.options.delete_on_ack),
+            TaskState::Dead => (vec![keys.dead_index()], is_shared),
+            // Runners that delete what they acknowledge would never remove skipped entries.
+            _ => (
+                vec![keys.stream_index(), keys.cancelled()],
+                !store.options.delete_on_ack || (is_shared && !self.has_registered_options),
+            ),
         };
         let script_keys = Vec::from_iter([key].into_iter().chain(other_keys.iter().map(String::as_str)));
         let name = serde_json::Value::from(&*store.name).to_string();
         let mut cursor = Some(Vec::new());
         while let Some(from) = cursor {
             let mut eval = PURGE.eval(&script_keys);
-            eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(is_shared)).arg(&name);
+            eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(keeps)).arg(&name);
             let (next, count, messages): (Value, u64, Vec<Value>) =
                 FromRedisValue::from_redis_value(connection.send(key, &eval)?).map_err(|_| malformed())?;
             let lock = |message| TaskMessage::parse(&without_cut_payload(&bytes(message)?)).ok()?.lock();
-            let released = Vec::from_iter(messages.into_iter().filter_map(lock))
-                .chunks(store.locks_per_call())
-                .try_for_each(|locks| store.release_locks(connection, locks).collect::<Result<(), _>>());
+            let released =
+                self.release_all(connection, &Vec::from_iter(messages.into_iter().filter_map(lock)));
             if count > 0 {
                 on_deleted(count);
             }

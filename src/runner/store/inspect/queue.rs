@@ -13,6 +13,10 @@ pub(super) const SETS: &str = include_str!("../scripts/inspect/sets.lua");
 pub(crate) struct InspectedQueue {
     pub(crate) store: QueueStore,
     delayed_sets: Vec<String>,
+    /// Whether the store's options are those of the queue's runners, rather than a guess.
+    pub(super) has_registered_options: bool,
+    /// Whether a delayed task that names no queue may be meant for another main queue.
+    pub(super) has_other_main: bool,
 }
 
 impl QueueStore {
@@ -35,16 +39,28 @@ impl QueueStore {
     ) -> Result<InspectedQueue, Error> {
         let name = queue.name_in(&self.keys.group);
         let unregistered = if name == *self.name { &self.options } else { queue };
-        let store = self.sibling(registry.get(&name).as_ref().unwrap_or(unregistered))?;
+        let has_registered_options = registry.retention(&name).is_some();
+        let store = self.sibling(
+            registry.get(&name).filter(|_| has_registered_options).as_ref().unwrap_or(unregistered),
+        )?;
         let mut delayed_sets = store.delayed_sets(registry);
         // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
         // misspelt or newly added queue would delete them.
-        let is_main = !registry.past_main_queues().is_empty()
-            || (name == *self.name && self.options.may_have_older_leader(&self.keys.group));
-        if !is_main && !store.read_backlog(connection)?.has_group {
+        let live = registry.main_queues();
+        let has_other_main = live.len() != 1 && registry.past_main_queues().len() > 1;
+        let is_main = if !live.is_empty() {
+            live.contains(&&*name)
+        } else {
+            let is_likely = match self.options.has_prefix() {
+                true => name == *self.name && registry.get(&name).is_some(),
+                false => queue.is_own(&self.keys.group),
+            };
+            is_likely || !registry.past_main_queues().is_empty() || store.read_backlog(connection)?.has_group
+        };
+        if !is_main {
             delayed_sets.retain(|key| *key != self.keys.delayed);
         }
-        Ok(InspectedQueue { store, delayed_sets })
+        Ok(InspectedQueue { store, delayed_sets, has_registered_options, has_other_main })
     }
 }
 

@@ -3,9 +3,9 @@
 use std::time::SystemTime;
 
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Running, Unhandled, Waiting};
-use taskrunner::runner::{Client, Task, TaskQuery, TaskState};
+use taskrunner::runner::{Client, Queue, Task, TaskQuery, TaskState};
 
-use super::{HOUR, Shop};
+use super::{CAP, HOUR, Shop};
 
 #[test]
 fn a_purge_releases_locks_and_spares_running_tasks_and_other_queues() {
@@ -102,5 +102,55 @@ fn the_delayed_tasks_of_a_go_group_are_purged_only_with_the_queue_that_it_reads(
     shop.server.command(&["XGROUP", "CREATE", "go:tasks", "shop", "0", "MKSTREAM"]);
     shop.server.command(&["ZADD", "taskrunner:shop:delayed_tasks", "1", r#"{"id":"a","task":"job"}"#]);
     let purge = |queue| shop.inspector.purge(queue, TaskState::QUEUED, drop).expect("a purge");
-    assert_eq!(["typo", "go:typo", "go:tasks"].map(purge), [0, 0, 1]);
+    assert_eq!(["typo", "go:typo"].map(purge), [0, 0]);
+    shop.client.prepare("job").queue("bulk").send("wait").expect("it is added");
+    assert_eq!(["bulk", "go:tasks"].map(purge), [1, 1]);
+}
+
+#[test]
+fn a_purge_deletes_or_keeps_entries_as_the_runners_would() {
+    let shop = Shop::new();
+    let (runner, _release) = shop.start();
+    shop.reaches("queue", &shop.dispatch("job", "die", 1)[0], Dead);
+    runner.stop(CAP).expect("it stops");
+    shop.server.command(&["XGROUP", "CREATE", "shop:queue", "forgotten", "0"]);
+    let kept =
+        Client::builder(&*shop.url, "shop").queue(Queue::named("log").delete_on_ack(false)).task("job");
+    for (client, left) in [(&shop.client, 0), (&kept.connect().expect("valid options"), 1)] {
+        client.dispatch("job", "wait").expect("it is added");
+        assert_eq!(client.inspector().purge(client.queue_name(), &[Waiting], drop).expect("a purge"), 1);
+        assert_eq!(client.stats().expect("a reply").waiting, 0);
+        assert_eq!(shop.server.command(&["XLEN", &format!("shop:{}", client.queue_name())]).int(), left);
+    }
+}
+
+#[test]
+fn a_lock_that_cannot_be_released_does_not_strand_the_others() {
+    Shop::on_a_server_and_a_cluster(|shop| {
+        let job = Task::<String>::new("job").unique_by(HOUR, String::clone);
+        for key in ["denied", "allowed"] {
+            job.dispatch(&shop.client, key).expect("it is added");
+        }
+        shop.server.command(&["ACL", "SETUSER", "default", "resetkeys", "~*shop*", "~*allowed"]);
+        let error = shop.inspector.purge("queue", &[Waiting], drop).expect_err("a lock is refused");
+        assert!(error.to_string().contains("after deleting 2 tasks"), "{error}");
+        assert_eq!(shop.keys("*unique*"), ["taskrunner:unique:job:denied"]);
+    });
+}
+
+#[test]
+fn with_two_main_queues_a_purge_spares_delayed_tasks_that_name_neither() {
+    let shop = Shop::new();
+    shop.server.command(&["HSET", "taskrunner:shop:queues", "queue", "1 1 ", "go:tasks", "1 1 "]);
+    let named = r#"{"id":"b","task":"job","time":1,"queue":"queue","payload":1}"#;
+    shop.server.command(&[
+        "ZADD",
+        "taskrunner:shop:delayed_tasks",
+        "1",
+        r#"{"id":"a","task":"job"}"#,
+        "1",
+        named,
+    ]);
+    assert_eq!(shop.inspector.purge("queue", &[Delayed], drop).expect("a purge"), 1);
+    assert_eq!(shop.ids(TaskQuery::new(Delayed)), ["a"]);
 }

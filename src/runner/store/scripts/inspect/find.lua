@@ -78,12 +78,13 @@ function find.queue()
   local function lacks_some(from, to)
     return redis.call('ZCOUNT', index, from, to) ~= redis.call('ZCOUNT', retries, from, to)
   end
+  local score = redis.call('ZSCORE', index, wanted)
   local function scan_to()
     local soon = string.format('%.0f', (redis.call('TIME')[1] + 1) * 1000 + SHORT_DELAY)
-    if lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
+    -- A score that has not led to the task shows that another version has moved it.
+    if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
     return lacks_some(score_at(retries, 0), soon) and soon
   end
-  local score = redis.call('ZSCORE', index, wanted)
   return look_up_entry(queue, KEYS[2]) or score and look_up_member('failing', retries, score, prefix)
     or scan_stream(queue, KEYS[2]) or scan_set('failing', retries, matches, scan_to)
 end

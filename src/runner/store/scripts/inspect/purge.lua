@@ -1,6 +1,6 @@
 -- Deletes one step of the tasks in a state, with their index entries.
 -- KEYS: the stream or sorted set, its index (except for delayed tasks), cancelled tasks (except also for dead letters).
--- ARGV: state, group, cursor (empty at first), whether the stream's entries must stay for other groups (1 or 0),
+-- ARGV: state, group, cursor (empty at first), whether to keep what other groups or queues may need (1 or 0),
 -- the queue's name as JSON.
 -- Returns the next cursor (nil at the end), the number of deleted tasks, and the messages of those that may hold a lock.
 local key, index, cancelled, state, group, cursor = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[3]
@@ -23,7 +23,8 @@ end
 local function is_for_other_queue(member)
   local at = string.match(member, ',"time":%d+,()')
   at = at and string.match(member, '^"queue":()', at)
-  return at and string.sub(member, at, at + #ARGV[5] - 1) ~= ARGV[5]
+  if not at then return ARGV[4] == '1' end
+  return string.sub(member, at, at + #ARGV[5] - 1) ~= ARGV[5]
 end
 
 if state == 'delayed' or state == 'failing' then
@@ -44,7 +45,7 @@ else
   -- The cursor starts with the newest id at the first step, for the same reason.
   local to, at = string.match(cursor == '' and newest_id(key) .. ' ' or cursor, '^(%S+) (.*)$')
   local stream = (state == 'dead' and dead_letters or queue_stream)(key, group)
-  local keeps = ARGV[4] == '1' or stream.is_shared
+  local keeps = ARGV[4] == '1'
   if state == 'dead' then
     local last, has_more = walk_stream('XRANGE', key, at == '' and '-' or '(' .. at, to, LIMIT, function(id, fields)
       local task_id, is_ours, has_no_group = stream.task(id, fields)
@@ -58,7 +59,7 @@ else
     local fetched, skip_to = {}, nil
     at = walk_queue(stream, state, at, to, LIMIT, function(id, fields, pending)
       local task_id, is_ours = stream.task(id, fields)
-      removed[#removed + 1] = id
+      if is_ours then removed[#removed + 1] = id end
       if task_id ~= id then indexed[#indexed + 1] = task_id .. ' ' .. id end
       if pending then fetched[#fetched + 1] = id else skip_to = id end
       if is_ours then note(task_id, fields) end
@@ -67,8 +68,7 @@ else
     if not keeps then
       remove('XDEL', key, removed)
     elseif skip_to then
-      if not stream.has_group then return redis.error_reply('ERR the stream is shared, and this group has never read it') end
-      redis.call('XGROUP', 'SETID', key, group, skip_to)
+      redis.call('XGROUP', stream.has_group and 'SETID' or 'CREATE', key, group, skip_to)
       stream.delivered = skip_to
     end
     redis.call('XACK', key, group, '0-0', unpack(fetched))
