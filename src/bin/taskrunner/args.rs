@@ -73,7 +73,7 @@ pub(crate) enum CliCommand {
     #[command(after_long_help = status::NOTES)]
     Status(StatusOptions),
 
-    /// List a group's last 50 terms and runs, newest first
+    /// List a group's last 50 terms and last 50 runs, newest first
     History(HistoryOptions),
 
     /// List the groups on a server

@@ -17,7 +17,7 @@ pub(crate) struct CampaignOptions {
 
     /// Sample whether this instance leads at this interval
     ///
-    /// Prints the first sample, every change, the last sample before a gap, and otherwise about one every 100 ms.
+    /// Prints the first sample, every change, the first sample after a gap, and otherwise about one every 100 ms.
     #[arg(long, value_name = "DURATION", value_parser = sample_period)]
     pub(crate) sample: Option<Duration>,
 
@@ -38,7 +38,7 @@ Durations need a unit: 250ms, 5s, 15m, 1.5h, 7d.
 Logs go to standard error. Set RUST_LOG=taskrunner=debug for more detail.
 
 Exit status:
-  0  stopped by a signal
+  0  stopped by SIGTERM or SIGINT
   1  runtime failure: for example, the lease could not be released (it will
      expire) or the output could not be written
   2  invalid option or URL; nothing was started";

@@ -10,7 +10,7 @@ use super::values::{duration, instance_name, listen_address, replica_count};
 /// How an instance takes part in an election. Each command has defaults of its own for some of these.
 #[derive(clap::Args)]
 pub(crate) struct LeaseOptions {
-    /// Lease duration; a crash leaves the group without a leader for up to this long
+    /// Lease duration; roughly the longest that a crash leaves the group without a leader
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     pub(crate) ttl: Duration,
 

@@ -168,4 +168,4 @@ Exit status: the command's own, or
   76        leadership was lost, and the command was stopped
   124       the command exceeded --timeout, and was stopped
   126, 127  the command is not executable, or was not found
-  128 + N   the command was terminated by signal N";
+  128 + N   signal N terminated the command, or the wait to run it";
