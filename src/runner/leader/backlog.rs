@@ -79,7 +79,7 @@ impl BacklogReader {
                     total.length += backlog.length;
                     total.is_estimate |= backlog.is_estimate;
                     total.predicted_wait =
-                        total.predicted_wait.max(backlog.predicted_wait(average, instances.queue_workers));
+                        total.predicted_wait.max(backlog.predicted_wait(average, instances));
                 }
                 Err(error) => {
                     self.0.insert(name.clone(), began + began.elapsed() * PAUSE_FACTOR);

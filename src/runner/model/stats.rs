@@ -29,6 +29,8 @@ pub struct Stats {
     pub waiting: u64,
     /// How long the oldest of the `waiting` tasks has been in the queue.
     pub longest_wait: Option<Duration>,
+    /// How many of the pending tasks wait for an instance that knows them.
+    pub unhandled: u64,
     /// How many failed tasks wait for their next attempt.
     pub failing: u64,
     /// How long ago the oldest task that is not done was dispatched.
@@ -63,7 +65,8 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Whether the queue has workers and is not paused. Otherwise a new task waits indefinitely.
+    /// Whether the queue has workers and is not paused. Otherwise a new task waits indefinitely, unless Go
+    /// instances serve the queue.
     #[must_use]
     pub fn is_served(&self) -> bool {
         !self.is_paused && self.queue_workers > 0

@@ -50,6 +50,8 @@ pub(crate) struct PollRequest<'a> {
     pub(crate) id: &'a str,
     pub(crate) host: &'a str,
     pub(crate) workers: u32,
+    /// For how long all its workers have been busy without starting a task.
+    pub(crate) stalled: Duration,
     pub(crate) served: &'a [&'a QueueStore],
     /// See [`QueueStore::registration`].
     pub(crate) queues: &'a str,
@@ -90,10 +92,10 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &PollRequest<'_>,
     ) -> Result<PollReply, Error> {
-        let (keys, &PollRequest { id, host, workers, served, queues, is_leader, with_schedules }) =
+        let (keys, &PollRequest { id, host, workers, stalled, served, queues, is_leader, with_schedules }) =
             (&self.keys, request);
         if keys.is_cluster {
-            self.record_instance(connection, id, host, workers, served)?;
+            self.record_instance(connection, id, host, workers, served, stalled)?;
             // The leader reports what is wrong with the registry.
             let registry = self.register_runner(connection, queues).ok();
             // The fetchers report what is wrong with the stream's node.
@@ -122,14 +124,14 @@ impl QueueStore {
             &registry,
         ];
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
-        eval.arg(id).arg(self.recorded_names(host, served)).arg(workers).arg(millis(INSTANCE_LASTS));
+        eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
         eval.arg(millis(ORIGIN.elapsed())).arg(queues).arg(keys.registry_channel());
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
         if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
-            self.record_instance(connection, id, host, workers, served)?;
+            self.record_instance(connection, id, host, workers, served, stalled)?;
             self.register_runner(connection, queues)?;
         }
         reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))

@@ -8,6 +8,7 @@ use redis::{Cmd, Value, cmd};
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside, replication};
 use super::queue::QueueStore;
+use super::registry::Registry;
 use super::reply::{list, malformed, pairs, text, unsigned};
 use super::scripts;
 use crate::election::Leader;
@@ -21,11 +22,20 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         leader: Option<Leader>,
     ) -> Result<Stats, Error> {
-        connection.as_one_call(|connection| self.read_stats(connection, leader))
+        connection.as_one_call(|connection| {
+            let registry = self.read_registry(connection)?;
+            self.read_stats(connection, &registry, leader)
+        })
     }
 
-    fn read_stats(&self, connection: &mut BoundedConnection, leader: Option<Leader>) -> Result<Stats, Error> {
-        let (keys, registry) = (&self.keys, self.read_registry(connection)?);
+    /// Like [`stats`](Self::stats), for a caller that has read the registry and set a deadline.
+    pub(crate) fn read_stats(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        leader: Option<Leader>,
+    ) -> Result<Stats, Error> {
+        let keys = &self.keys;
         // The caller may only know the queue's name.
         let delete_on_ack =
             self.options.delete_on_ack && registry.get(&self.name).is_none_or(|queue| queue.delete_on_ack);
@@ -45,16 +55,20 @@ impl QueueStore {
             ),
         ];
         let mut replies = Vec::new();
-        for (key, commands) in &commands {
-            let reply = connection.send_all(key, commands).into_iter().collect::<Result<_, _>>();
-            replies.push(reply.map_err(|error| Error::call(format!("read {key:?}"), error))?);
+        for batch in commands.chunks(if keys.is_cluster { 1 } else { commands.len() }) {
+            let mut all =
+                connection.send_all(batch[0].0, batch.iter().flat_map(|(_, commands)| commands)).into_iter();
+            for (key, commands) in batch {
+                let reply = all.by_ref().take(commands.len()).collect::<Result<_, _>>();
+                replies.push(reply.map_err(|error| Error::call(format!("read {key:?}"), error))?);
+            }
         }
         let is_paused = match self.is_queue_paused(connection) {
             // As for the workers, a pause that this user may not read does not count.
             Err(error) if error.kind() == ErrorKind::Permanent => false,
             result => result?,
         };
-        parse(self, replies, leader, is_paused, self.count_delayed(connection, &registry)?)
+        parse(self, replies, leader, is_paused, self.count_delayed(connection, registry)?)
             .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
@@ -73,13 +87,13 @@ impl QueueStore {
     }
 
     /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
-    /// the main one, with tabs between them.
-    pub(super) fn recorded_names(&self, host: &str, served: &[&Self]) -> String {
+    /// the main one, with tabs between them. If it has stalled, `stalled=SECONDS` comes last.
+    pub(super) fn recorded_names(&self, host: &str, served: &[&Self], stalled: Duration) -> String {
         let served = if matches!(served, [only] if only.name == self.name) { &[] } else { served };
-        Vec::from_iter(
-            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream)),
-        )
-        .join("\t")
+        let stalled = (stalled.as_secs() > 0).then(|| format!("stalled={}", stalled.as_secs()));
+        let names =
+            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream));
+        Vec::from_iter(names.chain(stalled.as_deref())).join("\t")
     }
 
     /// Writes an instance's record, or deletes it if the instance serves no queue any more.
@@ -90,10 +104,11 @@ impl QueueStore {
         host: &str,
         workers: u32,
         served: &[&Self],
+        stalled: Duration,
     ) -> Result<(), Error> {
         let keys = &self.keys;
         let (workers, lasts) = (workers.to_string(), millis(INSTANCE_LASTS).to_string());
-        let (host_and_stream, is_alive) = (self.recorded_names(host, served), !served.is_empty());
+        let (host_and_stream, is_alive) = (self.recorded_names(host, served, stalled), !served.is_empty());
         let arguments = [id, &host_and_stream, &workers, &lasts, if is_alive { "0" } else { "1" }];
         let record = scripts::RECORD_INSTANCE.eval_with(&[&keys.instances], &arguments);
         let go_key = replication(host);
@@ -153,6 +168,7 @@ fn parse(
         pending,
         waiting: length.saturating_sub(backlog.held),
         longest_wait,
+        unhandled: backlog.unhandled,
         failing: unsigned(retries.first()?)?,
         oldest,
         delayed,
@@ -165,7 +181,7 @@ fn parse(
         queue_workers: instances.queue_workers,
         leader,
         average,
-        predicted_wait: backlog.predicted_wait(average, instances.queue_workers),
+        predicted_wait: backlog.predicted_wait(average, instances),
         timings,
     })
 }
@@ -197,8 +213,8 @@ pub(crate) struct Backlog {
     oldest: Option<Duration>,
     /// The age of the oldest entry that no instance holds.
     longest_wait: Option<Duration>,
-    /// The age of the entry that was delivered last, if it is still pending.
-    last_delivered: Option<Duration>,
+    /// The pending entries that wait for an instance that knows their task.
+    unhandled: u64,
     pub(crate) has_group: bool,
 }
 
@@ -207,19 +223,20 @@ const FIRST_START: Duration = Duration::from_secs(60);
 
 impl Backlog {
     /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
-    /// workers. The ages of the entries do.
-    pub(crate) fn predicted_wait(&self, average: Duration, workers: u32) -> Duration {
-        let is_saturated = self.held >= u64::from(workers);
-        let observed = self.longest_wait.max(self.last_delivered.filter(|_| is_saturated));
-        let observed = observed.filter(|age| self.has_group || *age > FIRST_START);
-        predicted_wait(average, self.length, workers).max(observed.unwrap_or_default())
+    /// workers. The ages of the waiting and running tasks do.
+    pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
+        let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START).unwrap_or_default();
+        let ahead = self.length.saturating_sub(self.unhandled);
+        predicted_wait(average, ahead, instances.queue_workers).max(waited).max(instances.stalled)
     }
 }
 
 fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
     let (is_deleted, max_bytes) = (if delete_on_ack { "1" } else { "0" }, COUNTED_BYTES.to_string());
-    scripts::BACKLOG
-        .eval_with(&[&keys.stream], &[keys.group.as_str(), is_deleted, &max_bytes, &keys.returned()])
+    scripts::BACKLOG.eval_with(
+        &[&keys.stream],
+        &[keys.group.as_str(), is_deleted, &max_bytes, &keys.returned(), &keys.waiting_for("")],
+    )
 }
 
 fn parse_backlog(reply: Value) -> Option<Backlog> {
@@ -234,7 +251,7 @@ fn parse_backlog(reply: Value) -> Option<Backlog> {
         is_estimate: number(4) == Some(1),
         held: number(1)?.saturating_sub(number(5).unwrap_or(0)),
         longest_wait: age(6),
-        last_delivered: age(7),
+        unhandled: number(7).unwrap_or(0),
     })
 }
 
@@ -248,15 +265,19 @@ pub(crate) struct InstanceCount {
     pub(crate) workers: u32,
     /// The workers that serve the queue that was asked.
     pub(crate) queue_workers: u32,
+    /// For how long all of those have been busy without starting a task.
+    stalled: Duration,
 }
 
 impl InstanceCount {
     fn of(store: &QueueStore, records: &[InstanceRecord]) -> Self {
         let add = |sum: u32, record: &InstanceRecord| sum.saturating_add(record.workers);
+        let serving = || records.iter().filter(|record| record.serves(store));
         Self {
             count: records.len().try_into().unwrap_or(u32::MAX),
             workers: records.iter().fold(0, add),
-            queue_workers: records.iter().filter(|record| record.serves(store)).fold(0, add),
+            queue_workers: serving().fold(0, add),
+            stalled: serving().map(|record| record.stalled).min().unwrap_or_default(),
         }
     }
 }
@@ -271,6 +292,7 @@ pub(crate) struct InstanceRecord {
     pub(crate) stream: Option<String>,
     /// The streams that it serves. Empty for older releases.
     pub(crate) served: Vec<String>,
+    stalled: Duration,
 }
 
 impl InstanceRecord {
@@ -312,17 +334,21 @@ fn parse_time(time: &Value) -> Option<u64> {
     Some(unsigned(parts.first()?)? * 1000 + unsigned(parts.get(1)?)? / 1000)
 }
 
-/// Reads `<unix ms> <workers> <host>[<tab><stream>]...`, unless it is outdated.
+/// Reads `<unix ms> <workers> <host>[<tab><stream>]...[<tab>stalled=<seconds>]`, unless it is outdated.
 fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
     let mut parts = record.splitn(3, ' ');
     let reported_ms: u64 = parts.next()?.parse().ok()?;
     let workers = parts.next()?.parse().ok()?;
     let mut names = parts.next().unwrap_or_default().split('\t').map(str::to_owned);
     let (host, stream, mut served) = (names.next()?, names.next(), Vec::from_iter(names));
+    // A stream cannot look like this, because its key has a colon.
+    let seconds = served.last().and_then(|last| last.strip_prefix("stalled=")?.parse().ok());
+    served.pop_if(|_| seconds.is_some());
+    let stalled = Duration::from_secs(seconds.unwrap_or(0));
     if served.is_empty() {
         served.extend(stream.clone());
     }
-    let record = InstanceRecord { id: id.to_owned(), workers, host, stream, served };
+    let record = InstanceRecord { id: id.to_owned(), workers, host, stream, served, stalled };
     (u128::from(now_ms.abs_diff(reported_ms)) <= INSTANCE_LASTS.as_millis()).then_some(record)
 }
 
@@ -422,7 +448,7 @@ mod tests {
         for (queue, queue_workers) in [("queue", 14), ("bulk", 3), ("other", 0)] {
             assert_eq!(
                 InstanceCount::of(&store(queue), &live),
-                InstanceCount { count: 4, workers: 17, queue_workers }
+                InstanceCount { count: 4, workers: 17, queue_workers, stalled: Duration::ZERO }
             );
         }
         assert!(parse_instances(vec![Value::Nil, Value::Nil]).is_none());

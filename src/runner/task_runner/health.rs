@@ -21,10 +21,8 @@ impl TaskRunner {
             return Err(error.clone());
         }
         self.instance.elector.health()?;
-        let HungWorkers { count, overdue, example } = self.hung_workers();
-        let workers = self.instance.pool.target() as usize;
-        // The pool replaces overdue workers, up to its own size.
-        if count < workers + overdue.min(workers) {
+        let HungWorkers { count, example } = self.hung_workers();
+        if count < self.instance.pool.threads().max(1) {
             return Ok(());
         }
         let what = format!(
@@ -36,14 +34,12 @@ impl TaskRunner {
 
     pub(super) fn hung_workers(&self) -> HungWorkers {
         let limit = self.instance.settings.hung_after;
-        let mut hung =
-            HungWorkers { count: self.instance.health.hung_callbacks(limit), overdue: 0, example: None };
+        let mut hung = HungWorkers { count: self.instance.health.hung_callbacks(limit), example: None };
         for (queue, held) in self.instance.running() {
             let Some(run) = held.run() else { continue };
-            let (age, is_overdue) = (run.began.elapsed(), run.is_overdue());
-            if is_overdue || run.timeout.is_none() && age > limit {
+            let age = run.began.elapsed();
+            if run.is_overdue() || run.timeout.is_none() && age > limit {
                 hung.count += 1;
-                hung.overdue += usize::from(is_overdue);
                 hung.example.get_or_insert_with(|| {
                     format!("{} for {} s", held.describe(&run.task, &queue.store.name), age.as_secs())
                 });
@@ -55,8 +51,6 @@ impl TaskRunner {
 
 pub(super) struct HungWorkers {
     pub(super) count: usize,
-    /// How many of them run a task that was asked to end.
-    overdue: usize,
     /// Describes one of their tasks.
     example: Option<String>,
 }

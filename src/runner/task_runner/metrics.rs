@@ -11,9 +11,13 @@ use prometheus_client::registry::Registry;
 
 use super::TaskRunner;
 use crate::clock::Instant;
-use crate::runner::model::Stats;
+use crate::runner::model::{Stats, TaskState};
+use crate::runner::store::QueueStore;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::metrics::AtomicHistogram;
+
+/// How many queues that only other processes name get series. Any producer can add a queue.
+const MAX_OTHER_QUEUES: usize = 100;
 
 impl TaskRunner {
     /// The metrics of this instance, its queues and its elector, in the Prometheus text format. The guide
@@ -26,9 +30,11 @@ impl TaskRunner {
     pub fn metrics(&self) -> String {
         let group = ("name".into(), self.instance.store.keys.group.clone().into());
         let mut registry = Registry::with_labels([group].into_iter());
+        let (queues, stats) = self.read_queues();
         registry.register_collector(Box::new(Scrape {
             instance: Arc::clone(&self.instance),
-            stats: self.read_queues(),
+            queues,
+            stats,
             hung: self.hung_workers().count,
         }));
         let mut page = self.instance.elector.metrics();
@@ -37,27 +43,35 @@ impl TaskRunner {
         page
     }
 
-    /// The stats of the monitored queues that can be read.
-    fn read_queues(&self) -> Vec<Stats> {
+    /// The queues to report, and the stats of those that can be read.
+    fn read_queues(&self) -> (Vec<Arc<QueueStore>>, Vec<Stats>) {
         let Instance { store, monitored, settings, ending, .. } = &*self.instance;
         let deadline = Instant::now() + settings.call_limit * 2;
-        let stats = self.instance.call_each(monitored, &|queue| {
+        let connect = || {
             // One of the client's connections, so that scrapes delay no heartbeat.
             let mut connection =
                 store.client_connection(ending, settings.call_limit, settings.max_connections);
             connection.set_deadline(deadline);
-            queue
-                .stats(&mut connection, None)
-                .map_err(|error| self.instance.report_unless(ending, error))
-                .ok()
+            connection
+        };
+        let (mut queues, report) = (monitored.clone(), |error| self.instance.report_unless(ending, error));
+        let Ok(registry) = store.read_registry(&mut connect()).map_err(report) else {
+            return (queues, Vec::new());
+        };
+        let registered = registry.queues().filter_map(|queue| store.sibling(&queue).ok());
+        let others = registered.filter(|queue| monitored.iter().all(|known| known.name != queue.name));
+        queues.extend(others.take(MAX_OTHER_QUEUES).map(Arc::new));
+        let stats = self.instance.call_each(&queues, &|queue| {
+            queue.read_stats(&mut connect(), &registry, None).map_err(report).ok()
         });
-        stats.into_iter().flatten().collect()
+        (queues, stats.into_iter().flatten().collect())
     }
 }
 
 /// The sources of one page.
 struct Scrape {
     instance: Arc<Instance>,
+    queues: Vec<Arc<QueueStore>>,
     stats: Vec<Stats>,
     hung: usize,
 }
@@ -74,21 +88,18 @@ impl Collector for Scrape {
 impl Scrape {
     fn write_queues(&self, page: &mut PageWriter<'_>) -> fmt::Result {
         let is_up = |name: &str| self.stats.iter().any(|stats| stats.queue == name);
-        let up = self
-            .instance
-            .monitored
-            .iter()
-            .map(|queue| ([("queue", &*queue.name)], is_up(&queue.name).into()));
+        let up = self.queues.iter().map(|queue| ([("queue", &*queue.name)], is_up(&queue.name).into()));
         page.gauges("taskrunner_queue_up", "Whether the queue could be read from Redis: 1 or 0.", up)?;
         let depths = self.stats.iter().flat_map(|stats| {
             let states = [
-                ("waiting", stats.waiting),
-                ("pending", stats.length - stats.waiting),
-                ("delayed", stats.delayed),
-                ("failing", stats.failing),
-                ("dead", stats.dead_letters),
+                (TaskState::Waiting, stats.waiting),
+                (TaskState::Running, (stats.length - stats.waiting).saturating_sub(stats.unhandled)),
+                (TaskState::Unhandled, stats.unhandled),
+                (TaskState::Delayed, stats.delayed),
+                (TaskState::Failing, stats.failing),
+                (TaskState::Dead, stats.dead_letters),
             ];
-            states.map(|(state, count)| ([("queue", &*stats.queue), ("state", state)], count as f64))
+            states.map(|(state, count)| ([("queue", &*stats.queue), ("state", state.as_str())], count as f64))
         });
         page.gauges("taskrunner_queue_tasks", "Tasks by state.", depths)?;
         let mut gauge = |name, help, value: fn(&Stats) -> f64| {
@@ -102,7 +113,7 @@ impl Scrape {
         })?;
         gauge(
             "taskrunner_queue_oldest_task_seconds",
-            "Age of the oldest waiting or pending task.",
+            "Age of the oldest waiting, running or unhandled task.",
             |stats| stats.oldest.unwrap_or_default().as_secs_f64(),
         )?;
         gauge("taskrunner_queue_longest_wait_seconds", "Age of the oldest waiting task.", |stats| {

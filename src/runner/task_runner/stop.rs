@@ -13,7 +13,7 @@ use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::store::BoundedConnection;
 use crate::runner::threads::{GracePeriod, run_in_parallel};
 use crate::runner::worker::instance::{Instance, QueueSchedules};
-use crate::runner::worker::queue::QueueState;
+use crate::runner::worker::queue::{QueueState, all_of};
 use crate::runner::worker::{keeper, returns};
 
 /// How long a thread with nothing left to do takes to end, on a busy machine.
@@ -54,7 +54,7 @@ impl TaskRunner {
     /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
     /// attempt. After the return, nothing is sent for this instance.
     ///
-    /// It blocks for the grace, if tasks run that long, or for the elector's [stop](Elector::stop), whichever is
+    /// It blocks for the grace, if tasks run that long, or for the elector's [stop](crate::election::Elector::stop), whichever is
     /// longer; and then for at most five [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be
     /// reached, there is one last attempt to acknowledge what is done.
     ///
@@ -201,17 +201,33 @@ impl TaskRunner {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
         let deadline = Instant::now() + instance.settings.call_limit;
         let connect = || self.connection(deadline);
+        // Where the queues take turns, cleaning up one must not use the time for the entries of the next.
+        let is_parallel = instance.has_watchers();
+        let clean_up = |queue: &QueueState| returns::delete_consumers(queue, &mut connect(), &consumers);
         let leave_queue = |queue: &QueueState| {
             returns::return_all(instance, queue, &mut connect(), &consumers)
                 .and(returns::return_running(instance, queue, &mut connect()))
-                .and(returns::delete_consumers(queue, &mut connect(), &consumers))
+                .and(if is_parallel { clean_up(queue) } else { Ok(()) })
+        };
+        let leave_queues = || {
+            Result::<(), _>::from_iter(instance.call_each(&instance.queues, &leave_queue))
+                .and(if is_parallel { Ok(()) } else { all_of(&instance.queues, clean_up) })
         };
         let withdraw = |(store, _): &QueueSchedules| store.withdraw_schedules(&mut connect(), &instance.id);
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 4] = [
-            &|| Result::from_iter(instance.call_each(&instance.queues, &leave_queue)),
+            &leave_queues,
             &|| keeper::report_timings(instance, &mut connect()),
-            &|| instance.store.record_instance(&mut connect(), &instance.id, &instance.host, 0, &[]),
+            &|| {
+                instance.store.record_instance(
+                    &mut connect(),
+                    &instance.id,
+                    &instance.host,
+                    0,
+                    &[],
+                    Duration::ZERO,
+                )
+            },
             &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
         ];
         Result::from_iter(instance.call_each(&steps, &|step| step()))

@@ -33,7 +33,7 @@ pub(crate) struct Instance {
     pub(crate) queues: Vec<QueueState>,
     /// By the index of the queue.
     pub(crate) scopes: Vec<Arc<TaskScope>>,
-    /// The queues on the metrics page: those that are configured here, and those that a task names.
+    /// The queues that are always on the metrics page: those that are configured here, and those that a task names.
     pub(crate) monitored: Vec<Arc<QueueStore>>,
     /// The schedules that are declared here, by the queue of their tasks.
     pub(crate) schedules: Vec<QueueSchedules>,
@@ -81,6 +81,13 @@ impl Instance {
     /// The tasks that are running, with their queues.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&QueueState, HeldEntry)> {
         self.queues.iter().flat_map(|queue| queue.held.running().into_iter().map(move |held| (queue, held)))
+    }
+
+    /// For how long all workers have been busy without starting a task.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        let ages = Vec::from_iter(self.running().filter_map(|(_, held)| Some(held.run()?.began.elapsed())));
+        let is_full = ages.len() >= self.pool.threads();
+        ages.into_iter().min().filter(|_| is_full).unwrap_or_default()
     }
 
     /// Whether each queue needs a thread and a connection of its own to wait for entries.

@@ -48,7 +48,16 @@ impl PollState {
             &store.registration(&instance.settings, instance.schedules.iter().map(|(queue, _)| &*queue.name));
         let reply = store.poll(
             connection,
-            &PollRequest { id, host, workers, served: &instance.stores(), queues, is_leader, with_schedules },
+            &PollRequest {
+                id,
+                host,
+                workers,
+                stalled: instance.stalled_for(),
+                served: &instance.stores(),
+                queues,
+                is_leader,
+                with_schedules,
+            },
         );
         // If the poll fails, each chore has to check for itself.
         let reply = reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)))?;

@@ -170,6 +170,11 @@ impl Pool {
         self.lock().target
     }
 
+    /// How many workers there are, including substitutes.
+    pub(crate) fn threads(&self) -> usize {
+        self.lock().workers as usize
+    }
+
     /// How many workers run a task now.
     pub(crate) fn busy(&self) -> u32 {
         self.busy.load(Ordering::Acquire)

@@ -72,7 +72,7 @@ fn runs_are_counted_by_queue_task_and_outcome() {
             ("task_wait_seconds_bucket tests:queue act 60", 4.),
             ("task_wait_seconds_bucket other:queue 3600", 0.),
             ("task_wait_seconds_count other:queue", 1.),
-            ("queue_tasks tests:queue pending", 2.),
+            ("queue_tasks tests:queue running", 2.),
             ("queue_tasks tests:queue failing", 2.),
             ("queue_tasks tests:queue delayed", 1.),
             ("queue_tasks other:queue delayed", 2.),
@@ -91,7 +91,12 @@ fn runs_are_counted_by_queue_task_and_outcome() {
     bench.add("payload", r#"{"task_name":"stranger","payload":1}"#);
     let later = shows(
         &runner,
-        &[("task_runs_total tests:queue act cancelled", 1.), ("rejected_deliveries_total tests:queue", 1.)],
+        &[
+            ("task_runs_total tests:queue act cancelled", 1.),
+            ("queue_tasks tests:queue unhandled", 1.),
+            ("queue_tasks tests:queue running", 1.),
+            ("rejected_deliveries_total tests:queue", 1.),
+        ],
     );
     assert_eq!(later.lines().count(), page.lines().count(), "an unknown task adds no series");
     runner.stop(CAP).expect("it stops");
@@ -106,9 +111,11 @@ fn a_paused_or_unserved_queue_has_an_infinite_wait_and_an_outage_is_not_unhealth
     bench.pour(3);
     let builder = instance(&bench).add_queue("served").add_queue(Queue::named("elsewhere").weight(0));
     let runner = builder.declare(Task::<()>::new("lost").queue("typo")).start().expect("it starts");
+    runner.client().prepare("lost").queue("urgnet").send(&()).expect("it is dispatched");
     shows(
         &runner,
         &[
+            ("queue_tasks urgnet waiting", 1.),
             ("queue_paused tests:queue", 1.),
             ("queue_tasks tests:queue waiting", 3.),
             ("queue_workers tests:queue", 10.),
@@ -143,7 +150,7 @@ fn a_runner_is_unhealthy_only_while_every_worker_hangs() {
             .start()
             .expect("it starts");
         for hung in [1., 2.] {
-            runner.health().expect("a worker is free");
+            eventually(CAP, || runner.health());
             runner.dispatch(task, "give up").expect("it is dispatched");
             shows(&runner, &[("workers_hung", hung)]);
         }

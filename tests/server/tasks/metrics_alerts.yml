@@ -16,7 +16,12 @@ tests:
       - {series: 'taskrunner_dead_letters_total{name="shop", queue="fine"}', values: 3+0x90}
       - {series: 'taskrunner_dead_letters_total{name="shop", queue="failing"}', values: 0+1x90}
       - {series: 'taskrunner_workers_hung{name="shop"}', values: 1+0x90}
+      - {series: 'taskrunner_queue_workers{name="shop", queue="unused"}', values: 0+0x90}
+      - {series: 'taskrunner_queue_tasks{name="shop", queue="unused", state="waiting"}', values: 0+0x90}
+      - {series: 'taskrunner_queue_tasks{name="shop", queue="unserved", state="waiting"}', values: 1+0x90}
+      - {series: 'taskrunner_queue_tasks{name="shop", queue="unknown", state="unhandled"}', values: 1+0x90}
     alert_rule_test:
+      - {eval_time: 80m, alertname: UnhandledTasks, exp_alerts: [{exp_labels: {name: shop, queue: unknown}}]}
       - {eval_time: 80m, alertname: QueueStuck, exp_alerts: [{exp_labels: {name: shop, queue: stuck}}]}
       - {eval_time: 80m, alertname: QueueHasNoWorkers, exp_alerts: [{exp_labels: {name: shop, queue: unserved}}]}
       - {eval_time: 80m, alertname: QueueLeftPaused, exp_alerts: [{exp_labels: {name: shop, queue: paused}}]}

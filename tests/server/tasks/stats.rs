@@ -272,8 +272,24 @@ fn the_predicted_wait_is_at_least_the_delay_that_tasks_are_seeing() {
     fetch();
     assert_eq!(with_workers(2), (true, 1, Some(2), 2), "a task waits behind a hung one");
     fetch();
-    assert_eq!(with_workers(2), (true, 0, None, 2), "every worker hangs");
     assert_eq!(with_workers(3), (true, 0, None, 0), "a worker is free");
     server.command(&["XCLAIM", STREAM, group, &format!("{group}:returned"), "0", &ids[0]]);
     assert_eq!(with_workers(1), (true, 1, Some(3), 3), "a task was handed back");
+    server.command(&["XCLAIM", STREAM, group, &format!("{group}:unknown:mail"), "0", &ids[0], &ids[1]]);
+    assert_eq!(with_workers(1), (true, 0, None, 0), "unknown tasks delay no others");
+}
+
+#[test]
+fn workers_that_hang_in_other_queues_raise_the_predicted_wait_of_an_empty_one() {
+    let bench = Bench::new("stats-stalled");
+    let builder = bench.builder().add_queue("bulk").add_queue("mail").workers(2);
+    let runner =
+        builder.task("hang", |context: &Context, (): ()| context.sleep(CAP * 2)).start().expect("it starts");
+    for queue in ["bulk", "mail"] {
+        runner.client().prepare("hang").queue(queue).send(&()).expect("it is dispatched");
+    }
+    let wait = || runner.stats().expect("a reply").predicted_wait;
+    eventually(CAP, || (!wait().is_zero()).then_some(()).ok_or("no wait is predicted"));
+    let _idle = bench.builder().start().expect("it starts");
+    eventually(CAP, || wait().is_zero().then_some(()).ok_or("a wait is predicted"));
 }

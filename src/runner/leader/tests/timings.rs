@@ -180,7 +180,14 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
         runner
             .instance
             .store
-            .record_instance(&mut connection, &runner.instance.id, "host", 1, &runner.instance.stores())
+            .record_instance(
+                &mut connection,
+                &runner.instance.id,
+                "host",
+                1,
+                &runner.instance.stores(),
+                Duration::ZERO,
+            )
             .expect("an answer");
     }
     // The leader looks for schedules in the same way, but not a hundred times.

@@ -1,10 +1,10 @@
 -- Counts the entries that a group has not acknowledged.
 -- KEYS: stream.
 -- ARGV: group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read to count them,
--- the consumer that holds the entries that were handed back.
+-- the consumer that holds the entries that were handed back, the prefix of those that hold unknown tasks.
 -- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
--- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and the age
--- of the last delivered one if it is pending. Ages are in ms.
+-- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and how
+-- many wait for an instance that knows their task. Ages are in ms.
 if redis.call('EXISTS', KEYS[1]) == 0 then return {0, 0} end
 local function flat(list)
   local map = {}
@@ -50,13 +50,13 @@ local function age(entry)
   if not entry then return false end
   return math.max(time[1] * 1000 + math.floor(time[2] / 1000) - string.match(entry[1], '^%d+'), 0)
 end
-local function first_pending(from, ...)
-  return pending > 0 and redis.call('XPENDING', KEYS[1], ARGV[1], from, '+', 1, ...)[1]
+local function first_pending(...)
+  return pending > 0 and redis.call('XPENDING', KEYS[1], ARGV[1], '-', '+', 1, ...)[1]
 end
-local waiting, returned = first_pending('-', ARGV[4]), 0
-for _, holder in ipairs(waiting and redis.call('XPENDING', KEYS[1], ARGV[1])[4] or {}) do
+local returned, unhandled = 0, 0
+for _, holder in ipairs(pending > 0 and redis.call('XPENDING', KEYS[1], ARGV[1])[4] or {}) do
   if holder[1] == ARGV[4] then returned = tonumber(holder[2]) end
+  if string.sub(holder[1], 1, #ARGV[5]) == ARGV[5] then unhandled = unhandled + holder[2] end
 end
-waiting = waiting or redis.call('XRANGE', KEYS[1], '(' .. delivered, '+', 'COUNT', 1)[1]
-local oldest, last = first_pending('-') or waiting, first_pending(delivered)
-return {open, pending, age(oldest), known, is_estimate, returned, age(waiting), age(last)}
+local waiting = first_pending(ARGV[4]) or redis.call('XRANGE', KEYS[1], '(' .. delivered, '+', 'COUNT', 1)[1]
+return {open, pending, age(first_pending() or waiting), known, is_estimate, returned, age(waiting), unhandled}
