@@ -23,8 +23,10 @@ pub struct Stats {
     /// entries](crate::runner::Queue::delete_on_ack), if too many wait to be counted without blocking the server. The
     /// server's own figure can be too high after a deletion, a trim or a failover.
     pub length_is_estimate: bool,
-    /// How many tasks are pending: an instance has fetched them, and they run or wait for a worker.
+    /// How many tasks are pending: fetched and not acknowledged. That includes those that were handed back.
     pub pending: u64,
+    /// How many tasks an instance is running or about to run. With `waiting` and `unhandled`, it adds up to `length`.
+    pub running: u64,
     /// How many tasks no instance holds: those not fetched yet, and the pending ones that an instance has handed back.
     pub waiting: u64,
     /// How long the oldest of the `waiting` tasks has been in the queue.

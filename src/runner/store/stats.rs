@@ -168,6 +168,7 @@ fn parse(
         pending,
         waiting: length.saturating_sub(backlog.held),
         longest_wait,
+        running: backlog.held.saturating_sub(backlog.unhandled),
         unhandled: backlog.unhandled,
         failing: unsigned(retries.first()?)?,
         oldest,

@@ -93,7 +93,7 @@ impl Scrape {
         let depths = self.stats.iter().flat_map(|stats| {
             let states = [
                 (TaskState::Waiting, stats.waiting),
-                (TaskState::Running, (stats.length - stats.waiting).saturating_sub(stats.unhandled)),
+                (TaskState::Running, stats.running),
                 (TaskState::Unhandled, stats.unhandled),
                 (TaskState::Delayed, stats.delayed),
                 (TaskState::Failing, stats.failing),

@@ -225,8 +225,10 @@ fn run_task<'a>(
     let result = handler.run(&instance.hooks, &context, message.payload);
     run.set_ended();
     let took = run.began.elapsed();
-    handler.times.add(took);
-    let record = |outcome| handler.metrics.of(queue.index).record(outcome, waited, took);
+    let record = |outcome| {
+        handler.times.add(took);
+        handler.metrics.of(queue.index).record(outcome, waited, took);
+    };
     result.map(|()| record(RunOutcome::Succeeded)).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.

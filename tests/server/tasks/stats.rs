@@ -293,3 +293,14 @@ fn workers_that_hang_in_other_queues_raise_the_predicted_wait_of_an_empty_one() 
     let _idle = bench.builder().start().expect("it starts");
     eventually(CAP, || wait().is_zero().then_some(()).ok_or("a wait is predicted"));
 }
+
+#[test]
+fn an_unreadable_payload_does_not_count_as_a_run() {
+    let bench = Bench::new("stats-unreadable");
+    let runner = bench.builder().task("note", super::noting::<String>().0).start().expect("it starts");
+    bench.pour(1);
+    bench.tells(ErrorKind::Payload, "could not read");
+    runner.stop(CAP).expect("it stops");
+    let client = Client::builder(bench.server.url(), &*bench.group).connect().expect("valid options");
+    assert_eq!(client.stats().expect("a reply").timings.get("note"), None);
+}
