@@ -274,7 +274,7 @@ impl Client {
             (None, Backend::Test(_)) => Ok(name.into()),
             (None, Backend::Redis(_)) => {
                 let what = format!(
-                    "task {name:?} is not declared here; declare it with task(), or correct its name"
+                    "task {name:?} is not declared here; declare it with task() or a runner's declare(), or correct its name"
                 );
                 Err(Error::new(ErrorKind::UnknownTask, what))
             }

@@ -104,6 +104,11 @@ fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
 /// An instance that has run many short tasks, and then has fetched long ones ahead that it does not come to. Each tells
 /// when it begins, and ends when `go` is dropped.
 fn with_long_tasks_ahead(bench: &Bench, queue: Queue) -> (TaskRunner, Receiver<u32>, Sender<()>) {
+    // An instance that stalls just before the long tasks fetches none ahead.
+    (0..10).find_map(|_| try_long_tasks_ahead(bench, queue.clone())).expect("it fetches ahead")
+}
+
+fn try_long_tasks_ahead(bench: &Bench, queue: Queue) -> Option<(TaskRunner, Receiver<u32>, Sender<()>)> {
     let (begun, of_begun) = unbounded();
     let (go, of_go) = bounded::<()>(0);
     let work = move |_: &Context, number: u32| {
@@ -123,8 +128,12 @@ fn with_long_tasks_ahead(bench: &Bench, queue: Queue) -> (TaskRunner, Receiver<u
         (200, pending) => Ok(pending),
         left => Err(left),
     });
-    assert!(pending > 10, "{pending} are pending, and ten of them run");
-    (runner, of_begun, go)
+    if pending > 10 {
+        return Some((runner, of_begun, go));
+    }
+    drop(go);
+    bench.is_emptied();
+    None
 }
 
 /// Nobody reclaims within a test what was not returned, and looks for that every 5 s.
