@@ -75,7 +75,7 @@ impl Shop {
     /// Returns the task's id.
     #[track_caller]
     fn dispatch(&self, arguments: &str) -> String {
-        self.text(&format!("dispatch {arguments}")).split(' ').next().expect("an id").to_owned()
+        self.text(&format!("dispatch {arguments}")).trim_end().to_owned()
     }
 
     #[track_caller]

@@ -9,12 +9,13 @@ use super::json_lines::{JsonLines, parse};
 use super::target::{Target, builder, write_error};
 use super::text::counted;
 use crate::args::queue::DispatchOptions;
-use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::lines::{Format, JsonObject, unix_us};
 use crate::output::{CliError, io_error, usage};
 
 pub(super) fn run(options: &DispatchOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target =
         Target::with_builder(&options.target, builder(&options.target.target)?.task(options.task.as_str()))?;
+    target.refuse_dead_letter_stream()?;
     let (dispatch, format) = (prepare(&target, options)?, options.target.format);
     if options.payload == "-" {
         warn_if_unserved(&target, console);
@@ -79,6 +80,9 @@ fn from_stdin(
     let result = send_lines(dispatch, format, &mut tally, console);
     let done = format!("dispatched {}", counted(tally.dispatched, "task"));
     match result {
+        Err(CliError::Runtime(cause)) if tally.last_line == 0 => {
+            Err(CliError::Runtime(format!("{cause}; {done}")))
+        }
         Err(CliError::Runtime(cause)) => Err(CliError::Runtime(format!(
             "{cause}; {done}, and sent nothing after line {}",
             tally.last_line
@@ -146,7 +150,7 @@ fn note_failures(failures: &[(u64, Error)], console: &Console<'_>) {
 
 fn receipt(task: &Dispatched, line: Option<u64>, format: Format) -> String {
     match format {
-        Format::Text => one_line(&format!("{}  {}", task.id(), task.queue())),
+        Format::Text => task.id().to_owned(),
         Format::Json => JsonObject::new("queue", task.queue())
             .field("id", task.id())
             .field("due_us", task.delayed().map(|delayed| unix_us(delayed.due())))

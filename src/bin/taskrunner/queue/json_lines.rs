@@ -15,11 +15,12 @@ pub(super) type Parsed = Result<Box<RawValue>, String>;
 pub(super) struct JsonLines<R> {
     input: BufReader<R>,
     lines_read: u64,
+    is_first: bool,
 }
 
 impl<R: Read> JsonLines<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input: BufReader::with_capacity(BUFFER_BYTES, input), lines_read: 0 }
+        Self { input: BufReader::with_capacity(BUFFER_BYTES, input), lines_read: 0, is_first: true }
     }
 
     /// The next non-blank lines with their numbers; empty at the end of the input. It waits only for the first line, so
@@ -37,6 +38,15 @@ impl<R: Read> JsonLines<R> {
                 self.input.skip_until(b'\n')?;
                 batch.push((self.lines_read, Err(format!("longer than {} MiB", MAX_LINE_BYTES >> 20))));
             } else if !text.is_empty() {
+                // Some inner lines of a pretty-printed document are valid JSON, and would become tasks.
+                if std::mem::take(&mut self.is_first)
+                    && serde_json::from_slice::<&RawValue>(text).is_err_and(|error| error.is_eof())
+                {
+                    let line = self.lines_read;
+                    return Err(io::Error::other(format!(
+                        "line {line} is incomplete JSON; write one payload per line, as `jq -c` does"
+                    )));
+                }
                 batch.push((self.lines_read, parse(text)));
             }
         }

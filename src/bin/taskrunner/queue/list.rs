@@ -19,7 +19,8 @@ pub(super) const PAGE: u32 = 1000;
 
 pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let (target, format) = (Target::open(&options.list.target)?, options.list.target.format);
-    let mut pages = Pages::new(&target, options)?;
+    let selection = target.select(console)?;
+    let mut pages = Pages::new(&target, &selection.queues, options)?;
     let limit = if options.all { u64::MAX } else { options.list.limit.into() };
     let (mut listed, mut widths) = (0, [0; 4]);
     console.begin("listing tasks");
@@ -37,11 +38,13 @@ pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Resul
             console.print(text(&tasks, is_first, &mut widths, console))?;
         }
         if let Some(cursor) = cursor {
-            console.note(&format!("there are more tasks; use --all, or continue with --cursor {cursor}"));
+            console.note(&format!("stopped at the limit; use --all, or continue with --cursor {cursor}"));
         }
     }
-    console
-        .print((listed == 0 && limit > 0 && format == Format::Text).then(|| "no matching tasks".to_owned()))
+    console.print(
+        (listed == 0 && limit > 0 && format == Format::Text).then(|| "no matching tasks".to_owned()),
+    )?;
+    selection.outcome
 }
 
 struct Pages<'a> {
@@ -54,8 +57,11 @@ struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    fn new(target: &'a Target<'_>, options: &'a TaskListOptions) -> Result<Self, CliError> {
-        let queues = target.selected_queues()?;
+    fn new(
+        target: &'a Target<'_>,
+        queues: &[String],
+        options: &'a TaskListOptions,
+    ) -> Result<Self, CliError> {
         let states =
             TaskState::ALL.iter().filter(|state| options.states.is_empty() || options.states.contains(state));
         let sections = states.flat_map(|state| queues.iter().map(|queue| (*state, queue.clone()))).collect();
@@ -69,12 +75,10 @@ impl<'a> Pages<'a> {
         Ok(pages)
     }
 
-    /// Reads `count` tasks, or fewer if the list ends or their payloads are large.
+    /// Reads up to `count` tasks, with at most one page from each section so that a long scan holds nothing back.
     fn read(&mut self, count: usize) -> Result<Vec<TaskInfo>, CliError> {
-        const MAX_BYTES: usize = 8 << 20;
-        let (mut tasks, mut bytes) = (Vec::new(), 0);
+        let mut tasks = Vec::new();
         while tasks.len() < count
-            && bytes < MAX_BYTES
             && let Some((state, queue)) = self.sections.front()
         {
             let mut query = TaskQuery::new(*state).limit((count - tasks.len()) as u32);
@@ -85,21 +89,22 @@ impl<'a> Pages<'a> {
                 query = query.after(after);
             }
             let page = self.inspector.list(queue, &query).map_err(read_error)?;
-            bytes += page.tasks.iter().flat_map(|task| &task.payload).map(String::len).sum::<usize>();
             tasks.extend(page.tasks);
             self.after = page.next;
-            if self.after.is_none() {
-                self.sections.pop_front();
+            if self.after.is_some() {
+                break;
             }
+            self.sections.pop_front();
         }
         Ok(tasks)
     }
 
-    /// Encodes the current position as one shell word. Reads ahead to check that a task follows it.
+    /// Encodes the current position as one shell word. `None` if reading ahead reaches the end without a task.
     fn cursor_if_more(&mut self) -> Result<Option<String>, CliError> {
         let Some((state, queue)) = self.sections.front() else { return Ok(None) };
         let position = format!("{state}\n{queue}\n{}", self.after.as_deref().unwrap_or_default());
-        Ok(self.read(1)?.first().map(|_| base32::encode(Crockford, position.as_bytes())))
+        let may_have_more = !self.read(1)?.is_empty() || !self.sections.is_empty();
+        Ok(may_have_more.then(|| base32::encode(Crockford, position.as_bytes())))
     }
 
     fn seek(&mut self, cursor: &str) -> Option<()> {
@@ -142,6 +147,7 @@ fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: 
 fn when(task: &TaskInfo) -> String {
     match task.due.or(task.since).map(|time| SystemTime::now().duration_since(time)) {
         Some(Ok(age)) => format!("{} ago", short(age)),
+        Some(Err(ahead)) if ahead.duration().as_secs() == 0 => "now".to_owned(),
         Some(Err(ahead)) => format!("in {}", short(ahead.duration())),
         None => "-".to_owned(),
     }

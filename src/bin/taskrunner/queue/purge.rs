@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal};
 
 use serde_json::{Map, Value};
-use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
+use taskrunner::runner::{Error, ErrorKind, Stats, TaskQuery, TaskState};
 
 use super::console::Console;
 use super::list::PAGE;
-use super::target::{Target, read_error};
+use super::target::{Target, read_error, write_error};
 use super::text::counted;
 use crate::args::queue::PurgeOptions;
 use crate::lines::{Format, JsonObject};
@@ -37,16 +37,12 @@ pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(
         }
     }
     console.begin("deleting tasks");
-    let mut so_far = 0;
-    let purged = target.inspector.purge(target.queue(), &options.states, |count| {
-        so_far = count;
-        console.advance(count);
-    });
-    let count = purged.map_err(|error| {
-        CliError::Runtime(format!(
-            "{error}; deleted at least {}, run the command again to finish",
-            counted(so_far, "task")
-        ))
+    let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
+    let count = purged.map_err(|error| match error.kind() {
+        ErrorKind::Transient | ErrorKind::Unknown => {
+            CliError::Runtime(format!("{error}; run the command again to finish"))
+        }
+        _ => write_error(error),
     })?;
     console.print([match format {
         Format::Json => JsonObject::new("deleted", count).field("queue", target.queue()).end(),
@@ -60,7 +56,7 @@ struct Preview(Vec<(TaskState, u64)>);
 impl Preview {
     fn read(target: &Target<'_>, stats: &Stats, states: &[TaskState]) -> Result<Self, Error> {
         // Unlike the client, the inspector knows whether the instances keep acknowledged entries.
-        let queues = target.all_queues()?;
+        let queues = target.readable_queues();
         let stats = queues.iter().find(|queue| queue.queue == stats.queue).unwrap_or(stats);
         let mut counts = Vec::new();
         for &state in TaskState::ALL.iter().filter(|state| states.contains(state)) {
@@ -68,7 +64,7 @@ impl Preview {
                 TaskState::Waiting => stats.waiting,
                 TaskState::Delayed => stats.delayed,
                 TaskState::Failing => stats.failing,
-                TaskState::Dead => stats.dead_letters,
+                // The stats count other groups' dead letters, which a purge leaves alone.
                 _ => count_by_listing(target, state)?,
             };
             counts.push((state, count));

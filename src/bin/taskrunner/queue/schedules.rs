@@ -26,7 +26,10 @@ pub(super) fn run(options: &ScheduleOptions, console: &mut Console<'_>) -> Resul
     if found.is_empty() {
         target.note_if_missing(console);
     }
-    target.note_other_queues(console, "may have schedules", |_| true);
+    target.note_other_queues(console, "have schedules", |stats| {
+        let schedules = target.client.for_queue(&stats.queue).and_then(|queue| queue.schedules());
+        schedules.is_ok_and(|found| !found.is_empty())
+    });
     Ok(())
 }
 

@@ -15,12 +15,13 @@ use crate::record::{span, timestamp};
 
 pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
-    let (queues, mut found) = (target.selected_queues()?, Vec::new());
+    let (selection, mut found) = (target.select(console)?, Vec::new());
     console.begin("searching");
-    for queue in &queues {
+    for queue in &selection.queues {
         found.extend(target.inspector.task(queue, &options.id).map_err(read_error)?);
     }
     if found.is_empty() {
+        selection.outcome?;
         let place = if options.target.names_queue() {
             target.describe()
         } else {
@@ -32,9 +33,10 @@ pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<()
         )));
     }
     match options.target.format {
-        Format::Json => console.print(found.iter().map(|task| json(task).end())),
-        Format::Text => console.print(found.iter().map(text).collect::<Vec<_>>().join(&String::new())),
+        Format::Json => console.print(found.iter().map(|task| json(task).end()))?,
+        Format::Text => console.print(found.iter().map(text).collect::<Vec<_>>().join(&String::new()))?,
     }
+    selection.outcome
 }
 
 /// A task as `show`, `list` and `workers` print it.

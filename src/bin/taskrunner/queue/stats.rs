@@ -17,8 +17,8 @@ pub(super) fn run(options: &StatsOptions, console: &mut Console<'_>) -> Result<(
     let target = Target::open(&options.target)?;
     let found = target.client.stats().map_err(read_error)?;
     let left = target.client.legacy_queue();
-    // A broken queue elsewhere must not hide this one.
-    let queues = summary::read(&target, options.stuck_after)
+    // A user who may read only this queue still gets its figures.
+    let queues = summary::read(&target, options.stuck_after, console)
         .inspect_err(|error| console.note(&format!("cannot list the group's queues: {error}")))
         .ok();
     if options.target.format == Format::Json {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
 
+use super::console::Console;
 use super::target::{Target, options_for};
 use super::text::{UNREADABLE, short};
 use crate::lines::one_line;
@@ -24,20 +25,27 @@ struct Problem {
     advice: String,
 }
 
-pub(super) fn read(target: &Target<'_>, stuck_after: Duration) -> Result<Vec<Summary>, Error> {
+pub(super) fn read(
+    target: &Target<'_>,
+    stuck_after: Duration,
+    console: &Console<'_>,
+) -> Result<Vec<Summary>, Error> {
     let summarize = |stats: Stats| {
         let page = target.inspector.list(&stats.queue, &TaskQuery::new(TaskState::Unhandled).limit(1))?;
         let unhandled = page.tasks.first().map(|found| found.task.as_deref().unwrap_or(UNREADABLE));
         Ok(Summary { problems: problems(&stats, unhandled, stuck_after), stats })
     };
-    target.all_queues()?.into_iter().map(summarize).collect()
+    let summaries = target.all_queues()?.into_iter().map(|stats| stats.and_then(summarize));
+    Ok(summaries
+        .flat_map(|summary| summary.inspect_err(|error| console.note(&format!("skipping a queue: {error}"))))
+        .collect())
 }
 
 pub(super) fn text(queues: &[Summary]) -> Vec<String> {
     if queues.is_empty() {
         return Vec::new();
     }
-    let header = ["QUEUE", "STATUS", "WAITING", "PENDING", "DELAYED", "FAILING", "DEAD", "WORKERS"];
+    let header = ["QUEUE", "STATUS", "WAITING", "PENDING", "DELAYED", "FAILING", "DEAD", "WORKERS", "WAITED"];
     let mut lines = vec![String::new()];
     lines.extend(table(header, queues.iter().map(Summary::row)));
     for Summary { stats, problems } in queues {
@@ -70,11 +78,12 @@ impl Summary {
         })
     }
 
-    fn row(&self) -> [String; 8] {
+    fn row(&self) -> [String; 9] {
         let Stats { queue, waiting, pending, delayed, failing, dead_letters, queue_workers, .. } =
             &self.stats;
-        let cells: [&dyn ToString; 8] =
-            [queue, &self.status(), waiting, pending, delayed, failing, dead_letters, queue_workers];
+        let waited = self.stats.longest_wait.map_or_else(|| "-".to_owned(), short);
+        let cells: [&dyn ToString; 9] =
+            [queue, &self.status(), waiting, pending, delayed, failing, dead_letters, queue_workers, &waited];
         cells.map(ToString::to_string)
     }
 

@@ -1,11 +1,23 @@
 //! The queue that a command selects, and what to say if it or its group does not exist.
 
+use std::collections::BTreeSet;
+
 use taskrunner::runner::{Client, ClientBuilder, Error, ErrorKind, Inspector, Queue, Stats};
 
 use super::console::Console;
 use crate::args::GroupOptions;
 use crate::args::queue::QueueOptions;
 use crate::output::{CliError, usage};
+
+const DEFAULT_QUEUE: &str = "queue";
+const UNREGISTERED: &str = "Go and older releases do not register their queues, so name one with --queue";
+
+/// The queues that a command covers.
+pub(super) struct Selection {
+    pub(super) queues: Vec<String>,
+    /// How the command ends: an error if an unreadable queue was left out.
+    pub(super) outcome: Result<(), CliError>,
+}
 
 pub(super) struct Target<'a> {
     pub(super) client: Client,
@@ -44,51 +56,79 @@ impl<'a> Target<'a> {
         format!("queue {:?} of group {:?}", self.queue(), self.group())
     }
 
-    /// The group's queues that exist, by name.
-    pub(super) fn all_queues(&self) -> Result<Vec<Stats>, Error> {
-        Ok(self.inspector.queues()?.into_iter().map(|queue| queue.stats).filter(exists).collect())
+    /// The group's queues that exist, by name, and an error for each that cannot be read.
+    pub(super) fn all_queues(&self) -> Result<Vec<Result<Stats, Error>>, Error> {
+        // The inspector also knows each queue's options, but fails as a whole.
+        let known = self.inspector.queues().unwrap_or_default();
+        let registered = self.registered()?;
+        let names: BTreeSet<_> =
+            registered.iter().map(String::as_str).chain([DEFAULT_QUEUE, self.queue()]).collect();
+        let read = |name| match known.iter().find(|queue| queue.name == name) {
+            Some(queue) => Ok(queue.stats.clone()),
+            None => self.client.for_queue(name)?.stats(),
+        };
+        let is_listed = |stats: &Stats| is_in_use(stats) || registered.contains(&stats.queue);
+        Ok(names.into_iter().map(read).filter(|queue| queue.as_ref().map_or(true, is_listed)).collect())
+    }
+
+    /// For hints and previews, which an unreadable queue elsewhere must not fail.
+    pub(super) fn readable_queues(&self) -> Vec<Stats> {
+        self.all_queues().into_iter().flatten().flatten().collect()
     }
 
     /// The queue that the user named, or else all of them. Fails if that queue or the group does not exist.
-    pub(super) fn selected_queues(&self) -> Result<Vec<String>, CliError> {
+    pub(super) fn select(&self, console: &Console<'_>) -> Result<Selection, CliError> {
         if self.options.names_queue() {
-            return Ok(vec![self.require()?.queue]);
+            return Ok(Selection { queues: vec![self.require()?.queue], outcome: Ok(()) });
         }
-        let queues = self.all_queues().map_err(read_error)?;
-        if queues.is_empty() && !self.inspector.group_exists().map_err(read_error)? {
-            return Err(CliError::Runtime(self.no_such_group()));
+        let found = self.all_queues().map_err(read_error)?;
+        if found.is_empty() {
+            if !self.inspector.group_exists().map_err(read_error)? {
+                return Err(CliError::Runtime(format!("{}. {UNREGISTERED}", self.no_such_group())));
+            }
+            console.note(&format!("found no queues; {UNREGISTERED}"));
         }
-        Ok(queues.into_iter().map(|stats| stats.queue).collect())
+        let mut selection = Selection { queues: Vec::new(), outcome: Ok(()) };
+        for queue in found {
+            match queue {
+                Ok(stats) => selection.queues.push(stats.queue),
+                Err(error) => {
+                    console.note(&format!("skipping a queue: {error}"));
+                    selection.outcome = Err(CliError::Status(1));
+                }
+            }
+        }
+        Ok(selection)
     }
 
     /// Reads the queue's state. Fails if the queue does not exist.
     pub(super) fn require(&self) -> Result<Stats, CliError> {
+        self.refuse_dead_letter_stream()?;
         let stats = self.client.stats().map_err(read_error)?;
         self.why_missing(&stats).map_or(Ok(stats), |reason| Err(CliError::Runtime(reason)))
     }
 
+    /// Dead letters are a stream too, and would pass for waiting tasks.
+    pub(super) fn refuse_dead_letter_stream(&self) -> Result<(), CliError> {
+        if self.queue().ends_with(":dead") && !self.client.stats().map_err(read_error)?.has_group {
+            return Err(usage(format!(
+                "{:?} holds dead letters; use `queue dead` or --state dead on their queue",
+                self.queue()
+            )));
+        }
+        Ok(())
+    }
+
     /// Explains that the queue or its group does not exist, if so.
     pub(super) fn why_missing(&self, stats: &Stats) -> Option<String> {
-        // Go and older releases store delayed tasks without a queue, so those show up under any name.
-        let is_registered = || {
-            let queues = self.client.for_queue("queue").and_then(|default| default.inspector().queues());
-            queues.iter().flatten().any(|queue| queue.name == stats.queue)
-        };
-        if has_own_keys(stats) || stats.delayed > 0 && is_registered() {
+        if is_in_use(stats) || self.registered().is_ok_and(|names| names.contains(&stats.queue)) {
             return None;
         }
-        // These reads only improve the message.
-        let others: Vec<_> = self
-            .all_queues()
-            .iter()
-            .flatten()
-            .filter(|other| other.queue != stats.queue)
-            .map(|other| options_for(&other.queue))
-            .collect();
+        let others: Vec<_> = self.readable_queues().iter().map(|other| options_for(&other.queue)).collect();
         Some(match others.is_empty() {
             true if matches!(self.inspector.group_exists(), Ok(false)) => self.no_such_group(),
             true => format!("{} does not exist", self.describe()),
-            false => format!("{} does not exist; try {}", self.describe(), others.join(", ")),
+            false => format!("{} does not exist; existing queues: {}", self.describe(), others.join(", ")),
         })
     }
 
@@ -100,18 +140,28 @@ impl<'a> Target<'a> {
     }
 
     /// After a command that fell back on the default queue, points out the other queues that match.
-    pub(super) fn note_other_queues(&self, console: &Console<'_>, that: &str, matches: fn(&Stats) -> bool) {
+    pub(super) fn note_other_queues(
+        &self,
+        console: &Console<'_>,
+        that: &str,
+        matches: impl Fn(&Stats) -> bool,
+    ) {
         if self.options.names_queue() {
             return;
         }
-        // The command has succeeded, so an unreadable queue elsewhere must not fail it.
-        let queues = self.all_queues().unwrap_or_default();
+        let queues = self.readable_queues();
         let others = queues.iter().filter(|stats| stats.queue != self.queue() && matches(stats));
         let others: Vec<_> = others.map(|stats| options_for(&stats.queue)).collect();
         if !others.is_empty() {
             console
                 .note(&format!("this covers only the default queue; others {that}: {}", others.join(", ")));
         }
+    }
+
+    /// The registered queues other than the default one. An inspector lists its own queue whether or not it exists.
+    fn registered(&self) -> Result<Vec<String>, Error> {
+        let names = self.client.for_queue(DEFAULT_QUEUE)?.inspector().queue_names()?;
+        Ok(names.into_iter().filter(|name| name != DEFAULT_QUEUE).collect())
     }
 
     fn no_such_group(&self) -> String {
@@ -153,11 +203,9 @@ fn shell_word(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// A queue exists if an instance has ever served it, or it is paused or holds a task.
-fn exists(stats: &Stats) -> bool {
-    has_own_keys(stats) || stats.delayed > 0
-}
-
-fn has_own_keys(stats: &Stats) -> bool {
-    stats.has_group || stats.is_paused || stats.length + stats.failing + stats.dead_letters > 0
+/// Whether an instance has ever served the queue, or it is paused or holds a task.
+fn is_in_use(stats: &Stats) -> bool {
+    // Go and older releases store delayed tasks without a queue, so those can show up under a mistyped name.
+    let has_delayed = stats.delayed > 0 && stats.queue == DEFAULT_QUEUE;
+    has_delayed || stats.has_group || stats.is_paused || stats.length + stats.failing + stats.dead_letters > 0
 }

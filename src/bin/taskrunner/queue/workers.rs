@@ -18,7 +18,7 @@ pub(super) fn run(options: &QueueOptions, console: &mut Console<'_>) -> Result<(
     }
     if instances.is_empty() {
         // Fails if the group or the queue does not exist.
-        target.selected_queues()?;
+        target.select(console)?.outcome?;
     }
     let lines = match options.format {
         Format::Json => instances.iter().map(json).collect(),
@@ -49,7 +49,7 @@ fn text(instance: &InstanceInfo, console: &Console<'_>) -> Vec<String> {
         one_line(&format!("{host} ({role}, {})", counted(instance.workers.into(), "worker"))),
         one_line(&format!("  id       {id}")),
         one_line(&format!("  queues   {}", queues.join(", "))),
-        format!("  running  {}", counted(running.len() as u64, "task")),
+        format!("  running  {} (including any prefetched)", counted(running.len() as u64, "task")),
     ];
     lines.extend(running.iter().map(|task| {
         let columns =

@@ -31,6 +31,7 @@ fn a_purge_needs_a_named_queue_and_a_confirmation() {
         "--yes",
         "--queue urgent",
         "--queue= --yes",
+        "--queue urgent:dead --yes",
         "--queue urgent --yes --state running",
         "--queue urgent --yes --state=",
     ] {
@@ -48,11 +49,15 @@ fn a_purge_needs_a_named_queue_and_a_confirmation() {
 }
 
 #[test]
-fn purging_a_mistyped_queue_spares_the_delayed_tasks_of_an_older_producer() {
+fn purging_another_queue_spares_the_delayed_tasks_of_an_older_producer() {
     let (shop, task) = (Shop::new(), r#"{"id":"a","task":"mail","time":4102444800,"payload":1}"#);
     shop.0.command(&["ZADD", "taskrunner:shop:delayed_tasks", "4102444800", task]);
     shop.run("purge --yes --queue typo").exits(1);
     shop.run("purge --yes --prefix typo --queue queue").exits(1);
+    shop.dispatch("mail 2 --queue bulk");
+    for deleted in [1, 0] {
+        assert_eq!(shop.json("purge --yes --queue bulk")[0]["deleted"], deleted);
+    }
     assert_eq!(shop.json("purge --yes --queue queue")[0]["deleted"], 1);
 }
 

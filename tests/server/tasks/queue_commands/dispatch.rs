@@ -23,6 +23,7 @@ fn a_task_keeps_its_payload_queue_time_and_headers() {
 #[test]
 fn each_bad_line_is_reported_by_number_and_the_rest_are_dispatched() {
     let shop = Shop::new();
+    assert_has(&shop.run("dispatch mail").input("[\n9\n]\n").exits(1).1, &["line 1 is incomplete"]);
     let command =
         shop.run("dispatch mail --format json").input("\u{feff}1\r\n\n{oops\n4\n").input(b"\"\xff\"\n");
     let (out, err) =

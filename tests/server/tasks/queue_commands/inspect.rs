@@ -16,7 +16,22 @@ fn a_missing_group_or_queue_is_pointed_out() {
     };
     check("", "group \"shop\" does not exist on this server");
     assert_has(&shop.run("dispatch mail 1 --prefix 'a b' --queue c").exits(0).1, &["does not exist"]);
-    check("--queue typo", "does not exist; try --prefix 'a b' --queue c");
+    check("--queue typo", "does not exist; existing queues: --prefix 'a b' --queue c");
+}
+
+#[test]
+fn a_broken_queue_is_reported_and_hides_no_other() {
+    let shop = Shop::new();
+    let [id, _] = ["mail 1", "mail 2 --queue bad"].map(|task| shop.dispatch(task));
+    shop.0.command(&["SET", "shop:bad", "text"]);
+    for (command, status, shown) in
+        [("list", 1, &*id), (&format!("show {id}"), 1, &id), ("stats", 0, "unserved")]
+    {
+        let (out, err) = shop.run(command).exits(status);
+        assert_has(&out, &[shown]);
+        assert_has(&err, &["shop:bad"]);
+    }
+    assert_eq!(shop.json("purge --queue queue --dry-run")[0]["count"], 1);
 }
 
 #[test]

@@ -9,9 +9,9 @@ pub(super) const NOTES: &str = r#"Examples:
   taskrunner queue dispatch mail '{"to": "ada"}' --group shop --queue urgent
   taskrunner queue dispatch mail --group shop < mails.jsonl
 
-Prints each task's id and queue. An invalid line is reported with its number
-and skipped. A Redis error stops the command, which then reports the lines that
-were not dispatched.
+Prints each task's id. An invalid line is reported with its number and skipped.
+A Redis error stops the command, which then reports the lines that were not
+dispatched.
 
 This command does not know a task's options: it takes no unique lock, and uses
 the default queue unless you pass --queue.
