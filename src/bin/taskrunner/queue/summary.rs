@@ -45,7 +45,7 @@ pub(super) fn text(queues: &[Summary]) -> Vec<String> {
     if queues.is_empty() {
         return Vec::new();
     }
-    let header = ["QUEUE", "STATUS", "WAITING", "PENDING", "DELAYED", "FAILING", "DEAD", "WORKERS", "WAITED"];
+    let header = ["QUEUE", "STATUS", "WAITING", "RUNNING", "DELAYED", "FAILING", "DEAD", "WORKERS", "WAITED"];
     let mut lines = vec![String::new()];
     lines.extend(table(header, queues.iter().map(Summary::row)));
     for Summary { stats, problems } in queues {
@@ -68,7 +68,8 @@ impl Summary {
             "status": self.status(),
             "paused": stats.is_paused,
             "waiting": stats.waiting,
-            "pending": stats.pending,
+            "running": stats.running,
+            "unhandled": stats.unhandled,
             "delayed": stats.delayed,
             "failing": stats.failing,
             "dead": stats.dead_letters,
@@ -79,11 +80,11 @@ impl Summary {
     }
 
     fn row(&self) -> [String; 9] {
-        let Stats { queue, waiting, pending, delayed, failing, dead_letters, queue_workers, .. } =
+        let Stats { queue, waiting, running, delayed, failing, dead_letters, queue_workers, .. } =
             &self.stats;
         let waited = self.stats.longest_wait.map_or_else(|| "-".to_owned(), short);
         let cells: [&dyn ToString; 9] =
-            [queue, &self.status(), waiting, pending, delayed, failing, dead_letters, queue_workers, &waited];
+            [queue, &self.status(), waiting, running, delayed, failing, dead_letters, queue_workers, &waited];
         cells.map(ToString::to_string)
     }
 

@@ -64,6 +64,7 @@ fn stats_and_workers_explain_why_tasks_are_not_running() {
         let stats = shop.json(&format!("stats --stuck-after {threshold}")).remove(0);
         let queues = stats["queues"].as_array().expect("a list");
         assert_eq!(column(queues, "queue"), json!(["bulk", "idle", "later", "queue", "urgent"]));
+        assert_eq!(column(queues, "unhandled"), json!([0, 0, 0, 1, 0]));
         assert_eq!(column(queues, "status"), json!(["unserved", "ok", "paused", "unhandled", urgent]));
     }
     let words = [
