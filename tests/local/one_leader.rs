@@ -243,7 +243,10 @@ fn no_lease_is_measured_with_the_wall_clock_nor_with_one_that_stands_still_in_a_
     assert!(files.len() > 30, "only {} sources were found", files.len());
     let reads_a_clock = |file: &PathBuf| {
         let text = fs::read_to_string(file).expect("a source can be read");
-        text.contains("SystemTime") || text.contains("Instant::now()") && !text.contains("clock::Instant")
+        // The record shows the server's times to people, and must not read the local ones.
+        let wall_clock =
+            if file.starts_with(root.join("election/record")) { "SystemTime::now" } else { "SystemTime" };
+        text.contains(wall_clock) || text.contains("Instant::now()") && !text.contains("clock::Instant")
     };
     let mut readers: Vec<_> = files.iter().filter(|file| reads_a_clock(file)).collect();
     readers.sort();

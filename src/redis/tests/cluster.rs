@@ -299,7 +299,8 @@ fn a_server_is_used_as_what_it_is() {
         ("cluster", "master", true, None),
         // It says itself which node has the slot.
         ("cluster", "slave", true, None),
-        ("standalone", "master", true, Some("use RedisStore::open")),
+        // As the only seed, it may be a sharded proxy.
+        ("standalone", "master", true, None),
         ("sentinel", "sentinel", true, Some("use RedisStore::sentinel")),
         ("standalone", "master", false, None),
         ("cluster", "master", false, Some("use RedisStore::cluster")),

@@ -99,7 +99,7 @@ pub struct Measurement {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Load {
-    /// How many tasks in the queue are not done.
+    /// How many tasks are not done, in all queues except those that are paused or were never served.
     pub length: u64,
     /// Whether `length` is an [estimate](Stats::length_is_estimate).
     pub length_is_estimate: bool,

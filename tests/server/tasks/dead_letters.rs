@@ -112,28 +112,16 @@ fn a_unique_task_comes_back_with_its_lock_and_stays_a_dead_letter_while_another_
 #[test]
 fn a_unique_task_has_released_its_lock_once_it_is_a_dead_letter() {
     let bench = Bench::new("released");
-    let proxy = Proxy::to(&bench.server);
-    let (step, steps) = bounded(0);
-    let work = move |_: &Context, (): ()| {
-        (0..2).for_each(|_| _ = step.send(()));
-        Err(io::Error::other("no luck"))
-    };
-    let runner = TaskRunner::builder(proxy.url(), bench.group.as_str()).queue(bench.queue());
+    let mut monitor = bench.server.admin_within(CAP);
+    monitor.command(&["MONITOR"]);
     let task = Task::new("one").unique(MINUTE).retries(0);
-    let runner = runner.task(task, work).start().expect("it starts");
-    for count in 1..=2 {
-        let client = client(&bench);
-        eventually(CAP, || client.dispatch("one", &()).map_err(|error| error.to_string()));
-        steps.recv_timeout(CAP).expect("it runs");
-        if count == 2 {
-            // The instance is connected by now, and does not hear that the task is a dead letter.
-            proxy.hold_replies();
-        }
-        steps.recv_timeout(CAP).expect("it runs");
-        eventually(CAP, || (bench.dead().len() == count).then_some(()).ok_or("it is not dead"));
-    }
-    assert_eq!(bench.server.command(&["EXISTS", LOCK]).int(), 0);
-    proxy.pass();
+    let runner = bench.builder().task(task, |_: &Context, (): ()| Err("no luck")).start().expect("it starts");
+    runner.dispatch("one", &()).expect("it is dispatched");
+    bench.tells(ErrorKind::Lost, "dead letter");
+    let lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().to_owned());
+    let rest = lines.skip_while(|line| !line.contains(&format!(r#""XADD" "{DEAD}""#)));
+    let of_script = Vec::from_iter(rest.take_while(|line| line.contains(" lua] ")));
+    assert!(of_script.iter().any(|line| line.contains(&format!(r#""DEL" "{LOCK}""#))), "{of_script:?}");
     runner.stop(CAP).expect("it stops");
 }
 
