@@ -131,7 +131,7 @@ impl Backlog {
         let inspector = self.client.inspector();
         let find = |id, expected| {
             time(|| {
-                assert_eq!(inspector.task("queue", id).expect("a reply").map(|task| task.state), expected)
+                assert_eq!(inspector.task("queue", id).expect("a reply").map(|task| task.state), expected);
             })
         };
         // Before the ended id, whose first lookup would complete the index.

@@ -132,7 +132,7 @@ pub(crate) struct UnreleasedLease {
 
 /// What an instance is doing about a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Activity {
+pub(crate) enum ElectionActivity {
     /// It is not a candidate, and holds nothing.
     #[default]
     Idle,
@@ -359,16 +359,16 @@ impl Machine {
         matches!(self.phase, Phase::Following { .. } | Phase::Stopped) && !may_win
     }
 
-    pub(crate) fn activity(&self, now: Instant) -> Activity {
+    pub(crate) fn activity(&self, now: Instant) -> ElectionActivity {
         match &self.phase {
-            Phase::Releasing(term) if term.token == UNKNOWN_TOKEN => Activity::Contending,
-            Phase::Releasing(term) if !term.may_hold_lease => Activity::Overrunning,
-            Phase::Leading(_) | Phase::Releasing(_) => Activity::Holding,
-            Phase::Stopped => Activity::Idle,
-            Phase::Following { .. } if !self.holds_no_lease() => Activity::Contending,
-            Phase::Following { .. } if now < self.resumes_at() => Activity::Paused,
-            Phase::Following { .. } if self.is_candidate => Activity::Contending,
-            Phase::Following { .. } => Activity::Idle,
+            Phase::Releasing(term) if term.token == UNKNOWN_TOKEN => ElectionActivity::Contending,
+            Phase::Releasing(term) if !term.may_hold_lease => ElectionActivity::Overrunning,
+            Phase::Leading(_) | Phase::Releasing(_) => ElectionActivity::Holding,
+            Phase::Stopped => ElectionActivity::Idle,
+            Phase::Following { .. } if !self.holds_no_lease() => ElectionActivity::Contending,
+            Phase::Following { .. } if now < self.resumes_at() => ElectionActivity::Paused,
+            Phase::Following { .. } if self.is_candidate => ElectionActivity::Contending,
+            Phase::Following { .. } => ElectionActivity::Idle,
         }
     }
 

@@ -13,7 +13,7 @@ use super::error::{CallError, ErrorClass, Outcome, failed, more_useful};
 use super::handshake::Handshake;
 use super::lookup::{Lookup, Lookups, Names};
 use super::poller::Poller;
-use super::primary::{Candidate, Vote};
+use super::primary::{PrimaryCandidate, Vote};
 use super::sentinel::Sentinels;
 use super::server::{Address, Credentials, Server};
 use super::server_error::Usage;
@@ -217,7 +217,7 @@ impl Connector {
                 self.ask_sentinel(sentinel, primary, &mut None, deadline)
             });
             candidates.retain(|it| !failed.contains(&it.address));
-            let Some(Candidate { address, .. }) = candidates.first() else {
+            let Some(PrimaryCandidate { address, .. }) = candidates.first() else {
                 return Err(of_server.or(of_sentinel).expect("a server or a Sentinel has failed"));
             };
             if let Some(connected) = connected.take().filter(|connected| connected.address == *address) {

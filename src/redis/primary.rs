@@ -14,7 +14,7 @@ pub(super) type Vote = (Address, u64);
 
 /// A server that Sentinels call the primary.
 #[derive(Debug)]
-pub(super) struct Candidate {
+pub(super) struct PrimaryCandidate {
     pub(super) address: Address,
     /// The newest configuration that names it; zero if no Sentinel says which.
     epoch: u64,
@@ -22,19 +22,19 @@ pub(super) struct Candidate {
     votes: usize,
 }
 
-impl Candidate {
+impl PrimaryCandidate {
     fn rank(&self) -> (u64, usize) {
         (self.epoch, self.votes)
     }
 }
 
 /// The servers that these votes name, the most credible first: by epoch, then by votes, then in the votes' order.
-pub(super) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<Candidate> {
-    let mut candidates = Vec::<Candidate>::new();
+pub(super) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<PrimaryCandidate> {
+    let mut candidates = Vec::<PrimaryCandidate>::new();
     for (address, epoch) in votes {
         match candidates.iter_mut().find(|it| it.address == *address) {
             Some(it) => (it.epoch, it.votes) = (it.epoch.max(*epoch), it.votes + 1),
-            None => candidates.push(Candidate { address: address.clone(), epoch: *epoch, votes: 1 }),
+            None => candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 }),
         }
     }
     candidates.sort_by_key(|it| Reverse(it.rank()));

@@ -10,7 +10,7 @@ use super::deadline::Deadline;
 use super::error::{CallError, ErrorClass, Outcome, more_useful};
 use super::handshake::{Handshake, field, text};
 use super::poller::Poller;
-use super::primary::{Candidate, PrimaryTracker, Vote, candidates};
+use super::primary::{PrimaryCandidate, PrimaryTracker, Vote, candidates};
 use super::server::{Address, Server};
 use super::server_error::{is_unknown_command, shortened};
 use super::stream::Closer;
@@ -77,7 +77,7 @@ impl Sentinels {
         &self,
         deadline: &Deadline,
         ask: impl Fn(&Server, &str, &Deadline) -> Result<Vote, CallError>,
-    ) -> (Vec<Candidate>, Option<CallError>) {
+    ) -> (Vec<PrimaryCandidate>, Option<CallError>) {
         let (mut votes, mut failure) = (Vec::new(), None);
         for (turn, (number, silent_since)) in self.in_order().into_iter().enumerate() {
             if self.skips(silent_since, votes.len(), Instant::now()) {

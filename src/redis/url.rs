@@ -4,7 +4,7 @@ mod options;
 #[cfg(test)]
 mod tests;
 
-use options::Options;
+use options::UrlOptions;
 use redis::IntoConnectionInfo;
 
 use super::server::{Address, Server};
@@ -142,7 +142,7 @@ struct Parts<'a> {
     hosts: &'a str,
     /// From the first slash to the options, or nothing.
     path: &'a str,
-    options: Options,
+    options: UrlOptions,
 }
 
 impl<'a> Parts<'a> {
@@ -165,7 +165,7 @@ impl<'a> Parts<'a> {
                 "has a setting among its hosts; the password goes before them, and parameters after a ?",
             );
         }
-        Ok(Self { tls, login, hosts, path, options: Options::parse(options, tls)? })
+        Ok(Self { tls, login, hosts, path, options: UrlOptions::parse(options, tls)? })
     }
 
     /// One server for each host, with the same login.

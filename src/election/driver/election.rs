@@ -14,7 +14,7 @@ use crate::election::error::{Error, ErrorKind, Operation};
 use crate::election::event::{Demotion, Event, Reason};
 use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::{Leadership, SharedState};
-use crate::election::machine::{Activity, Effect, Input, Machine, Moment, UnreleasedLease};
+use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
 use crate::election::options::{RenewErrorPolicy, Timing};
 use crate::election::status::{Inspection, Role, inspection, look};
 use crate::election::store::strict::Strictness;
@@ -45,11 +45,11 @@ pub(crate) struct Election {
     outcome: Result<(), Error>,
     warnings: Warnings,
     /// For a shard: its last activity, and the function that reports a new one.
-    activity: Option<(Activity, Box<ActivityReport>)>,
+    activity: Option<(ElectionActivity, Box<ActivityReport>)>,
     has_stopped: bool,
 }
 
-type ActivityReport = dyn Fn(Activity) + Send;
+type ActivityReport = dyn Fn(ElectionActivity) + Send;
 
 /// What an election asks of the threads that talk to the store.
 pub(super) enum StoreOrder {
@@ -109,7 +109,7 @@ impl Election {
     pub(crate) fn shard(mut self, uptime: Duration, warnings: Warnings, report: Box<ActivityReport>) -> Self {
         self.machine.start_as_shard(uptime);
         self.warnings = warnings;
-        self.activity = Some((Activity::Idle, report));
+        self.activity = Some((ElectionActivity::Idle, report));
         self
     }
 

@@ -13,7 +13,7 @@ use super::member::{KnownShard, Member, UNLIMITED};
 use super::probation::Probation;
 use crate::clock::Instant;
 use crate::election::key::digest;
-use crate::election::machine::Activity;
+use crate::election::machine::ElectionActivity;
 use crate::election::options::Timing;
 use crate::election::store::membership::{MemberEntry, MembershipReply, MembershipRequest, Texts};
 
@@ -34,7 +34,7 @@ pub(crate) enum ShardOrder {
 
 #[derive(Debug, Default)]
 struct LocalShard {
-    activity: Activity,
+    activity: ElectionActivity,
     is_candidate: bool,
     is_removed: bool,
     /// Since when no member has held it.
@@ -44,11 +44,11 @@ struct LocalShard {
 impl LocalShard {
     /// Whether it counts towards `max_per_instance`.
     fn is_active(&self) -> bool {
-        self.is_candidate || !matches!(self.activity, Activity::Idle | Activity::Paused)
+        self.is_candidate || !matches!(self.activity, ElectionActivity::Idle | ElectionActivity::Paused)
     }
 
     fn is_impaired(&self) -> bool {
-        matches!(self.activity, Activity::Paused | Activity::Overrunning)
+        matches!(self.activity, ElectionActivity::Paused | ElectionActivity::Overrunning)
     }
 }
 
@@ -137,10 +137,10 @@ impl Balancer {
         }
     }
 
-    pub(crate) fn observe(&mut self, name: &str, activity: Activity) {
+    pub(crate) fn observe(&mut self, name: &str, activity: ElectionActivity) {
         let Some(shard) = self.shards.get_mut(name).filter(|it| it.activity != activity) else { return };
         (shard.activity, self.has_changed) = (activity, true);
-        if activity == Activity::Holding {
+        if activity == ElectionActivity::Holding {
             self.probation = Probation::default();
         }
     }
@@ -184,7 +184,7 @@ impl Balancer {
         let is_contending = self
             .shards
             .values()
-            .any(|it| it.is_candidate && it.activity == Activity::Contending && !is_open(it));
+            .any(|it| it.is_candidate && it.activity == ElectionActivity::Contending && !is_open(it));
         let is_established = !self.probation.update(now, is_contending, self.timing.ttl)
             && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
@@ -266,10 +266,11 @@ impl Balancer {
     fn member(&self) -> Member<'_> {
         let shards = self.shards.iter().map(|(name, shard)| KnownShard {
             name,
-            is_held: shard.activity == Activity::Holding,
+            is_held: shard.activity == ElectionActivity::Holding,
             is_eligible: !shard.is_removed && !shard.is_impaired(),
         });
-        let overrunning = self.shards.values().filter(|it| it.activity == Activity::Overrunning).count();
+        let overrunning =
+            self.shards.values().filter(|it| it.activity == ElectionActivity::Overrunning).count();
         // Work that outlives its lease still counts towards the maximum.
         let taken = u32::try_from(overrunning).unwrap_or(u32::MAX);
         Member {

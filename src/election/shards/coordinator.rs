@@ -17,7 +17,7 @@ use crate::election::driver::{
 use crate::election::error::{Error, Operation};
 use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::{Leadership, SharedState};
-use crate::election::machine::Activity;
+use crate::election::machine::ElectionActivity;
 use crate::election::options::Timing;
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
@@ -35,8 +35,8 @@ pub(super) enum ShardsCommand {
 }
 
 /// What the driver reports.
-pub(super) enum Report {
-    Activity(Arc<str>, Activity),
+pub(super) enum ShardReport {
+    ElectionActivity(Arc<str>, ElectionActivity),
     Notification(Result<(), CallError>),
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Coordinator {
     /// Whether the work has to wait for `on_promote`.
     pub(super) work_waits: bool,
     /// Unbounded, because the driver must never wait. Each round empties it.
-    pub(super) reports: (Sender<Report>, Receiver<Report>),
+    pub(super) reports: (Sender<ShardReport>, Receiver<ShardReport>),
     pub(super) last_election: ElectionId,
     /// The callers of `set_candidate(false)` that are still waiting.
     pub(super) draining: Vec<Sender<()>>,
@@ -66,7 +66,7 @@ pub(super) struct Coordinator {
 impl Coordinator {
     pub(super) fn run(mut self, commands: &Receiver<ShardsCommand>) {
         let (sender, reports) = self.reports.clone();
-        let watcher = Box::new(move |result| _ = sender.send(Report::Notification(result)));
+        let watcher = Box::new(move |result| _ = sender.send(ShardReport::Notification(result)));
         self.driver.watch(self.group.membership_changes(), self.timing.wait, watcher);
         let (driver_ended, mut commands) = (self.driver.ended(), commands.clone());
         self.carry_out_orders();
@@ -122,11 +122,11 @@ impl Coordinator {
         self.carry_out_orders();
     }
 
-    fn note(&mut self, report: Report) {
+    fn note(&mut self, report: ShardReport) {
         match report {
-            Report::Activity(name, activity) => self.balancer.observe(&name, activity),
-            Report::Notification(Ok(())) => self.balancer.notify(),
-            Report::Notification(Err(error)) => {
+            ShardReport::ElectionActivity(name, activity) => self.balancer.observe(&name, activity),
+            ShardReport::Notification(Ok(())) => self.balancer.notify(),
+            ShardReport::Notification(Err(error)) => {
                 self.report(Error::store(Operation::Subscribe, self.group.name(), error));
             }
         }
@@ -214,8 +214,9 @@ impl Coordinator {
             Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
         };
         let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
-        let report =
-            Box::new(move |activity| _ = reports.send(Report::Activity(Arc::clone(&shard), activity)));
+        let report = Box::new(move |activity| {
+            _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
+        });
         let election = Election::new(
             number,
             group,

@@ -19,7 +19,7 @@ use crate::election::term::LONGEST_TOKEN;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]
-pub(crate) use keys::{Lease, Term};
+pub(crate) use keys::{Lease, StoredTerm};
 
 /// Leases kept in memory, shared by all clones of one store.
 ///

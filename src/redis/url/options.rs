@@ -5,13 +5,13 @@ use std::collections::HashSet;
 use crate::redis::server::Credentials;
 
 #[derive(Default)]
-pub(super) struct Options {
+pub(super) struct UrlOptions {
     pub(super) database: Option<u32>,
     pub(super) insecure: bool,
     pub(super) sentinel_login: Option<Credentials>,
 }
 
-impl Options {
+impl UrlOptions {
     /// Reads the URL from its `?` or `#` on. An unknown parameter is an error: ignoring it could select the wrong
     /// database or drop a security setting.
     pub(super) fn parse(text: &str, tls: bool) -> Result<Self, &'static str> {

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 pub use self::builder::Dispatch;
 pub use self::receipt::{DelayedTask, Dispatched};
-use self::send::{DispatchOptions, Dispatcher, due_at, fail_all};
+use self::send::{Dispatcher, SendOptions, due_at, fail_all};
 use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]
@@ -123,7 +123,7 @@ impl Client {
         task: &AnyTask,
         payloads: impl IntoIterator<Item = P>,
     ) -> Vec<Result<String, Error>> {
-        match Dispatcher::new(self, task, &DispatchOptions::default()) {
+        match Dispatcher::new(self, task, &SendOptions::default()) {
             Ok(dispatcher) => dispatcher.now(payloads),
             Err(error) => fail_all(payloads, &error),
         }
@@ -135,7 +135,7 @@ impl Client {
         payload: &B,
         due: DueTime,
     ) -> Result<DelayedTask, Error> {
-        Dispatcher::new(self, task, &DispatchOptions::default())?.later::<B>(due, [payload]).swap_remove(0)
+        Dispatcher::new(self, task, &SendOptions::default())?.later::<B>(due, [payload]).swap_remove(0)
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backlog::{BacklogReader, CountedQueues};
-use super::closures::{CHECK_EVERY, PendingCalls};
+use super::closures::{CHECK_EVERY, PendingResults};
 use super::term::LeaderTerm;
 use crate::clock::Instant;
 use crate::panics::caught;
@@ -118,7 +118,7 @@ fn sum_unused(
 #[derive(Default)]
 pub(super) struct PublishedCapacity {
     /// The call of the policy that has not returned yet.
-    pending: Option<PendingCalls<Result<u32, String>>>,
+    pending: Option<PendingResults<Result<u32, String>>>,
     backlog: BacklogReader,
     sequence: u64,
     /// The workers of the last decision, which can be none. `None` before the first one.

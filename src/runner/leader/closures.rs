@@ -16,18 +16,18 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_millis(10);
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-type Job = Box<dyn FnOnce() + Send>;
+type ClosureJob = Box<dyn FnOnce() + Send>;
 
 /// A handle to one such thread.
 pub(crate) struct ClosureThread {
-    jobs: Sender<Job>,
+    jobs: Sender<ClosureJob>,
     pub(super) first_wait: Duration,
 }
 
 impl ClosureThread {
     /// Also returns the thread's body, which runs until the signal is set or the handle is dropped.
     pub(crate) fn new() -> (Self, impl FnOnce(&StopSignal) + Send) {
-        let (jobs, received) = bounded::<Job>(1);
+        let (jobs, received) = bounded::<ClosureJob>(1);
         let body = move |ending: &StopSignal| loop {
             select! {
                 recv(received) -> job => match job {
@@ -44,10 +44,10 @@ impl ClosureThread {
     pub(super) fn start<T: Send + 'static>(
         &self,
         mut calls: impl ExactSizeIterator<Item = T> + Send + 'static,
-    ) -> PendingCalls<T> {
+    ) -> PendingResults<T> {
         let ((sender, results), left, now) = (unbounded(), calls.len(), Instant::now());
-        let job: Job = Box::new(move || _ = calls.try_for_each(|result| sender.send(result)));
-        PendingCalls {
+        let job: ClosureJob = Box::new(move || _ = calls.try_for_each(|result| sender.send(result)));
+        PendingResults {
             unsent: Some((self.jobs.clone(), job)),
             results,
             left,
@@ -58,16 +58,16 @@ impl ClosureThread {
 }
 
 /// Calls whose results a chore is waiting for. Dropping it cancels those after the current one.
-pub(super) struct PendingCalls<T> {
+pub(super) struct PendingResults<T> {
     /// The job, until the thread has room for it: a closure from an earlier term may still be running.
-    unsent: Option<(Sender<Job>, Job)>,
+    unsent: Option<(Sender<ClosureJob>, ClosureJob)>,
     results: Receiver<T>,
     left: usize,
     wait_until: Instant,
     report_at: Instant,
 }
 
-impl<T> PendingCalls<T> {
+impl<T> PendingResults<T> {
     /// Takes the results that have arrived, in order. It blocks only briefly after the start.
     pub(super) fn take(&mut self) -> Vec<T> {
         if let Some((jobs, job)) = self.unsent.take() {

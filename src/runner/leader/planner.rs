@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sha1::{Digest, Sha1};
 
-use super::closures::PendingCalls;
+use super::closures::PendingResults;
 use super::term::{Chores, LeaderTerm};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TasksByName, UniqueLock};
@@ -16,7 +16,7 @@ use crate::runner::store::{BoundedConnection, DelayedSet, MoveTarget, PlannedMov
 #[derive(Default)]
 pub(super) struct Planner {
     /// Each result has the entry's position in its batch.
-    pending: Option<PendingCalls<(usize, PlannedMove)>>,
+    pending: Option<PendingResults<(usize, PlannedMove)>>,
     /// The task of each call in that batch.
     names: Vec<Arc<str>>,
 }

@@ -72,9 +72,9 @@ pub(super) fn send_in_parts<T, R>(
     read: impl Fn(T, Reply) -> Result<R, Error>,
 ) -> Vec<Result<R, Error>> {
     let (mut commands, mut results) = (commands.fuse(), Vec::new());
-    let mut part = Part::next(&mut commands, key);
+    let mut part = DispatchPart::next(&mut commands, key);
     while !part.tasks.is_empty() {
-        let mut prepare = || Part::next(&mut commands, key);
+        let mut prepare = || DispatchPart::next(&mut commands, key);
         let (replies, next) = match replicas {
             // While the server adds these tasks, the next ones are prepared.
             0 => connection.send_and(&part.request, prepare),
@@ -108,13 +108,13 @@ fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
 }
 
 /// Tasks that are sent together.
-struct Part<T> {
+struct DispatchPart<T> {
     request: Request,
     /// An error stands for a task that is not sent.
     tasks: Vec<Result<T, Error>>,
 }
 
-impl<T> Part<T> {
+impl<T> DispatchPart<T> {
     /// Takes as many tasks as fit.
     fn next(commands: &mut impl Iterator<Item = TaskCommand<T>>, key: &str) -> Self {
         let (mut part, mut bytes) = (Self { request: Request::about(key), tasks: Vec::new() }, 0);

@@ -55,7 +55,7 @@ pub(crate) use inspect::InspectedQueue;
 pub(crate) use keys::DelayedSet;
 pub(crate) use migration::keys::Migration;
 pub(crate) use migration::survey::is_denied;
-pub(crate) use notifications::{Notification, Subscriber, Topic};
+pub(crate) use notifications::{Notification, Topic, TopicSubscriber};
 pub(crate) use pending::{Claim, ClaimedEntry, HeartbeatReply, MAX_IDS};
 pub(crate) use poll::PollRequest;
 pub(crate) use queue::QueueStore;

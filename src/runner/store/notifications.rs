@@ -49,7 +49,7 @@ pub(crate) enum Notification {
 }
 
 /// A subscription to every topic of an instance's queues.
-pub(crate) struct Subscriber {
+pub(crate) struct TopicSubscriber {
     subscription: Subscription,
     /// In the order of [`Topic::ALL`], followed by those for the cancellations in other queues.
     channels: Vec<String>,
@@ -60,7 +60,7 @@ const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 impl QueueStore {
     /// A subscription for this queue and these others, which opens on first use.
-    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<Subscriber, Error> {
+    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<TopicSubscriber, Error> {
         let subscription = self.redis.endpoint().subscription(&USAGE);
         let subscription =
             subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
@@ -78,11 +78,11 @@ impl QueueStore {
         let others =
             queues.iter().filter(|queue| queue.name != self.name).map(|queue| queue.keys.cancel_channel());
         let channels = channels.into_iter().chain(others).collect();
-        Ok(Subscriber { subscription, channels })
+        Ok(TopicSubscriber { subscription, channels })
     }
 }
 
-impl Subscriber {
+impl TopicSubscriber {
     /// Waits for the next notification. Returns `None` once `stop` is set.
     pub(crate) fn next(&mut self, stop: &StopSignal) -> Result<Option<Notification>, CallError> {
         while let Some(deadline) = stop.deadline(LISTEN_LIMIT, &self.subscription.waker()) {

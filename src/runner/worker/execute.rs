@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
-use super::metrics::RunOutcome;
+use super::metrics::TaskOutcome;
 use super::queue::QueueState;
 use super::settlement::{Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
@@ -229,17 +229,17 @@ fn run_task<'a>(
         handler.times.add(took);
         handler.metrics.of(queue.index).record(outcome, waited, took);
     };
-    result.map(|()| record(RunOutcome::Succeeded)).map_err(|error| {
+    result.map(|()| record(TaskOutcome::Succeeded)).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.
         let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();
         match error {
             RunError::Payload(_) => _ = reject(),
-            RunError::Panicked(..) => record(RunOutcome::Panicked),
-            RunError::Failed(..) if held.cancelled_at().is_some() => record(RunOutcome::Cancelled),
-            RunError::Failed(..) if timed_out.is_some() => record(RunOutcome::TimedOut),
-            RunError::Failed(..) if is_interrupted => record(RunOutcome::Interrupted),
-            RunError::Failed(..) => record(RunOutcome::Failed),
+            RunError::Panicked(..) => record(TaskOutcome::Panicked),
+            RunError::Failed(..) if held.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
+            RunError::Failed(..) if timed_out.is_some() => record(TaskOutcome::TimedOut),
+            RunError::Failed(..) if is_interrupted => record(TaskOutcome::Interrupted),
+            RunError::Failed(..) => record(TaskOutcome::Failed),
         }
         explain(error, &held.describe(name, &queue.store.name), timed_out, is_interrupted)
     })

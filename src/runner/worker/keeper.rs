@@ -31,7 +31,7 @@ const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 const WARN_OF_GO_LEADER_EVERY: Duration = Duration::from_secs(10 * 60);
 
 /// What the keeper's chores use.
-struct Keeper<'a> {
+struct KeeperState<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
     poll: PollState,
@@ -45,7 +45,7 @@ struct Keeper<'a> {
 /// Runs the periodic chores until `ending` is set.
 pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
     let now = Instant::now();
-    let chore = Chore::<Keeper<'_>>::new;
+    let chore = Chore::<KeeperState<'_>>::new;
     let chores = vec![
         chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
         chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
@@ -60,7 +60,7 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
     ];
     let Instance { wakeups, callbacks, ending, .. } = &**instance;
     let mut chores = ChoreLoop { chores, wakeups, callbacks, ending };
-    let mut keeper = Keeper {
+    let mut keeper = KeeperState {
         instance,
         connection,
         poll: PollState::default(),
@@ -115,7 +115,7 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
     WARN_OF_GO_LEADER_EVERY
 }
 
-impl Keeper<'_> {
+impl KeeperState<'_> {
     /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, has_declared, .. } = self;

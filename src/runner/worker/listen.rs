@@ -3,13 +3,13 @@
 use super::instance::Instance;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::Error;
-use crate::runner::store::{Notification, Subscriber, Topic};
+use crate::runner::store::{Notification, Topic, TopicSubscriber};
 
 /// Listens for new delayed tasks, failed ones that are due soon, new schedules, decisions about the capacity, and cancelled
 /// tasks, until `ending` is set.
 ///
 /// Anybody can publish a message, so it only makes the leader or the keeper look.
-pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
+pub(crate) fn listen(instance: &Instance, subscriber: &mut TopicSubscriber) {
     let ending = &instance.ending;
     let mut backoff = Backoff::default();
     loop {

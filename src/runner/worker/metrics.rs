@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum RunOutcome {
+pub(crate) enum TaskOutcome {
     Succeeded,
     Failed,
     Panicked,
@@ -15,7 +15,7 @@ pub(crate) enum RunOutcome {
     Interrupted,
 }
 
-/// The labels of the outcomes, in the order of [`RunOutcome`].
+/// The labels of the outcomes, in the order of [`TaskOutcome`].
 const OUTCOMES: [&str; 6] = ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted"];
 
 /// The upper bounds of the histograms' buckets, in seconds.
@@ -62,14 +62,14 @@ pub(crate) struct TaskMetrics {
 }
 
 impl TaskMetrics {
-    pub(crate) fn record(&self, outcome: RunOutcome, waited: Duration, took: Duration) {
+    pub(crate) fn record(&self, outcome: TaskOutcome, waited: Duration, took: Duration) {
         self.wait.observe(waited);
         self.duration.observe(took);
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn succeeded(&self) -> u64 {
-        self.outcomes[RunOutcome::Succeeded as usize].load(Ordering::Relaxed)
+        self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
     /// The label and the count of each outcome.

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{bounded, unbounded};
+use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Task, TaskRunner};
 
 use super::{Bench, CAP, DEAD, QUIET, STREAM, field, noting};

@@ -234,7 +234,7 @@ fn only_the_last_instance_warns_that_go_cannot_see_the_retries() {
         bench.pour(25);
         eventually(CAP, || match runners[0].stats() {
             Ok(stats) if (stats.failing, stats.instances) == (25, 2) => Ok(()),
-            other => Err(other),
+            other => Err(format!("{other:?}")),
         });
         for (expected, runner) in runners.iter().enumerate() {
             runner.stop(CAP).expect("it stops");

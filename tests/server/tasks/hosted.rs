@@ -35,7 +35,7 @@ fn sharded_proxy(node: &Server) -> u16 {
         io::copy(&mut server, &mut client).map(drop)
     };
     thread::spawn(move || {
-        listener.incoming().flatten().for_each(|client| _ = thread::spawn(move || serve(client)))
+        listener.incoming().flatten().for_each(|client| _ = thread::spawn(move || serve(client)));
     });
     port
 }
@@ -164,7 +164,8 @@ fn many_threads_share_a_clients_connections_even_if_the_server_allows_fewer() {
         thread::scope(|scope| {
             for _ in 0..32 {
                 scope.spawn(|| {
-                    (0..50).for_each(|number| _ = client.dispatch("note", &number).expect("it is dispatched"))
+                    (0..50)
+                        .for_each(|number| _ = client.dispatch("note", &number).expect("it is dispatched"));
                 });
             }
         });

@@ -115,7 +115,7 @@ fn every_attempt_and_the_dead_letter_callback_see_the_queue_and_the_headers() {
             next.run()
         })
         .on_dead_letter(move |task| {
-            _ = log_dead.send(format!("{} {:?}", task.queue(), task.headers().get("trace")))
+            _ = log_dead.send(format!("{} {:?}", task.queue(), task.headers().get("trace")));
         })
         .start()
         .expect("it starts");

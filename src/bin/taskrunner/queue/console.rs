@@ -21,7 +21,7 @@ pub(super) struct Console<'a> {
     /// The terminal's columns. `None` if standard output is not a terminal.
     width: Option<usize>,
     /// Locked during every write, so that progress never lands in the middle of other output.
-    progress: &'a Mutex<Progress>,
+    progress: &'a Mutex<ProgressLine>,
 }
 
 impl Console<'_> {
@@ -103,7 +103,7 @@ impl Console<'_> {
 }
 
 #[derive(Default)]
-struct Progress {
+struct ProgressLine {
     /// Its name, and when it began.
     operation: Option<(&'static str, Instant)>,
     done: Option<u64>,
@@ -111,7 +111,7 @@ struct Progress {
     drawn: usize,
 }
 
-impl Progress {
+impl ProgressLine {
     fn draw(&mut self, is_terminal: bool) {
         let Some((operation, began)) = self.operation else { return };
         let done = self.done.map(|done| format!(": {done} so far")).unwrap_or_default();
@@ -133,7 +133,7 @@ impl Progress {
     }
 }
 
-fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
+fn lock(progress: &Mutex<ProgressLine>) -> MutexGuard<'_, ProgressLine> {
     progress.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

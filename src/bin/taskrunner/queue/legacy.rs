@@ -14,7 +14,7 @@ use crate::lines::{Format, JsonObject, one_line};
 use crate::output::{CliError, usage};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.
-pub(super) type Lookup = Result<Option<LegacyQueue>, Error>;
+pub(super) type LegacyLookup = Result<Option<LegacyQueue>, Error>;
 
 /// Long enough for an entry that is too large for the leader's call limit.
 const MIGRATE_CALL_LIMIT: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub(super) fn failed(list: &ListOptions, console: &mut Console<'_>) -> Result<()
 }
 
 /// The lines that follow a command's text output: what is left, and then the next step.
-pub(super) fn notice(left: &Lookup) -> Vec<String> {
+pub(super) fn notice(left: &LegacyLookup) -> Vec<String> {
     let text = match left {
         Ok(None) => return Vec::new(),
         Ok(Some(left)) => left.to_string(),
@@ -73,7 +73,7 @@ pub(super) fn notice(left: &Lookup) -> Vec<String> {
     format!("\n{}", one_line(&text).replacen("; ", ";\n", 1)).lines().map(str::to_owned).collect()
 }
 
-pub(super) fn json(left: &Lookup) -> Value {
+pub(super) fn json(left: &LegacyLookup) -> Value {
     match left {
         Ok(None) => Value::Null,
         Ok(Some(LegacyQueue { tasks, dead_letters, used_by, command, .. })) => {

@@ -96,7 +96,7 @@ impl Summary {
 fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |status, text: &str, advice: &str| {
-        problems.push(Problem { status, text: text.to_owned(), advice: advice.to_owned() })
+        problems.push(Problem { status, text: text.to_owned(), advice: advice.to_owned() });
     };
     let too_long =
         |wait: Option<Duration>| wait.filter(|wait| stats.is_served() && *wait >= stuck_after).map(short);

@@ -32,9 +32,9 @@ pub(super) fn run(
     loop {
         let term = candidate.next_term()?;
         match lead(&term, job, schedule, &mut past)? {
-            TermEnd::Demoted => {}
-            TermEnd::HandOver(pause) => term.hand_over(pause),
-            TermEnd::Stopped(ending) => return Ok(ending),
+            ScheduleEnd::Demoted => {}
+            ScheduleEnd::HandOver(pause) => term.hand_over(pause),
+            ScheduleEnd::Stopped(ending) => return Ok(ending),
         }
     }
 }
@@ -55,7 +55,7 @@ struct FinishedRun {
     outcome: RunOutcome,
 }
 
-enum TermEnd {
+enum ScheduleEnd {
     Demoted,
     /// A run has failed, and the next one may succeed on another machine.
     HandOver(Duration),
@@ -68,11 +68,11 @@ fn lead(
     job: &mut Job<'_>,
     schedule: &Schedule,
     past: &mut PastRuns,
-) -> Result<TermEnd, EarlyExit> {
+) -> Result<ScheduleEnd, EarlyExit> {
     let (leadership, signals) = (&term.leadership, job.signals);
     let wait = job.options.lease.wait;
     // A machine that is alone must be back in time for the next run.
-    let hand_over = |left: Duration| TermEnd::HandOver(wait.min(left / 4));
+    let hand_over = |left: Duration| ScheduleEnd::HandOver(wait.min(left / 4));
     // Since when this instance has been free to start a run. Earlier due times were missed.
     let mut idle_since = None;
     let (mut has_failed, mut is_announced) = (false, false);
@@ -95,7 +95,7 @@ fn lead(
             }
             let Some(ending) = run_due(term, job, due, done_until, past)? else { break };
             if let Ending::Stopped(_) = ending {
-                return Ok(TermEnd::Stopped(ending));
+                return Ok(ScheduleEnd::Stopped(ending));
             }
             (idle_since, has_failed) = (None, ending.may_succeed_elsewhere());
             continue;
@@ -120,7 +120,7 @@ fn lead(
         is_announced = true;
         signals.wait(leadership.lost(), left.min(LONGEST_SLEEP) + TICK)?;
     }
-    Ok(TermEnd::Demoted)
+    Ok(ScheduleEnd::Demoted)
 }
 
 fn time_until(next: Option<SystemTime>, from: SystemTime) -> Duration {

@@ -12,7 +12,7 @@ use crate::election::term::{LONGEST_TOKEN, next_token};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupKeys {
     pub(crate) lease: Option<Lease>,
-    pub(crate) term: Option<Term>,
+    pub(crate) term: Option<StoredTerm>,
     /// When the last run was requested, and who did it. On a server these are fields of the term key.
     pub(crate) run: Option<(u64, String)>,
     /// The token whose leader was asked to step down, also a field of the term key.
@@ -29,7 +29,7 @@ pub(crate) struct Lease {
 
 /// The fields of the term key that the scripts read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Term {
+pub(crate) struct StoredTerm {
     /// Zero if the lease has only been parked so far.
     pub(crate) token: u64,
     pub(crate) holder: InstanceId,
@@ -88,7 +88,7 @@ impl GroupKeys {
             }
             ScriptCall::Release { token, .. } => {
                 let is_held = self.is_held(id, *token);
-                let is_its_term = |term: &&mut Term| term.token == *token && term.holder == *id;
+                let is_its_term = |term: &&mut StoredTerm| term.token == *token && term.holder == *id;
                 if let Some(term) = self.term.as_mut().filter(is_its_term)
                     && (is_held || self.lease.is_none())
                 {
@@ -180,14 +180,14 @@ impl GroupKeys {
                 let expires = Some(server.now.saturating_add(parked_for));
                 self.lease = Some(Lease { holder: parked_id.clone(), expires });
                 let strict = Some(Strictness { longest, ..strict });
-                self.term = Some(Term { holder: parked_id, attempt, until: expires, strict, ..term });
+                self.term = Some(StoredTerm { holder: parked_id, attempt, until: expires, strict, ..term });
                 let data_set = Some(server.data_set.clone()).filter(|_| !is_known);
                 return Ok(ScriptReply { answer: self.look(server.now), data_set });
             }
         }
         let expires = Some(server.now.saturating_add(ttl));
         self.lease = Some(Lease { holder: id.clone(), expires });
-        self.term = Some(Term {
+        self.term = Some(StoredTerm {
             token,
             holder: id.clone(),
             attempt,
@@ -228,7 +228,7 @@ impl GroupKeys {
     }
 
     /// Both keys, if there is a lease. Creates the term key if it is missing.
-    fn lease_and_term(&mut self) -> (&mut Lease, &mut Term) {
+    fn lease_and_term(&mut self) -> (&mut Lease, &mut StoredTerm) {
         let lease = self.lease.as_mut().expect("the lease is held or parked");
         (lease, self.term.get_or_insert_default())
     }
@@ -250,7 +250,7 @@ impl GroupKeys {
     }
 }
 
-impl Term {
+impl StoredTerm {
     /// The longest ttl that this term or these settings know of.
     fn longest_ttl(&self, strict: Strictness) -> Duration {
         self.strict.map_or(strict.longest, |known| known.longest.max(strict.longest))

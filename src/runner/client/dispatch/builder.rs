@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use super::receipt::Dispatched;
-use super::send::{DispatchOptions, Dispatcher, due_at, fail_all};
+use super::send::{Dispatcher, SendOptions, due_at, fail_all};
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, Task};
@@ -31,7 +31,7 @@ use crate::runner::store::DueTime;
 pub struct Dispatch<'a, T> {
     client: &'a Client,
     task: Result<AnyTask, Error>,
-    options: DispatchOptions,
+    options: SendOptions,
     due: Option<DueTime>,
     kind: PhantomData<fn() -> T>,
 }
@@ -87,7 +87,7 @@ impl<'a, T> Dispatch<'a, T> {
     }
 
     fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
-        Self { client, task, options: DispatchOptions::default(), due: None, kind: PhantomData }
+        Self { client, task, options: SendOptions::default(), due: None, kind: PhantomData }
     }
 
     fn send_all<B: Serialize + ?Sized>(

@@ -20,7 +20,7 @@ use crate::runner::store::{DelayedDraft, DelayedSet, DueTime};
 const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
 
 #[derive(Default)]
-pub(super) struct DispatchOptions {
+pub(super) struct SendOptions {
     pub(super) queue: Option<String>,
     pub(super) headers: BTreeMap<String, String>,
 }
@@ -34,11 +34,7 @@ pub(super) struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    pub(super) fn new(
-        client: &'a Client,
-        task: &'a AnyTask,
-        options: &DispatchOptions,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(client: &'a Client, task: &'a AnyTask, options: &SendOptions) -> Result<Self, Error> {
         task.check()?;
         let client = match options.queue.as_deref().or(task.queue()) {
             Some(name) => Cow::Owned(client.for_queue(name)?),
