@@ -128,6 +128,10 @@ impl<'a> Fetcher<'a> {
             self.read(&[next], count, None);
             return;
         }
+        if queue.is_returning.load(Ordering::SeqCst) {
+            instance.wake_fetcher.wait(&instance.stopping, SHORT_SLEEP);
+            return;
+        }
         queue.is_empty.store(false, Ordering::Relaxed);
         match reclaimer.claim(&mut self.connection, count, false) {
             Ok((claimed, _)) => self.turns.fetched(next, claimed),

@@ -37,7 +37,7 @@ pub(crate) struct Instance {
     pub(crate) monitored: Vec<Arc<QueueStore>>,
     /// The schedules that are declared here, by the queue of their tasks.
     pub(crate) schedules: Vec<QueueSchedules>,
-    /// Tells a fetcher that a watcher has found entries.
+    /// Tells a fetcher that a watcher has found entries, or that entries have been handed back.
     pub(crate) wake_fetcher: Wakeup,
     pub(crate) wakeups: Wakeups,
     pub(crate) settings: Arc<Settings>,

@@ -38,6 +38,8 @@ pub(crate) struct QueueState {
     pub(crate) is_empty: AtomicBool,
     /// There are entries that were handed back. They are older than new ones, and so run first.
     pub(crate) has_returned: AtomicBool,
+    /// Entries are on their way back to the server. A fetch now would overtake them.
+    pub(crate) is_returning: AtomicBool,
     /// For this queue's own threads.
     pub(crate) wakeups: Wakeups,
     pub(crate) wake_watcher: Wakeup,
@@ -65,6 +67,7 @@ impl QueueState {
             settlements,
             unsettled: AtomicUsize::new(0),
             is_empty: AtomicBool::new(false),
+            is_returning: AtomicBool::new(false),
             has_returned: AtomicBool::new(false),
             wakeups: Wakeups::default(),
             wake_watcher: Wakeup::default(),

@@ -143,6 +143,7 @@ impl<'a> Reclaimer<'a> {
     fn look(&mut self, connection: &mut BoundedConnection) -> Result<Duration, Error> {
         let (instance, queue) = (self.instance, self.queue);
         if queue.is_paused() || instance.pool.is_stalled_for(queue.index, STALL) {
+            queue.is_returning.store(true, Ordering::SeqCst);
             queue.has_returned.store(true, Ordering::Relaxed);
             instance
                 .pool
@@ -150,7 +151,11 @@ impl<'a> Reclaimer<'a> {
                 .iter()
                 .for_each(|shared| queue.held.withdraw(&shared.batch));
         }
-        return_withdrawn(instance, queue, connection)?;
+        let returned = return_withdrawn(instance, queue, connection);
+        if queue.is_returning.swap(false, Ordering::SeqCst) {
+            instance.wake_fetcher.wake();
+        }
+        returned?;
         queue.prepare(connection)?;
         if queue.is_paused() {
             return Ok(LONGEST_PAUSE);

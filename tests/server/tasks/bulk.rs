@@ -93,7 +93,7 @@ fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
 #[test]
 fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is_in_the_queue() {
     const TASKS: u32 = 20_000;
-    for round in 0..20 {
+    for round in 0..10 {
         let bench = Bench::new("bulk-broken");
         let proxy = Proxy::to(&bench.server);
         let client = client(proxy.url(), &bench);

@@ -211,7 +211,12 @@ fn tasks_that_die_again_while_all_are_requeued_are_not_requeued_again() {
         "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{\"task_name\":\"fails\"}') end";
     bench.server.command(&["EVAL", script, "1", DEAD, &TASKS.to_string()]);
     let work = |_: &Context, (): ()| Err(io::Error::other("no luck"));
-    let runner = bench.builder().task(Task::new("fails").retries(0), work).start().expect("it starts");
+    let runner = bench
+        .builder()
+        .queue(bench.queue().reclaim_delay(MINUTE))
+        .task(Task::new("fails").retries(0), work)
+        .start()
+        .expect("it starts");
     let requeued = client(&bench).requeue(&DeadLetterFilter::all()).expect("it is answered");
     assert_eq!(requeued.tasks, TASKS);
     bench.is_emptied();

@@ -277,6 +277,7 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
     let of_hook = Arc::clone(&calls);
     let runner = bench
         .builder()
+        .queue(bench.queue().reclaim_delay(CAP))
         .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
         .on_error(move |_| {
             of_hook.fetch_add(1, Ordering::SeqCst);
@@ -289,7 +290,6 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
         runner.dispatch("fails", &()).expect("it is dispatched");
     }
     bench.is_emptied();
-    // On a busy machine heartbeats come late, and some are tried again.
     eventually(CAP, || match runner.activity() {
         activity if activity.failed >= 1000 && activity.missed > 0 => Ok(()),
         activity => Err(activity),
@@ -307,7 +307,12 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
 fn what_the_dead_do_not_take_stays_pending_and_holds_nothing_up() {
     let bench = Bench::new("no-dead");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
+    let runner = bench
+        .builder()
+        .queue(bench.queue().reclaim_delay(10 * RECLAIM))
+        .task("note", note)
+        .start()
+        .expect("it starts");
     bench.server.command(&["SET", DEAD, "no stream"]);
     let script = "for _ = 1, 1500 do redis.call('XADD', KEYS[1], '*', 'payload', '{') end";
     bench.server.command(&["EVAL", script, "1", STREAM]);

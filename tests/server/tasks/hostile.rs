@@ -295,11 +295,10 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
         .expect("it starts");
     runner.dispatch("note", &0).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((0, 1)));
-    eventually(CAP, || match bench.left() {
-        (0, 0) => Ok(()),
-        left => Err(left),
-    });
     for round in 0..3_u32 {
+        bench.is_emptied();
+        let is_blocked = || bench.server.command(&["INFO", "clients"]).text().contains("blocked_clients:1");
+        eventually(CAP, || is_blocked().then_some(()).ok_or("the fetcher is not waiting"));
         proxy.hold_replies();
         for number in 0..5 {
             bench.add("payload", &format!(r#"{{"task_name":"note","payload":{}}}"#, 5 * round + number + 1));
