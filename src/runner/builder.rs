@@ -187,7 +187,7 @@ impl Builder {
         self
     }
 
-    /// How many tasks one fetch asks for at most.
+    /// How many tasks one fetch asks a queue for at most.
     ///
     /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms at
     /// their present speed. A fetched task that has not started after half a second is handed back to the group.

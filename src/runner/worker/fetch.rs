@@ -30,14 +30,15 @@ const SHORT_BLOCK: Duration = Duration::from_millis(500);
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
     let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
     let mut throughput = Throughput::new(Instant::now());
-    let (fetchers, batch) = (instance.settings.fetchers, instance.settings.batch);
+    let turns = if instance.queues.len() > 1 && !instance.has_watchers() { 2 } else { 1 };
+    let (fetchers, most) = (instance.settings.fetchers, turns * instance.settings.batch);
     while !instance.stopping.is_set() {
         throughput.measure(instance.pool.finished(), Instant::now());
         // Dropped only when the entries are accepted, and so count as waiting: in between, other fetchers would take the
         // workers for idle and fetch entries for them, too.
         match instance
             .pool
-            .reserve(|idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(batch))
+            .reserve(|idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(most))
         {
             Some(reservation) => fetcher.take_turn(reservation.count()),
             None => instance.pool.wait_for_room(instance.stopping.receiver()),
@@ -114,7 +115,7 @@ impl<'a> Fetcher<'a> {
                 if is_ready { &mut ready } else { &mut empty }.push(index);
             }
         }
-        let Some(next) = self.turns.next(ready.into_iter()) else {
+        let Some(next) = self.turns.next(ready.iter().copied()) else {
             return self.wait_for_entries(&empty, count);
         };
         empty.retain(|&index| self.turns.may_precede(index, next));
@@ -125,7 +126,8 @@ impl<'a> Fetcher<'a> {
         }
         let FetchSource { queue, reclaimer, .. } = &mut self.sources[next];
         if !queue.has_returned.load(Ordering::Relaxed) {
-            self.read(&[next], count, None);
+            let second = self.second_turn(next, count, &ready);
+            self.read(&Vec::from_iter([next].into_iter().chain(second)), count, None);
             return;
         }
         if queue.is_returning.load(Ordering::SeqCst) {
@@ -137,6 +139,21 @@ impl<'a> Fetcher<'a> {
             Ok((claimed, _)) => self.turns.fetched(next, claimed),
             Err(error) => self.failed(next, error),
         }
+    }
+
+    /// Another queue to read with the same command, if its turn is next and there is room for two full batches.
+    fn second_turn(&self, first: usize, room: u32, ready: &[usize]) -> Option<usize> {
+        let batch = self.instance.settings.batch;
+        let is_full = |index: usize| {
+            let queue = self.sources[index].queue;
+            queue.fetch_sizes().next() == batch && !queue.has_returned.load(Ordering::Relaxed)
+        };
+        if batch == 1 || room < 2 * batch || !is_full(first) {
+            return None;
+        }
+        self.turns
+            .after(first, batch as usize, ready.iter().copied())
+            .filter(|&second| second != first && is_full(second))
     }
 
     fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
@@ -172,12 +189,17 @@ impl<'a> Fetcher<'a> {
             (Err(error), _) => {
                 // Each is read by itself next, which shows whose error it is.
                 crate::log::debug!("could not fetch from several queues: {error}");
-                queues.iter().for_each(|queue| queue.is_empty.store(false, Ordering::Relaxed));
+                for queue in queues {
+                    queue.is_empty.store(false, Ordering::Relaxed);
+                    queue.fetch_sizes().failed(count);
+                }
                 self.instance.stopping.wait(SHORT_SLEEP);
                 return 0;
             }
         };
-        found.sort_by_key(|(index, _)| u32::MAX - self.sources[*index].queue.store.options.weight);
+        if self.instance.settings.is_strict {
+            found.sort_by_key(|(index, _)| u32::MAX - self.sources[*index].queue.store.options.weight);
+        }
         found.into_iter().map(|(index, entries)| self.accept(index, entries)).sum()
     }
 
