@@ -26,8 +26,9 @@ const PAIRS: usize = 15;
 
 /// A program, the kind of its trial, and the number of tasks.
 type Trial<'a> = (&'a Path, &'a str, u32);
-/// A trial's result, the process's peak memory in kB, and the server's bytes per waiting task.
-type Figures = [f64; 3];
+/// A trial's result, the process's peak memory in kB, the server's bytes per waiting task, and the peak without the
+/// mapped code, whose resident part depends on the page cache.
+type Figures = [f64; 4];
 
 fn main() -> ExitCode {
     let commit = env::args().skip(1).find(|arg| arg != "--bench").unwrap_or("4f39bc6".to_owned());
@@ -38,11 +39,11 @@ fn main() -> ExitCode {
         });
         return ExitCode::SUCCESS;
     }
-    let old = PathBuf::from(output(Command::new("tests/release.sh").args([
-        &commit,
-        "benches/versions/trial.rs",
-        "release",
-    ])));
+    let mut build = Command::new("tests/release.sh");
+    // With the variables that cargo sets for this program, the nested build would compile some dependencies again.
+    let is_inherited = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    env::vars().filter(|(name, _)| is_inherited(name)).for_each(|(name, _)| _ = build.env_remove(name));
+    let old = PathBuf::from(output(build.args([&commit, "benches/versions/trial.rs", "release"])));
     let (new, server) = (env::current_exe().expect("its own path"), Server::start());
     report::setup(&server);
     report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
@@ -54,10 +55,11 @@ fn main() -> ExitCode {
     let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
         row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..),
-        row("peak memory meanwhile, kB", &drain, 1, ..=1.1),
+        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=1.1),
+        row("the same with the program's code, kB", &drain, 1, ..),
         row("pickup, µs", &pickup, 0, ..=1.1),
         row(&format!("retries/s without backoff, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
-        row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, ..),
+        row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, 0.2..),
         row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
         row("peak memory meanwhile, kB", &backlog, 1, ..=1.5),
         row("Redis memory per waiting task, bytes", &backlog, 2, ..=1.5),
@@ -126,7 +128,7 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     let per_task = (used() - empty) / f64::from(tasks);
     let printed = output(Command::new(program).args(["trial", kind, &server.url(), &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
-    [figures[0], figures[1], per_task]
+    [figures[0], figures[1], per_task, figures[2]]
 }
 
 fn output(command: &mut Command) -> String {

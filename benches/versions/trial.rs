@@ -1,4 +1,5 @@
-//! One measurement in a process of its own: `trial KIND URL TASKS`. It prints its result and its peak memory in kB.
+//! One measurement in a process of its own: `trial KIND URL TASKS`. It prints its result and its peak memory in kB,
+//! with and without the mapped code.
 //!
 //! It is also built against earlier commits, so it may use only what the last release offers.
 
@@ -31,7 +32,8 @@ pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
     };
     let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
     let kb = |name: &str| status.split(name).nth(1)?.split_whitespace().next()?.parse::<f64>().ok();
-    println!("{result} {}", kb("VmHWM:").expect("a peak"));
+    let (peak, files) = kb("VmHWM:").zip(kb("RssFile:")).expect("Linux has both");
+    println!("{result} {peak} {}", peak - files);
 }
 
 /// Tasks a second, from the start until all are acknowledged. Each first fails this often.
