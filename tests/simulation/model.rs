@@ -12,7 +12,7 @@ use crate::election::store::sealed::Open;
 use crate::election::store::strict::{DataSetId, StrictState, Strictness, after_follow_up};
 use crate::election::store::{
     Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, RedisStore, Session,
-    Term,
+    StoredTerm,
 };
 use crate::server::{Admin, Reply, Server};
 
@@ -162,7 +162,7 @@ impl<'a> Pair<'a> {
             .collect();
         let number = |field: usize| fields[field].as_ref().map(|text| text.parse().expect("a number"));
         let millis = |field| number(field).map(Duration::from_millis);
-        let term = fields[1].as_ref().map(|holder| Term {
+        let term = fields[1].as_ref().map(|holder| StoredTerm {
             token: number(0).unwrap_or(0),
             holder: holder.as_str().into(),
             attempt: number(2).expect("each holder has one"),

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::plan::{MS, Nanos};
 use crate::election::key::InstanceId;
 use crate::election::store::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply};
-use crate::election::store::{Answer, CallError, ErrorClass, GroupKeys, Lease, Outcome, ServerState, Term};
+use crate::election::store::{
+    Answer, CallError, ErrorClass, GroupKeys, Lease, Outcome, ServerState, StoredTerm,
+};
 
 /// The server's wall clock at the beginning of a world, some time in 2026.
 const BEGIN: Nanos = 1_790_000_000_000 * MS;
@@ -80,7 +82,7 @@ impl Server {
 
     pub(super) fn held(&self) -> Held {
         let lease = self.keys.lease.as_ref()?;
-        let is_led = |term: &&Term| term.holder == lease.holder && !is_parked(&lease.holder);
+        let is_led = |term: &&StoredTerm| term.holder == lease.holder && !is_parked(&lease.holder);
         let term = self.keys.term.as_ref().filter(is_led);
         Some((lease.holder.clone(), term.map(|term| term.token)))
     }

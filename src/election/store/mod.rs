@@ -16,7 +16,7 @@ mod tests;
 use std::time::Duration;
 
 #[cfg(test)]
-pub(crate) use memory::{GroupKeys, Lease, ServerState, Term};
+pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
 #[cfg(feature = "tls")]
 pub use redis::Tls;
