@@ -268,7 +268,6 @@ fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
     ];
     for (action, call, released) in calls {
         let mut bytes = command(&operation(action), &call).get_packed_command().len();
-        println!("{action:?}: {bytes} bytes");
         if action == ACQUIRES {
             bytes += include_str!("../scripts/eviction.lua").len();
         }
