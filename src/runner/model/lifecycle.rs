@@ -36,7 +36,9 @@
 //! | failing | due | waiting |
 //! | dead | requeued | waiting, or delayed if it died there |
 //! | dead | deleted, or past the retention limits | ended |
+//! | held | its queue is paused before it starts | idle |
 //! | delayed, waiting, failing | cancelled | ended |
+//! | any but held | purged | ended |
 
 use std::time::Duration;
 
