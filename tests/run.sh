@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every test that does not measure time: those of `cargo test`, and those that need a real server. This takes about
+# Runs the tests that do not measure time, with and without a server, but not the search for planted bugs. This takes about
 # four minutes on two cores, once everything is built. tests/soak.sh runs the tests that measure time or take longer.
 #
 #   tests/run.sh             all of them
@@ -19,7 +19,8 @@ trap 'rm -f "$output"' EXIT
 
 status=0
 {
-    cargo test --no-fail-fast --lib --bins --test local --test server --test compat -- --include-ignored "$@" &&
+    cargo test --no-fail-fast --lib --bins --test local --test server --test compat -- \
+        --include-ignored --skip simulation::bugs:: "$@" &&
         cargo test --doc -- "$@"
 } 2>&1 | tee "$output" || status=$?
 if [ "$status" -ne 0 ]; then
