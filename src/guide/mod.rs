@@ -4,8 +4,8 @@
 //! |---|---|
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
 //! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
-//! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers], [Several queues], [Middleware], [Other languages] |
-//! | Operations | [Redis], [Failover], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
+//! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers], [Several queues], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
+//! | Operations | [Redis], [Failover], [Dashboard], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
 //!
 #![doc = include_str!("links.md")]
@@ -100,6 +100,18 @@ pub mod inspecting {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("queues.md")]
 pub mod queues {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("dashboard.md")]
+pub mod dashboard {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("workflows.md")]
+pub mod workflows {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("rate_limits.md")]
+pub mod rate_limits {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("redis.md")]
