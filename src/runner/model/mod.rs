@@ -3,6 +3,7 @@
 //! Nothing here does I/O, reads a clock or starts a thread.
 
 mod counts;
+mod ending;
 mod entry;
 mod inspection;
 mod lifecycle;
@@ -24,6 +25,7 @@ pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use task::{AnyTask, FailedTask, Retry, Task};
 
 pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
+pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,

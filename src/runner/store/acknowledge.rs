@@ -100,7 +100,7 @@ impl QueueStore {
     }
 }
 
-fn confirmations(replies: Vec<Reply>) -> Confirmations {
+pub(super) fn confirmations(replies: Vec<Reply>) -> Confirmations {
     replies.into_iter().map(|reply| reply.map(drop))
 }
 

@@ -39,10 +39,11 @@ impl QueueStore {
         let mut from = String::new();
         loop {
             let arguments = [keys.group.as_str(), id, &channel, &kept_for, &from];
-            let eval = scripts::CANCEL.eval_with(
+            let mut eval = keys.eval_ending(
+                scripts::CANCEL,
                 &[&keys.stream, &retries, &cancelled, &keys.stream_index(), &keys.retries_index()],
-                &arguments,
             );
+            eval.arg(&arguments);
             let mut reply =
                 texts::<Vec<_>>(connection.send(&keys.stream, &eval).map_err(failed)?).into_iter();
             let (outcome, more) = (reply.next().unwrap_or_default(), reply.next().unwrap_or_default());

@@ -4,14 +4,15 @@ use redis::{Value, cmd};
 
 use super::acknowledge::release_command;
 use super::connection::BoundedConnection;
-use super::index::{index_entry, index_member};
+use super::finish::FinishRequest;
+use super::index::index_entry;
 use super::keys::unique_lock;
 use super::queue::QueueStore;
 use super::reply::{list, text, unsigned};
 use super::scripts::{self, fits_script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, UniqueLock};
+use crate::runner::model::{Ending, Entry, UniqueLock};
 
 /// A move to the dead letters, and how far it has got.
 pub(crate) struct PendingDeadLetter {
@@ -73,24 +74,15 @@ impl QueueStore {
                 .take_if(|lock| connection.send(&unique_lock(&lock.name), &release_command(lock)).is_ok());
             // A task that was cancelled has ended.
             let cancelled = keys.cancelled();
-            let forget = cmd("ZREM").arg(&cancelled).arg(entry.task_id()).take();
-            if connection.send(&cancelled, &forget).map_err(failed)? != Value::Int(1) {
+            let look_up = cmd("ZSCORE").arg(&cancelled).arg(entry.task_id()).take();
+            if connection.send(&cancelled, &look_up).map_err(failed)? == Value::Nil {
                 dead_letter.copied_to =
                     Some(self.copy_to_dead_letters(connection, entry, &dead_letter.error).map_err(failed)?);
             }
         }
-        let mut commands = vec![cmd("XACK").arg(&keys.stream).arg(&keys.group).arg(&*entry.id).take()];
-        if self.options.delete_on_ack {
-            commands.push(cmd("XDEL").arg(&keys.stream).arg(&*entry.id).take());
-        }
-        let required = commands.len();
-        commands
-            .push(cmd("ZREM").arg(keys.stream_index()).arg(index_member(entry.task_id(), &entry.id)).take());
-        connection
-            .send_all(&keys.stream, &commands)
-            .into_iter()
-            .take(required)
-            .collect::<Result<Vec<_>, _>>()
+        let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
+        self.finish(connection, vec![FinishRequest { entry, consumer, ending, lock: None }])
+            .map(drop)
             .map_err(failed)?;
         Ok(dead_letter.copied_to.take())
     }
@@ -166,10 +158,10 @@ impl QueueStore {
             .chain(&others)
             .chain(&lock_key)
             .map(String::as_str);
-        let mut eval = scripts::MOVE_DEAD_LETTER.eval(&all.collect::<Vec<_>>());
+        let mut eval = keys.eval_ending(scripts::MOVE_DEAD_LETTER, &all.collect::<Vec<_>>());
         let deletes = u8::from(self.options.delete_on_ack);
         eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error).arg(attempts);
-        eval.arg(lock.map(|lock| &lock.value));
+        eval.arg(lock.map_or("", |lock| &lock.value));
         let reply = connection.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {
             None => Moved::NotPending,

@@ -164,7 +164,7 @@ impl QueueKeys {
     }
 
     /// A key of this group in the stream's slot.
-    fn beside_stream(&self, name: &str) -> String {
+    pub(super) fn beside_stream(&self, name: &str) -> String {
         let suffix = format!("{name}:{}", self.group);
         if self.is_cluster { beside(&self.stream, suffix) } else { format!("{}:{suffix}", self.stream) }
     }

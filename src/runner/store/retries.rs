@@ -97,7 +97,8 @@ impl QueueStore {
             keys.retries_index(),
         ];
         let all: Vec<_> = all.into_iter().chain(locks).collect();
-        let mut eval = scripts::SCHEDULE_RETRIES.eval(&all.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut eval =
+            keys.eval_ending(scripts::SCHEDULE_RETRIES, &all.iter().map(String::as_str).collect::<Vec<_>>());
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         let channel = if is_soon { keys.retries_channel() } else { String::new() };
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(channel);

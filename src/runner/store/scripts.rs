@@ -2,6 +2,7 @@
 
 use redis::{Cmd, ToRedisArgs, cmd};
 
+use super::ended::ENDED;
 use crate::runner::model::Entry;
 
 /// The most values that a script passes to one command. Lua's stack has room for 8000.
@@ -34,7 +35,7 @@ pub(crate) const READ_SCHEDULES: Script = Script(&[
     "return {time[1] * 1000 + math.floor(time[2] / 1000), redis.call('HGETALL', KEYS[1])}",
 ]);
 pub(crate) const PAUSE_SCHEDULE: Script = script!("pause_schedule");
-pub(crate) const CANCEL: Script = script!("cancel");
+pub(crate) const CANCEL: Script = Script(&[ENDED, include_str!("scripts/cancel.lua")]);
 pub(crate) const BACKLOG: Script = script!("backlog");
 pub(crate) const UNLOCK: Script = script!("unlock");
 /// When the first delayed task is due, without the task itself, which may be large.
@@ -48,16 +49,11 @@ pub(crate) const READ_CLAIMED: Script = script!("read_claimed");
 pub(crate) const HEARTBEAT: Script = script!("heartbeat");
 pub(crate) const RETURN_ENTRIES: Script = script!("return_entries");
 pub(crate) const RETURN_UNRECEIVED: Script = script!("return_unreceived");
-pub(crate) const SCHEDULE_RETRIES: Script = Script(&[
-    include_str!("scripts/index.lua"),
-    include_str!("scripts/append_task.lua"),
-    include_str!("scripts/schedule_retries.lua"),
-]);
+pub(crate) const SCHEDULE_RETRIES: Script = Script(&[ENDED, include_str!("scripts/schedule_retries.lua")]);
 /// Only in a cluster. On one server `SCHEDULE_RETRIES` extends the locks.
 pub(crate) const EXTEND_LOCK: Script = script!("extend_lock");
 /// Only if both streams are on one server.
-pub(crate) const MOVE_DEAD_LETTER: Script =
-    Script(&[include_str!("scripts/index.lua"), include_str!("scripts/move_dead_letter.lua")]);
+pub(crate) const MOVE_DEAD_LETTER: Script = Script(&[ENDED, include_str!("scripts/move_dead_letter.lua")]);
 pub(crate) const DELETE_CONSUMER: Script = script!("delete_consumer");
 pub(crate) const REPORT_TIMINGS: Script = script!("report_timings");
 pub(crate) const RECORD_INSTANCE: Script = script!("record_instance");

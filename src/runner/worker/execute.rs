@@ -8,15 +8,15 @@ use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
 use super::queue::QueueState;
-use super::settlement::{Reassignment, ScheduledRetry, Settlement};
+use super::settlement::{FinishedTask, Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::caught;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
-    AnyTask, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextInstance, TaskMessage, TextError,
-    Transition, default_backoff, is_retry_of_other_group, millis, stored_error,
+    AnyTask, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextInstance, TaskMessage, TextError,
+    Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
@@ -75,17 +75,17 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     if held.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
-        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, ended(held, lock, Ending::Cancelled));
     }
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let result = run_task(instance, queue, handler, message.as_ref(), &held);
     let message = message.as_ref().ok();
     let Err((failure, error)) = result else {
-        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, ended(held, lock, Ending::Succeeded));
     };
     if held.cancelled_at().is_some() {
         log::debug!("{error}; it was cancelled, and is not tried again");
-        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock });
+        return instance.settle(queue, ended(held, lock, Ending::Cancelled));
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
@@ -100,6 +100,15 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
     settle_failure(instance, queue, held, handler, message, next, error);
+}
+
+/// The settlement of a task that has ended without a dead letter.
+fn ended(entry: HeldEntry, lock: Option<UniqueLock>, ending: Ending) -> Settlement {
+    let is_tracked = ending != Ending::Succeeded;
+    match is_tracked {
+        true => Settlement::Finish(Box::new(FinishedTask { entry, ending, lock })),
+        false => Settlement::Acknowledge { entry, lock },
+    }
 }
 
 /// Reports a task's error, and carries out its transition.
@@ -124,7 +133,7 @@ fn settle_failure(
     let settlement = match next {
         Transition::Acknowledge => {
             report(error);
-            Settlement::Acknowledge { entry: held, lock }
+            ended(held, lock, Ending::Dead)
         }
         Transition::Retry(delay, counts) if fits_script(entry) => {
             let backoff = || Some(backoff_delay(instance, &handler?.task, counts.attempts));

@@ -12,14 +12,14 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use super::retry_queue::{BATCH, RetryQueue};
 use super::returns::hand_back;
-use super::settlement::{Reassignment, ScheduledRetry, Settlement};
+use super::settlement::{FinishedTask, Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, is_retry_of_other_group};
 use crate::runner::shared::held::HeldEntry;
 use crate::runner::store::{
-    Acknowledged, BoundedConnection, PendingDeadLetter, RetryRequest, retries_per_call,
+    Acknowledged, BoundedConnection, FinishRequest, PendingDeadLetter, RetryRequest, retries_per_call,
 };
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
@@ -41,6 +41,7 @@ pub(crate) fn settle(
         queue,
         connection,
         acknowledgements: RetryQueue::default(),
+        finished: RetryQueue::default(),
         deletions: RetryQueue::default(),
         locks: RetryQueue::default(),
         retries: RetryQueue::default(),
@@ -51,6 +52,7 @@ pub(crate) fn settle(
     while settler.receive(settlements) {
         settler.count_unsettled();
         settler.acknowledge();
+        settler.finish();
         settler.count_unsettled();
         settler.delete();
         settler.release_locks();
@@ -72,6 +74,7 @@ struct Settler<'a> {
     queue: &'a QueueState,
     connection: &'a mut BoundedConnection,
     acknowledgements: RetryQueue<(HeldEntry, Option<UniqueLock>)>,
+    finished: RetryQueue<FinishedTask>,
     /// Acknowledged entries that could not be deleted.
     deletions: RetryQueue<Arc<str>>,
     /// Locks that could not be released.
@@ -89,6 +92,7 @@ impl Settler<'_> {
         let now = Instant::now();
         let pauses = [
             self.acknowledgements.pause(now),
+            self.finished.pause(now),
             self.deletions.pause(now),
             self.locks.pause(now),
             self.retries.pause(now),
@@ -120,6 +124,7 @@ impl Settler<'_> {
     /// full, the workers wait.
     fn has_room(&self) -> bool {
         self.acknowledgements.len() < BATCH
+            && self.finished.has_room()
             && self.retries.has_room()
             && self.dead_letters.has_room()
             && self.reassignments.has_room()
@@ -129,6 +134,11 @@ impl Settler<'_> {
     fn enqueue(&mut self, settlement: Settlement) {
         match settlement {
             Settlement::Acknowledge { entry, lock } => self.acknowledgements.push((entry, lock)),
+            Settlement::Finish(task) => {
+                if let Some(oldest) = self.finished.push_bounded(MAX_WAITING, *task) {
+                    oldest.entry.end_heartbeats();
+                }
+            }
             Settlement::Retry(retry) => {
                 if let Some(oldest) = self.retries.push_bounded(MAX_WAITING, *retry) {
                     oldest.entry.end_heartbeats();
@@ -150,6 +160,7 @@ impl Settler<'_> {
                 // Whoever waits may have little time.
                 let now = Instant::now();
                 self.acknowledgements.retry_now(now);
+                self.finished.retry_now(now);
                 self.deletions.retry_now(now);
                 self.retries.retry_now(now);
                 self.dead_letters.retry_now(now);
@@ -196,6 +207,40 @@ impl Settler<'_> {
         }
         let locks: Vec<_> = acknowledged.into_iter().filter_map(|(_, lock)| lock).collect();
         self.check_locks(locks, unlocked);
+    }
+
+    /// Ends tracked tasks, together with what follows from them.
+    fn finish(&mut self) {
+        if !self.finished.is_ready(Instant::now()) {
+            return;
+        }
+        let (store, tasks) = (&self.queue.store, self.finished.take(BATCH));
+        let requests = tasks.iter().map(|task| FinishRequest {
+            entry: task.entry.entry(),
+            consumer: &task.entry.batch.consumer,
+            ending: task.ending,
+            lock: task.lock.as_ref(),
+        });
+        match store.finish(self.connection, requests.collect()) {
+            Ok(unlocked) => {
+                self.finished.succeeded();
+                tasks.iter().for_each(|task| task.entry.end_heartbeats());
+                self.check_locks(tasks.into_iter().filter_map(|task| task.lock).collect(), unlocked);
+            }
+            Err(error) => {
+                self.finished.failed(Instant::now());
+                self.queue.can_acknowledge.store(false, Ordering::Relaxed);
+                let action = format!(
+                    "acknowledge {} of the stream {:?}",
+                    counted(tasks.len(), "task"),
+                    store.keys.stream
+                );
+                tasks.into_iter().for_each(|task| self.finished.push(task));
+                self.report(Error::call(action, error));
+                let dropped = self.finished.take_dropped();
+                self.report_dropped(dropped, "tasks that have ended stay pending and run again");
+            }
+        }
     }
 
     /// Deletes acknowledged entries that could not be deleted before.
@@ -389,6 +434,7 @@ impl Settler<'_> {
 
     fn count_unsettled(&self) {
         let count = self.acknowledgements.len()
+            + self.finished.len()
             + self.retries.len()
             + self.dead_letters.len()
             + self.reassignments.len();
@@ -399,6 +445,7 @@ impl Settler<'_> {
     /// stay in the stream.
     fn confirm_flushes(&mut self) {
         let is_settled = self.acknowledgements.is_empty()
+            && self.finished.is_empty()
             && self.retries.is_empty()
             && self.dead_letters.is_empty()
             && self.reassignments.is_empty();

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::runner::model::{Counts, NextInstance, UniqueLock};
+use crate::runner::model::{Counts, Ending, NextInstance, UniqueLock};
 use crate::runner::shared::held::HeldEntry;
 
 /// What the server has to know about an entry that has ended on this instance. The entry is held until then.
 pub(crate) enum Settlement {
     /// The task has ended: acknowledges the entry and releases the lock.
     Acknowledge { entry: HeldEntry, lock: Option<UniqueLock> },
+    /// The same for a tracked task, from whose end something follows.
+    Finish(Box<FinishedTask>),
     /// The task has failed and is tried again later. Boxed, so that it makes no other settlement larger.
     Retry(Box<ScheduledRetry>),
     /// The task was given up: moves the entry to the dead letters and releases the lock.
@@ -19,6 +21,13 @@ pub(crate) enum Settlement {
     Reassign(Reassignment),
     /// Replies once all earlier settlements are done.
     Flush(Sender<()>),
+}
+
+/// A tracked task that has ended.
+pub(crate) struct FinishedTask {
+    pub(crate) entry: HeldEntry,
+    pub(crate) ending: Ending,
+    pub(crate) lock: Option<UniqueLock>,
 }
 
 /// A failed task that waits for its next attempt.

@@ -9,11 +9,12 @@ use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, TaskState, UniqueLock};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::without_cut_payload;
+use crate::runner::store::ended::ENDED;
 use crate::runner::store::index::STREAMS;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::scripts::Script;
 
-const PURGE: Script = Script(&[STREAMS, SETS, include_str!("../scripts/inspect/purge.lua")]);
+const PURGE: Script = Script(&[ENDED, STREAMS, SETS, include_str!("../scripts/inspect/purge.lua")]);
 const OTHER_GROUPS: Script = Script(&[include_str!("../scripts/other_groups.lua")]);
 
 /// For how many call limits a step keeps releasing locks despite failures.
@@ -92,7 +93,10 @@ impl InspectedQueue {
         let name = serde_json::Value::from(&*store.name).to_string();
         let mut cursor = Some(Vec::new());
         while let Some(from) = cursor {
-            let mut eval = PURGE.eval(&script_keys);
+            // The other keys can be in other slots, and nothing follows from deleting their tasks.
+            let ends_tasks = state != TaskState::Dead && key != keys.delayed;
+            let mut eval =
+                if ends_tasks { keys.eval_ending(PURGE, &script_keys) } else { PURGE.eval(&script_keys) };
             eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(keeps)).arg(&name);
             let (next, count, messages): (Value, u64, Vec<Value>) =
                 FromRedisValue::from_redis_value(connection.send(key, &eval)?).map_err(|_| malformed())?;

@@ -1,5 +1,5 @@
 -- Cancels a task that is in the queue, waits for a retry, or runs. Looks at a part of them, and is called again for the rest.
--- KEYS: stream, retries, cancelled tasks, the indexes of the first two.
+-- KEYS: stream, retries, cancelled tasks, the indexes of the first two, and those of ended.lua.
 -- ARGV: group, the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and where
 -- to go on (empty at the first call).
 -- Returns 'removed', and the beginning of its message, which has its lock; 'requested' if an instance has the task, and has to
@@ -25,6 +25,7 @@ local function request()
 end
 
 local function removed(fields)
+  finish_ended()
   redis.call('ZREM', cancelled, id)
   local beginning = ''
   for i = 1, #fields, 2 do
@@ -57,6 +58,7 @@ local function cancel(entry)
     return {'requested'}
   end
   if #redis.call('XRANGE', stream, '(' .. last_delivered(), entry[1], 'COUNT', 1) > 0 then
+    task_ended(id, 'cancelled', entry[2])
     redis.call('XDEL', stream, entry[1])
     redis.pcall('ZREM', KEYS[4], id .. ' ' .. entry[1])
     return removed(entry[2])
@@ -78,9 +80,10 @@ if place == 'retries' then
   local found = redis.call('ZSCAN', retries, from, 'MATCH', cmsgpack.pack(id) .. '*', 'COUNT', 1000)
   local task = found[2][1]
   if task then
+    local _, fields = cmsgpack.unpack(task)
+    task_ended(id, 'cancelled', fields)
     redis.call('ZREM', retries, task)
     redis.pcall('ZREM', KEYS[5], id)
-    local _, fields = cmsgpack.unpack(task)
     return removed(fields)
   end
   if found[1] ~= '0' then return {'more', 'retries ' .. found[1]} end

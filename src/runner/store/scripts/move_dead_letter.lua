@@ -1,5 +1,6 @@
 -- Moves an entry to the dead letters. The server copies it, so that a large entry does not have to be sent.
--- KEYS: stream, dead letters, cancelled tasks, the indexes of the first two, and the lock if the task is unique.
+-- KEYS: stream, dead letters, cancelled tasks, the indexes of the first two, the lock if the task is unique, and those of
+-- ended.lua.
 -- ARGV: group, id, whether to delete the entry from the stream (1 or 0), its number of deliveries and its consumer, which
 -- show that nobody else has it, error, what to add to the attempts in its field `retry`, and the value of the lock.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it
@@ -24,16 +25,19 @@ if fields[#fields - 1] == 'retry' then
   end
 end
 local function finish()
+  finish_ended()
   redis.call('XACK', stream, group, id)
   if ARGV[3] == '1' then redis.call('XDEL', stream, id) end
   if first_id ~= id then redis.pcall('ZREM', KEYS[4], first_id .. ' ' .. id) end
   -- In the same step, since a task that is requeued takes its lock again under the same value.
-  if KEYS[6] and redis.pcall('GET', KEYS[6]) == ARGV[8] then redis.pcall('DEL', KEYS[6]) end
+  if ARGV[8] ~= '' and redis.pcall('GET', KEYS[6]) == ARGV[8] then redis.pcall('DEL', KEYS[6]) end
 end
 if redis.call('ZREM', KEYS[3], first_id) == 1 then
+  task_ended(first_id, 'cancelled', fields)
   finish()
   return nil
 end
+task_ended(first_id, 'dead', fields, ARGV[6])
 -- Ours come last, and so replace fields of the same name.
 for _, value in ipairs({'id', first_id, 'attempts', string.format('%.0f', attempts), 'group', group, 'error', ARGV[6]}) do
   fields[#fields + 1] = value

@@ -1,6 +1,7 @@
 -- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due. One
 -- without a delay goes straight back to the stream.
--- KEYS: stream, retries, cancelled tasks, the indexes of the first two, then the lock of each unique task.
+-- KEYS: stream, retries, cancelled tasks, the indexes of the first two, the lock of each unique task, and those of
+-- ended.lua.
 -- ARGV: group, whether to delete the entries from the stream (1 or 0), the channel on which to notify the leader (empty
 -- if no task is due soon), then for each entry: its id; its consumer and its number of deliveries, which show that
 -- nobody else has it; after how many ms it is due; its member of the set; how many of the entry's values the server
@@ -40,6 +41,11 @@ local function append(member)
   return true
 end
 
+local function end_task(member)
+  local task_id, fields = cmsgpack.unpack(member)
+  task_ended(task_id, 'cancelled', fields)
+end
+
 local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 6
 local has_index, unindexed, indexed = redis.call('EXISTS', KEYS[4]) == 1, {}, {}
 for i = 4, #ARGV, 8 do
@@ -57,6 +63,7 @@ for i = 4, #ARGV, 8 do
     if ARGV[i + 5] ~= '0' then member = with_copy(member, id, tonumber(ARGV[i + 5])) end
     if has_cancelled and redis.call('ZREM', cancelled, task_id) == 1 then
       -- The instance has not heard of it in time.
+      end_task(member or ARGV[i + 4])
       if holder == value then redis.pcall('DEL', lock) end
     elseif member then
       if delay ~= '0' or not append(member) then
@@ -68,12 +75,14 @@ for i = 4, #ARGV, 8 do
       if lock and (not holder or holder == value) then redis.pcall('SET', lock, value, 'PX', ARGV[i + 7]) end
     else
       deleted[#deleted + 1] = id
+      end_task(ARGV[i + 4])
     end
   end
 end
 -- In this order, so that no task is lost if one of these fails.
 if #added > 0 then redis.call('ZADD', retries, unpack(added)) end
 if #ended > 0 then
+  finish_ended()
   redis.call('XACK', stream, group, unpack(ended))
   if deletes then redis.call('XDEL', stream, unpack(ended)) end
 end

@@ -1,9 +1,11 @@
 -- Deletes one step of the tasks in a state, with their index entries.
--- KEYS: the stream or sorted set, its index (except for delayed tasks), cancelled tasks (except also for dead letters).
+-- KEYS: the stream or sorted set, its index (except for delayed tasks), cancelled tasks (except also for dead letters),
+-- and those of ended.lua (except for dead letters and the shared delayed tasks).
 -- ARGV: state, group, cursor (empty at first), whether to keep what other groups or queues may need (1 or 0),
 -- the queue's name as JSON.
 -- Returns the next cursor (nil at the end), the number of deleted tasks, and the messages of those that may hold a lock.
 local key, index, cancelled, state, group, cursor = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[3]
+if state == 'delayed' then index, cancelled = nil, nil end
 local LIMIT = 1000
 local removed, indexed, task_ids, messages = {}, {}, {}, {}
 -- Redis rolls nothing back, so a missing permission has to fail before the first deletion.
@@ -11,6 +13,7 @@ if index then redis.call('ZREM', index, '') end
 
 local function note(task_id, fields)
   task_ids[#task_ids + 1] = task_id
+  if cancelled then task_ended(task_id, 'cancelled', fields) end
   local message = to_map(fields).payload
   if message and string.find(message, '"unique"%s*:%s*true') then table.insert(messages, string.sub(message, 1, 1048576)) end
 end
@@ -77,5 +80,6 @@ else
   drop_passed_mark(stream, index)
   cursor = at and to .. ' ' .. at
 end
+if cancelled then finish_ended() end
 remove('ZREM', cancelled, task_ids)
 return {cursor or false, #task_ids, messages}

@@ -1,0 +1,22 @@
+//! How a task has ended.
+
+/// The final outcome of a task, however many attempts it took.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Succeeded,
+    /// It became a dead letter, or the callback for failed tasks took it.
+    Dead,
+    /// It was cancelled or purged.
+    Cancelled,
+}
+
+impl Ending {
+    /// Its name in scripts.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Succeeded => "succeeded",
+            Self::Dead => "dead",
+            Self::Cancelled => "cancelled",
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Writing MessagePack, which scripts read much faster than JSON, and which takes only one argument.
+
+/// Values in a row. Writing to memory cannot fail, and all lengths are far below 4 GiB.
+#[derive(Default)]
+pub(super) struct Packer(pub(super) Vec<u8>);
+
+impl Packer {
+    /// Begins a list of this many values.
+    pub(super) fn list(&mut self, length: usize) -> &mut Self {
+        rmp::encode::write_array_len(&mut self.0, length as u32).ok();
+        self
+    }
+
+    /// Lua reads strings with any bytes, but no binary values.
+    pub(super) fn text(&mut self, text: impl AsRef<[u8]>) -> &mut Self {
+        rmp::encode::write_str_len(&mut self.0, text.as_ref().len() as u32).ok();
+        self.0.extend_from_slice(text.as_ref());
+        self
+    }
+
+    pub(super) fn number(&mut self, number: u32) -> &mut Self {
+        rmp::encode::write_uint(&mut self.0, number.into()).ok();
+        self
+    }
+}
