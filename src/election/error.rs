@@ -293,6 +293,14 @@ impl Error {
             .with_source(error)
     }
 
+    /// Reading something other than the leader failed. `action` is followed by the group.
+    pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
+        Self {
+            message: format!("could not {action} group {group:?}").into(),
+            ..Self::store(Operation::Look, group, error)
+        }
+    }
+
     pub(crate) fn listing(error: CallError) -> Self {
         Self::new(error.class().into(), "could not list the groups")
             .with_operation(Operation::Look)

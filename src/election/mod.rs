@@ -49,6 +49,8 @@ pub use metrics_page::join_metrics;
 pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
+#[cfg(feature = "runner")]
+pub(crate) use record::GroupKeyList;
 pub use record::{
     GroupStatus, History, RunLog, RunOutcome, RunRecord, TermEnd, TermRecord, group_status, groups, history,
 };

@@ -211,7 +211,7 @@ impl PeriodicRun {
                 ErrorKind::Transient,
                 "the store's answer does not fit the question for the last run",
             )),
-            Err(error) => Err(Error::store(Operation::Look, self.group.name(), error)),
+            Err(error) => Err(Error::reading("read the last run of", self.group.name(), error)),
         }
     }
 

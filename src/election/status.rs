@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::error::{Error, ErrorKind, Operation};
 use super::key::{Group, InstanceId};
-use super::store::{Action, Answer, CallError, LeaseOperation, LeaseStore};
+use super::store::{Action, Answer, CallError, LeaseOperation, LeaseStore, lend_session};
 use crate::clock::Instant;
 use crate::redis::Deadline;
 
@@ -130,7 +130,7 @@ pub struct Inspection {
 /// ```
 pub fn inspect(store: &impl LeaseStore, group: &str) -> Result<Inspection, Error> {
     let group = Group::new(group)?;
-    let mut session = store.open().map_err(Error::session)?;
+    let mut session = lend_session(store).map_err(Error::session)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
     inspection(&group, session.execute_one(look(&group), &deadline))
 }
@@ -160,7 +160,7 @@ pub fn inspect(store: &impl LeaseStore, group: &str) -> Result<Inspection, Error
 /// ```
 pub fn resign(store: &impl LeaseStore, group: &str) -> Result<Option<Leader>, Error> {
     let group = Group::new(group)?;
-    let mut session = store.open().map_err(Error::session)?;
+    let mut session = lend_session(store).map_err(Error::session)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
     let question = LeaseOperation { action: Action::Resign, ..look(&group) };
     let answer = session.execute_one(question, &deadline);

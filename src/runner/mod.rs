@@ -61,16 +61,17 @@ mod worker;
 
 pub use builder::Builder;
 pub use client::{
-    Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Next, TaskResult,
+    Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Monitor, Next, TaskResult,
     TestClient,
 };
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Error, ErrorKind};
 pub use model::{
-    AnyTask, Cancellation, DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailedTask, FailingTask,
-    InstanceInfo, Load, Measurement, Missed, QueueInfo, Requeued, Retention, Retry, Schedule, ScheduleInfo,
-    Stats, Task, TaskInfo, TaskPage, TaskQuery, TaskState, TaskTiming,
+    AnyTask, Cancellation, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, DelayedTaskInfo,
+    FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo, Load, Measurement, Missed,
+    QueueHistory, QueueInfo, Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskInfo,
+    TaskLookup, TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};

@@ -2,6 +2,8 @@
 
 mod health;
 mod metrics;
+mod page;
+mod server_metrics;
 mod stop;
 
 use std::fmt;

@@ -1,10 +1,12 @@
 //! Reads the records of one group or of all groups.
 
+use std::collections::BTreeMap;
+
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
-use crate::election::error::{Error, Operation};
+use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::store::record::RawRecord;
-use crate::election::store::{CallError, LeaseStore};
+use crate::election::store::{CallError, LeaseStore, lend_records};
 use crate::log;
 
 /// Reads a group's leader, last run, last success and next due time. It writes nothing, and each of its at most two
@@ -16,7 +18,8 @@ use crate::log;
 /// that does not [exist](GroupStatus::exists) is not an error.
 pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus, Error> {
     let group = Group::new(group)?;
-    Ok(read(store, &group, &status_fields())?.status(group.lease(), Some(group.name())))
+    Ok(read(store, &group, &status_fields(), "look up the leader of")?
+        .status(group.lease(), Some(group.name())))
 }
 
 /// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most two
@@ -29,7 +32,7 @@ pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus,
 /// The same as [`group_status`].
 pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
     let group = Group::new(group)?;
-    Ok(read(store, &group, &history_fields())?.history(group.lease(), group.name()))
+    Ok(read(store, &group, &history_fields(), "read the history of")?.history(group.lease(), group.name()))
 }
 
 /// Lists the groups in a store, sorted by name. Groups without a recorded name come last.
@@ -42,31 +45,48 @@ pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
 ///
 /// Why the store did not answer.
 pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-    let mut session = store.open_records().map_err(Error::session)?;
-    let has_shards = session.leases().map_err(Error::listing)?;
-    let leases: Vec<_> = has_shards.keys().cloned().collect();
-    let mut groups = Vec::new();
-    for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
-        let record = record.and_then(|mut record| {
-            if has_shards[lease]
-                && let Some(name) = session.sharded_name(lease)?
-            {
-                // An election of the same name is a separate group.
-                groups.push(record.status(lease, None));
-                record = RawRecord { holder: None, remaining: None, fields: Default::default(), ..record };
-                record.mark_sharded(name);
-            }
-            Ok(record)
-        });
-        match record {
-            Ok(record) => groups.push(record.status(lease, None)),
-            Err(error) if is_about_key(&error) => log::warn!("skipped the group with key {lease}: {error}"),
-            Err(error) => return Err(Error::listing(error)),
-        }
+    GroupKeyList::scan(store)?.read(store)
+}
+
+/// The lease key of each group in a store, and whether the group has shards.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupKeyList(BTreeMap<String, bool>);
+
+impl GroupKeyList {
+    pub(crate) fn scan(store: &impl LeaseStore) -> Result<Self, Error> {
+        lend_records(store).map_err(Error::session)?.leases().map(Self).map_err(Error::listing)
     }
-    groups.retain(|group| group.exists);
-    groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
-    Ok(groups)
+
+    /// Reads the groups that still exist.
+    pub(crate) fn read(&self, store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
+        let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0);
+        let leases: Vec<_> = has_shards.keys().cloned().collect();
+        let mut groups = Vec::new();
+        for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
+            let record = record.and_then(|mut record| {
+                if has_shards[lease]
+                    && let Some(name) = session.sharded_name(lease)?
+                {
+                    // An election of the same name is a separate group.
+                    groups.push(record.status(lease, None));
+                    record =
+                        RawRecord { holder: None, remaining: None, fields: Default::default(), ..record };
+                    record.mark_sharded(name);
+                }
+                Ok(record)
+            });
+            match record {
+                Ok(record) => groups.push(record.status(lease, None)),
+                Err(error) if is_about_key(&error) => {
+                    log::warn!("skipped the group with key {lease}: {error}")
+                }
+                Err(error) => return Err(Error::listing(error)),
+            }
+        }
+        groups.retain(|group| group.exists);
+        groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
+        Ok(groups)
+    }
 }
 
 fn is_about_key(error: &CallError) -> bool {
@@ -74,10 +94,10 @@ fn is_about_key(error: &CallError) -> bool {
     text.contains("WRONGTYPE") || text.contains("NOPERM") && text.contains(" key")
 }
 
-fn read(store: &impl LeaseStore, group: &Group, fields: &[String]) -> Result<RawRecord, Error> {
-    let mut session = store.open_records().map_err(Error::session)?;
+fn read(store: &impl LeaseStore, group: &Group, fields: &[String], action: &str) -> Result<RawRecord, Error> {
+    let mut session = lend_records(store).map_err(Error::session)?;
     let record = session.read_one(group.lease(), fields, false);
-    let mut record = record.map_err(|error| Error::store(Operation::Look, group.name(), error))?;
+    let mut record = record.map_err(|error| Error::reading(action, group.name(), error))?;
     // A user who may read only the lease and the term key still gets an answer.
     if !record.exists()
         && let Ok(Some(name)) = session.sharded_name(group.lease())

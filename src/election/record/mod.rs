@@ -8,6 +8,8 @@ mod run_log;
 mod snapshot;
 
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
+#[cfg(feature = "runner")]
+pub(crate) use groups::GroupKeyList;
 pub use groups::{group_status, groups, history};
 pub use run_log::RunLog;
 pub use snapshot::{GroupStatus, History};

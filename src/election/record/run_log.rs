@@ -53,7 +53,7 @@ impl RunLog {
     pub fn status(&self) -> Result<GroupStatus, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
         let record = self.session().read_one(lease, &status_fields(), true);
-        Ok(record.map_err(|error| Error::store(Operation::Look, name, error))?.status(lease, Some(name)))
+        Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.status(lease, Some(name)))
     }
 
     /// Announces a schedule's next due time. With `last_due`, also marks all times up to that one as done.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::member::Member;
 use crate::clock::Instant;
-use crate::election::error::{Error, ErrorKind, Operation};
+use crate::election::error::{Error, ErrorKind};
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
-use crate::election::store::{Deadline, LeaseStore};
+use crate::election::store::{Deadline, LeaseStore, lend_membership, lend_session};
 
 /// How many leases one pipeline reads.
 const BATCH: usize = 500;
@@ -72,9 +72,9 @@ pub struct ShardInspection {
 /// ```
 pub fn inspect_shards(store: &impl LeaseStore, group: &str) -> Result<ShardsInspection, Error> {
     let group = Group::new(group)?;
-    let mut membership = store.open_membership().map_err(Error::session)?;
+    let mut membership = lend_membership(store).map_err(Error::session)?;
     let reply = membership.exchange(&group, &MembershipRequest::default(), Instant::now() + INSPECT_LIMIT);
-    let reply = reply.map_err(|error| Error::store(Operation::Look, group.name(), error))?;
+    let reply = reply.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
     drop(membership);
     let MembershipReply::Members(entries, texts) = reply else {
         return Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up"));
@@ -83,13 +83,14 @@ pub fn inspect_shards(store: &impl LeaseStore, group: &str) -> Result<ShardsInsp
     let names: BTreeSet<_> =
         members.iter().flat_map(|member| &member.shards).map(|shard| shard.name).collect();
 
-    let mut session = store.open().map_err(Error::session)?;
+    let mut session = lend_session(store).map_err(Error::session)?;
     let mut shards = Vec::with_capacity(names.len());
     for names in Vec::from_iter(names).chunks(BATCH) {
         let looks: Vec<_> = names.iter().map(|name| look(&group.shard(name))).collect();
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
         for ((name, look), result) in names.iter().zip(&looks).zip(session.execute(&looks, &deadline)) {
-            let Inspection { key, leader, remaining, .. } = inspection(&look.group, result)?;
+            let answer = result.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
+            let Inspection { key, leader, remaining, .. } = inspection(&look.group, Ok(answer))?;
             shards.push(ShardInspection { name: (*name).to_owned(), key, leader, remaining });
         }
     }

@@ -3,6 +3,7 @@
 //! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
 //! effect.
 
+mod kept;
 pub(crate) mod lua;
 pub(crate) mod membership;
 mod memory;
@@ -13,8 +14,10 @@ pub(crate) mod strict;
 #[cfg(test)]
 mod tests;
 
+use std::io;
 use std::time::Duration;
 
+use kept::{IdleSessions, LentSession};
 #[cfg(test)]
 pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
@@ -55,12 +58,41 @@ pub(crate) mod sealed {
             Err(io::ErrorKind::Unsupported.into())
         }
 
+        /// The sessions that stay open between one-off calls, if this store keeps any.
+        fn kept(&self) -> Option<&super::KeptSessions> {
+            None
+        }
+
         /// Whether the groups are spread over several servers. Then each group needs its own session, so that a server
         /// that hangs delays only its own groups.
         fn spreads_groups(&self) -> bool {
             false
         }
     }
+}
+
+/// A store's idle sessions.
+#[derive(Debug, Default)]
+pub struct KeptSessions {
+    leases: IdleSessions<dyn Session>,
+    records: IdleSessions<dyn record::RecordSession>,
+    membership: IdleSessions<dyn membership::MembershipSession>,
+}
+
+pub(crate) fn lend_session(store: &impl LeaseStore) -> io::Result<LentSession<'_, dyn Session>> {
+    LentSession::new(store.kept().map(|kept| &kept.leases), || store.open())
+}
+
+pub(crate) fn lend_records(
+    store: &impl LeaseStore,
+) -> io::Result<LentSession<'_, dyn record::RecordSession>> {
+    LentSession::new(store.kept().map(|kept| &kept.records), || store.open_records())
+}
+
+pub(crate) fn lend_membership(
+    store: &impl LeaseStore,
+) -> io::Result<LentSession<'_, dyn membership::MembershipSession>> {
+    LentSession::new(store.kept().map(|kept| &kept.membership), || store.open_membership())
 }
 
 /// Executes operations for one thread. It may keep its connection from one batch to the next.

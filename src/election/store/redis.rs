@@ -9,6 +9,7 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use check::Finding;
@@ -22,7 +23,9 @@ use super::strict::{
     DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
     Strictness, after_follow_up,
 };
-use super::{Answer, HeldLease, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed};
+use super::{
+    Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed,
+};
 use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::{Group, InstanceId};
@@ -105,6 +108,7 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 #[derive(Clone, Debug)]
 pub struct RedisStore {
     endpoint: Endpoint,
+    kept: Option<Arc<KeptSessions>>,
 }
 
 impl RedisStore {
@@ -182,7 +186,13 @@ impl RedisStore {
     }
 
     pub(super) fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint }
+        Self { endpoint, kept: None }
+    }
+
+    /// The same store, but one-off calls leave their connections open for the next.
+    #[cfg(feature = "runner")]
+    pub(crate) fn keeping_sessions(self) -> Self {
+        Self { kept: Some(Arc::default()), ..self }
     }
 
     /// Looks up host names with this function, which gets the host and the port.
@@ -282,6 +292,10 @@ impl sealed::Open for RedisStore {
 
     fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {
         Ok(Box::new(membership::RedisMembership(self.endpoint.connection(&MEMBERSHIP_USAGE)?)))
+    }
+
+    fn kept(&self) -> Option<&KeptSessions> {
+        self.kept.as_deref()
     }
 
     fn spreads_groups(&self) -> bool {

@@ -1,10 +1,12 @@
 //! Managing failed tasks: those that wait for a retry, and the dead letters.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::handle::Client;
+use crate::clock::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, FailingTask, Requeued};
+use crate::runner::model::{DeadLetter, DeadLetterFilter, DeadLetterSummary, FailingTask, Requeued};
 
 impl Client {
     /// Lists at most `limit` failed tasks that wait for their next attempt, the one that is due first at the beginning. If some
@@ -24,6 +26,15 @@ impl Client {
     /// Those of [`stats`](Self::stats), except that some may be tried already. Call it again for the rest.
     pub fn retry_now(&self, task: Option<&str>) -> Result<u64, Error> {
         self.with_store(|store, connection| store.retry_now(connection, task))
+    }
+
+    /// Ends the backoff of the failing task with this id. Returns false if no such task is waiting for a retry.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that the task may have been made due.
+    pub fn retry_task(&self, id: &str) -> Result<bool, Error> {
+        self.with_store(|store, connection| store.retry_task(connection, id))
     }
 
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
@@ -48,6 +59,25 @@ impl Client {
     /// Those of [`stats`](Self::stats).
     pub fn count_dead_letters(&self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
         self.with_store(|store, connection| store.count_dead_letters(connection, filter))
+    }
+
+    /// Brings a [summary of the dead letters](crate::guide::dead_letters#group-by-cause) up to date.
+    ///
+    /// The first call reads every letter, in short steps. Later calls read the new ones, and after a deletion also those
+    /// up to the last deleted one. After `limit` it leaves the summary [incomplete](DeadLetterSummary::is_complete),
+    /// and the next call resumes. A summary of another queue is reset first.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats). The summary keeps its progress.
+    pub fn summarize_dead_letters(
+        &self,
+        summary: &mut DeadLetterSummary,
+        limit: Duration,
+    ) -> Result<(), Error> {
+        self.with_store(|store, connection| {
+            store.summarize_dead_letters(connection, summary, Instant::now() + limit)
+        })
     }
 
     /// Puts the dead letters that the filter selects back into the queue, the oldest at the beginning. Those that are added

@@ -4,7 +4,7 @@ use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{DelayedTaskInfo, Stats};
+use crate::runner::model::{DelayedTaskInfo, HistorySpan, QueueHistory, Stats};
 
 impl Client {
     /// Reads the state of the group and its queue. It takes at most the [call limit](super::ClientBuilder::call_limit), and 2
@@ -30,5 +30,15 @@ impl Client {
     /// Those of [`stats`](Self::stats).
     pub fn delayed(&self, limit: u32) -> Result<Vec<DelayedTaskInfo>, Error> {
         self.with_store(|store, connection| store.delayed(connection, limit))
+    }
+
+    /// Reads the queue's [throughput, failures and depth](crate::guide::queue_monitoring#history) over the last hour or
+    /// day, in one round trip.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn history(&self, span: HistorySpan) -> Result<QueueHistory, Error> {
+        self.with_store(|store, connection| store.history(connection, span))
     }
 }

@@ -1,10 +1,13 @@
 //! The inspector: reading and managing all queues of a group.
 
+use std::time::Duration;
+
 use super::handle::Client;
+use crate::clock::Instant;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{InstanceInfo, QueueInfo, TaskInfo, TaskPage, TaskQuery, TaskState};
+use crate::runner::model::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
 use crate::runner::store::{BoundedConnection, InspectedQueue};
 
@@ -90,7 +93,21 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn task(&self, queue: &str, id: &str) -> Result<Option<TaskInfo>, Error> {
-        self.with_queue(queue, |queue, connection| queue.find(connection, id))
+        match self.task_within(queue, id, Duration::MAX)? {
+            TaskLookup::Found(task) => Ok(Some(*task)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Like [`task`](Self::task), but stops scanning after `limit`. The next lookup resumes a scan of the queue or the
+    /// dead letters.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn task_within(&self, queue: &str, id: &str, limit: Duration) -> Result<TaskLookup, Error> {
+        let deadline = Instant::now() + limit;
+        self.with_queue(queue, |queue, connection| queue.find(connection, id, deadline))
     }
 
     /// Reads one page of tasks. It examines at most 10,000, so continue until [`TaskPage::next`] is `None`.

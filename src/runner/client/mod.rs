@@ -10,6 +10,7 @@ mod inspect;
 mod inspector;
 mod middleware;
 mod migration;
+mod monitor;
 mod payload;
 mod prepare;
 mod schedules;
@@ -22,6 +23,7 @@ pub use dispatch::{DelayedTask, Dispatch, Dispatched};
 pub use handle::{Client, ClientBuilder};
 pub use inspector::Inspector;
 pub use middleware::{Next, TaskResult};
+pub use monitor::Monitor;
 pub use testing::TestClient;
 
 pub(crate) use context::TaskScope;

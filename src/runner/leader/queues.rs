@@ -23,10 +23,12 @@ use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{BoundedConnection, ChoreError, DelayedSet, QueueStore, Topic};
 
-/// How often consumers that are gone are deleted, and unused queues forgotten.
+/// How often the retention is applied, and unused queues forgotten.
 const CLEAN_UP_EVERY: Duration = Duration::from_secs(60);
-/// How long a consumer without pending entries has to be idle before it is deleted.
+/// How long a consumer without pending entries has to be idle before it is deleted, and how often that is checked.
 const CONSUMER_IDLE: Duration = Duration::from_secs(10 * 60);
+/// How long after the start of a term, and of each minute, the depth is sampled.
+const SAMPLE_DELAY: Duration = Duration::from_secs(1);
 /// How often the registry is read, in case a notification was lost.
 const READ_REGISTRY_EVERY: Duration = Duration::from_secs(5);
 /// How long an empty queue stays in the registry after its last use.
@@ -44,6 +46,8 @@ pub(super) struct QueueChores<'a> {
     delayed: DelayedScheduler,
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
+    /// As set by the runners that serve the queue.
+    delete_on_ack: bool,
     is_forgotten: bool,
 }
 
@@ -67,6 +71,7 @@ impl<'a> QueueChores<'a> {
             delayed: DelayedScheduler::of(DelayedSet::Own),
             periodic: PeriodicScheduler::default(),
             sweeper: Sweeper::default(),
+            delete_on_ack: term.store().options.delete_on_ack,
             is_forgotten: false,
         }
     }
@@ -89,9 +94,14 @@ impl<'a> QueueChores<'a> {
             .woken_by(Topic::SchedulesChanged),
             chore(now + CLEAN_UP_EVERY, |state| {
                 state.as_mut().term.fenced.delete_idle_consumers(state.as_mut().connection, CONSUMER_IDLE)?;
-                Ok(Instant::now() + CLEAN_UP_EVERY)
+                Ok(Instant::now() + CONSUMER_IDLE)
             }),
             chore(now, |state| state.as_mut().prune()),
+            chore(now + SAMPLE_DELAY, |state| {
+                let Self { term, connection, delete_on_ack, .. } = state.as_mut();
+                let until_next_minute = term.fenced.sample_depth(connection, *delete_on_ack)?;
+                Ok(Instant::now() + until_next_minute + SAMPLE_DELAY)
+            }),
             chore(now, |state| {
                 let Self { term, connection, sweeper, .. } = state.as_mut();
                 sweeper.run(&term.fenced, connection)
@@ -104,8 +114,9 @@ impl<'a> QueueChores<'a> {
         let (store, settings) = (self.term.store(), &self.term.chores.settings);
         if !settings.queues().any(|queue| queue.weight > 0 && queue.name_in(&store.keys.group) == *store.name)
         {
-            let registered = store.read_registry(self.connection)?.retention(&store.name);
-            self.pruner.set_retention(registered.unwrap_or(Retention::unlimited()));
+            let registry = store.read_registry(self.connection)?;
+            self.delete_on_ack = registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
+            self.pruner.set_retention(registry.retention(&store.name).unwrap_or(Retention::unlimited()));
         }
         Ok(self.pruner.run(self.term, self.connection)?.min(Instant::now() + CLEAN_UP_EVERY))
     }

@@ -95,6 +95,18 @@ pub struct TaskInfo {
     pub dead_letter_id: Option<String>,
 }
 
+/// The result of [`Inspector::task_within`](crate::runner::Inspector::task_within).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TaskLookup {
+    /// The task is stored.
+    Found(Box<TaskInfo>),
+    /// The task has ended or never existed.
+    NotFound,
+    /// The time ran out during a scan. Most stored tasks are found without one, so this one has probably ended.
+    Unfinished,
+}
+
 /// Selects a page of tasks for [`Inspector::list`](crate::runner::Inspector::list).
 #[derive(Clone, Debug)]
 #[must_use]

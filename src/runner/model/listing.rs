@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
+use super::summary::CauseKey;
+
 /// A delayed task in the list that [`Client::delayed`](crate::runner::Client::delayed) returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -81,6 +83,8 @@ pub struct DeadLetterFilter {
     pub(crate) ids: Option<Vec<String>>,
     pub(crate) task: Option<String>,
     pub(crate) task_ids: HashSet<String>,
+    pub(crate) cause: Option<CauseKey>,
+    pub(crate) up_to: Option<String>,
     pub(crate) newer_than: Option<Duration>,
     pub(crate) older_than: Option<Duration>,
 }
@@ -88,7 +92,15 @@ pub struct DeadLetterFilter {
 impl DeadLetterFilter {
     /// All dead letters of the queue.
     pub fn all() -> Self {
-        Self { ids: None, task: None, task_ids: HashSet::new(), newer_than: None, older_than: None }
+        Self {
+            ids: None,
+            task: None,
+            task_ids: HashSet::new(),
+            cause: None,
+            up_to: None,
+            newer_than: None,
+            older_than: None,
+        }
     }
 
     /// The dead letters with these [ids](DeadLetter::id).
@@ -107,6 +119,18 @@ impl DeadLetterFilter {
     /// Only those of the task that got this id when it was dispatched. Call it again to select several tasks.
     pub fn task_id(mut self, id: impl Into<String>) -> Self {
         self.task_ids.insert(id.into());
+        self
+    }
+
+    /// Only those with the task and the pattern of a [`DeadLetterCause`](super::DeadLetterCause).
+    pub fn cause(mut self, task: impl Into<String>, pattern: impl Into<String>) -> Self {
+        self.cause = Some((task.into(), pattern.into()));
+        self
+    }
+
+    /// Only those up to and including this [id](DeadLetter::id). Use it to spare letters that arrive after a count.
+    pub fn up_to(mut self, id: impl Into<String>) -> Self {
+        self.up_to = Some(id.into());
         self
     }
 

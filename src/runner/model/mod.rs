@@ -5,6 +5,8 @@
 mod counts;
 mod ending;
 mod entry;
+mod error_pattern;
+mod history;
 mod inspection;
 mod lifecycle;
 mod listing;
@@ -12,21 +14,25 @@ mod message;
 mod retention;
 mod schedule;
 mod stats;
+mod summary;
 mod task;
 mod time;
 mod turns;
 
-pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskPage, TaskQuery, TaskState};
+pub use history::{HistoryPoint, HistorySpan, QueueHistory};
+pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
 pub use retention::Retention;
 pub use schedule::{Missed, Schedule, ScheduleInfo};
 pub use stats::{Load, Measurement, Stats, TaskTiming};
+pub use summary::{DeadLetterCause, DeadLetterSummary};
 pub use task::{AnyTask, FailedTask, Retry, Task};
 
 pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
+pub(crate) use error_pattern::error_pattern;
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
 };
@@ -35,6 +41,7 @@ pub(crate) use message::{
 };
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
+pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use task::{FailedTaskCallback, NextAttempt, TasksByName, TextError, by_name, default_backoff};
 pub(crate) use time::{due_time, millis};
 pub(crate) use turns::Turns;

@@ -13,6 +13,8 @@ pub struct Stats {
     pub queue: String,
     /// Whether the queue is paused.
     pub is_paused: bool,
+    /// When the pause began, by the server's clock.
+    pub paused_since: Option<SystemTime>,
     /// Whether the consumer group exists. Its first instance creates it. Without it, nothing was fetched for this group
     /// yet, all entries of the stream count as not done, and the dead letters are from other groups.
     pub has_group: bool,
@@ -46,12 +48,17 @@ pub struct Stats {
     #[doc(hidden)]
     #[deprecated = "use `dead_letters`"]
     pub dead: u64,
+    /// When the newest dead letter was added, by the server's clock. Also `None` if it could not be read.
+    pub last_dead_letter: Option<SystemTime>,
     /// How many instances the group has. One that has not reported for 15 s does not count.
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
     /// How many of those workers serve this queue. Go instances do not report theirs.
     pub queue_workers: u32,
+    /// How long all of this queue's workers have been busy without starting a task, as of their last reports. `None` if
+    /// it is less than a second.
+    pub stalled: Option<Duration>,
     /// The group's leader, if there is one.
     pub leader: Option<Leader>,
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
@@ -72,6 +79,13 @@ impl Stats {
     #[must_use]
     pub fn is_served(&self) -> bool {
         !self.is_paused && self.queue_workers > 0
+    }
+
+    /// Whether the workers appear to hang: they have been [`stalled`](Self::stalled) for at least 10 s, and for ten times
+    /// the [`average`](Self::average) run.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.stalled >= Some(self.average.saturating_mul(10).max(Duration::from_secs(10)))
     }
 }
 

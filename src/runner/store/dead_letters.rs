@@ -20,8 +20,8 @@ use super::scripts::{self, Script, fits_script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{
-    DeadLetter, DeadLetterFilter, DelayedMessage, Entry, FIELD, RETRY_FIELD, Requeued, Retried, TaskMessage,
-    UniqueLock, millis,
+    CauseKey, DeadLetter, DeadLetterFilter, DelayedMessage, Entry, FIELD, RETRY_FIELD, Requeued, Retried,
+    TaskMessage, UniqueLock, error_pattern, millis,
 };
 
 /// Only if all keys are on one server.
@@ -72,6 +72,14 @@ impl QueueStore {
                 .for_each(|entry| *counts.entry(task_name(entry).unwrap_or_default()).or_insert(0) += 1);
         }
         Ok(counts)
+    }
+
+    /// When the newest dead letter was added, in Unix ms.
+    pub(super) fn last_dead_letter(&self, connection: &mut BoundedConnection) -> Option<u64> {
+        let key = &self.keys.dead_letters;
+        let (_, newest) =
+            parse_newest(connection.send(key, &scripts::NEWEST_DEAD_LETTER.eval(&[key])).ok()?)?;
+        Some(parse_id(&newest?)?.0)
     }
 
     /// Deletes dead letters. Returns how many.
@@ -265,6 +273,7 @@ struct DeadLetterParts<'a> {
     ranges: VecDeque<(String, String)>,
     /// When the selected ones became dead letters, in Unix ms.
     died: RangeInclusive<u64>,
+    up_to: Option<(u64, u64)>,
 }
 
 impl<'a> DeadLetterParts<'a> {
@@ -276,6 +285,9 @@ impl<'a> DeadLetterParts<'a> {
         newest_first: bool,
     ) -> Result<Self, Error> {
         let key = &keys.dead_letters;
+        let invalid =
+            |id| Error::options(format!("{id:?} is not a dead letter's id, such as 1797543585618-0"));
+        let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid(id))).transpose()?;
         let reply = connection.send(key, &scripts::NEWEST_DEAD_LETTER.eval(&[key]));
         let reply = reply.map_err(|error| reading(keys, error))?;
         let (now, newest) = parse_newest(reply).ok_or_else(|| reading(keys, malformed()))?;
@@ -291,7 +303,7 @@ impl<'a> DeadLetterParts<'a> {
         if newest_first {
             ranges.iter_mut().for_each(|(first, last)| std::mem::swap(first, last));
         }
-        Ok(Self { keys, filter, command, ranges, died })
+        Ok(Self { keys, filter, command, ranges, died, up_to })
     }
 
     /// The next part, which can be empty. `None` at the end.
@@ -311,12 +323,14 @@ impl<'a> DeadLetterParts<'a> {
             died_at(entry).is_none_or(|at| self.died.contains(&at))
                 && (self.filter.task.is_none() || task_name(entry) == self.filter.task)
                 && (self.filter.task_ids.is_empty() || self.filter.task_ids.contains(&task_id(entry)))
+                && (self.up_to.is_none() || parse_id(&entry.id) <= self.up_to)
+                && self.filter.cause.as_ref().is_none_or(|wanted| cause(entry) == *wanted)
         };
         Ok(Some(entries.into_iter().filter(is_selected).collect()))
     }
 }
 
-fn reading(keys: &QueueKeys, error: CallError) -> Error {
+pub(super) fn reading(keys: &QueueKeys, error: CallError) -> Error {
     Error::call(format!("read the dead letters in {:?}", keys.dead_letters), error)
 }
 
@@ -326,8 +340,18 @@ fn parse_newest(reply: Value) -> Option<(u64, Option<String>)> {
     Some((unsigned(values.first()?)?, values.get(1).and_then(text).map(str::to_owned)))
 }
 
+fn parse_id(id: &str) -> Option<(u64, u64)> {
+    let (ms, number) = id.split_once('-')?;
+    Some((ms.parse().ok()?, number.parse().ok()?))
+}
+
+pub(super) fn cause(entry: &Entry) -> CauseKey {
+    let error = String::from_utf8_lossy(added(entry, "error").unwrap_or_default());
+    (task_name(entry).unwrap_or_default(), error_pattern(&error))
+}
+
 /// When a task became a dead letter, in Unix ms.
-fn died_at(entry: &Entry) -> Option<u64> {
+pub(super) fn died_at(entry: &Entry) -> Option<u64> {
     let legacy_id =
         entry.fields[own_fields(entry).len()..].iter().find(|(field, _)| field == MIGRATED.as_bytes());
     let id = legacy_id.and_then(|(_, id)| std::str::from_utf8(id).ok()).unwrap_or(&entry.id);

@@ -114,6 +114,11 @@ impl QueueKeys {
         }
     }
 
+    /// The hash of the queue's recent throughput and depth. It is in the stream's slot.
+    pub(super) fn history(&self) -> String {
+        self.beside_stream("history")
+    }
+
     /// The hash of the group's queues.
     pub(super) fn registry(&self) -> String {
         format!("taskrunner:{}:queues", self.group)

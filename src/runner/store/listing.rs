@@ -9,9 +9,12 @@ use super::connection::BoundedConnection;
 use super::dead_letters::{MAX_BYTES, task_name};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, lossy, malformed, text, unsigned};
-use super::scripts;
+use super::scripts::{self, Script};
 use crate::runner::error::Error;
 use crate::runner::model::{DelayedMessage, DelayedTaskInfo, Entry, FailingTask, TaskMessage, due_time};
+
+const RETRY_TASK: Script =
+    Script(&[include_str!("scripts/inspect/sets.lua"), include_str!("scripts/retry_task.lua")]);
 
 /// How many entries one call asks for at most. Fewer come if they are large.
 const MAX_ENTRIES: usize = 1000;
@@ -94,6 +97,22 @@ impl QueueStore {
         let mut seen = HashSet::new();
         found.retain(|task| task.id.is_empty() || seen.insert((task.id.clone(), task.due)));
         Ok(found)
+    }
+
+    /// Makes one failed task due. Returns whether it exists.
+    pub(crate) fn retry_task(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
+        let (keys, key, mut cursor) = (&self.keys, self.keys.retries(), Vec::new());
+        let failed = |error| Error::call(format!("retry task {id:?} in queue {:?}", self.name), error);
+        loop {
+            let mut eval = RETRY_TASK.eval(&[&key, &keys.retries_index()]);
+            match connection
+                .send(&key, eval.arg(id).arg(keys.retries_channel()).arg(&cursor))
+                .map_err(failed)?
+            {
+                Value::Int(found) => return Ok(found == 1),
+                next => cursor = bytes(next).ok_or_else(|| failed(malformed()))?,
+            }
+        }
     }
 
     /// Makes failed tasks due: all, or those with this name. Returns how many.

@@ -34,6 +34,24 @@ pub(crate) struct QueueStore {
     pool: Arc<ConnectionPool>,
 }
 
+/// Connections that the queues of many groups share.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerConnections {
+    pub(crate) redis: RedisStore,
+    pool: Arc<ConnectionPool>,
+}
+
+impl ServerConnections {
+    pub(crate) fn new(redis: RedisStore) -> Self {
+        Self { pool: Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE)), redis }
+    }
+
+    pub(crate) fn queue(&self, group: &str, queue: &Queue) -> Result<QueueStore, Error> {
+        queue.check(group)?;
+        Ok(QueueStore { pool: Arc::clone(&self.pool), ..QueueStore::new(self.redis.clone(), group, queue)? })
+    }
+}
+
 impl QueueStore {
     /// Fails if a cluster could not keep the queue's keys in one slot. Does not connect.
     pub(crate) fn new(redis: RedisStore, group: &str, queue: &Queue) -> Result<Self, Error> {

@@ -68,8 +68,18 @@ impl QueueStore {
             Err(error) if error.kind() == ErrorKind::Permanent => false,
             result => result?,
         };
-        parse(self, replies, leader, is_paused, self.count_delayed(connection, registry)?)
-            .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
+        let mut stats = parse(self, replies, leader, is_paused, self.count_delayed(connection, registry)?)
+            .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))?;
+        // These need further permissions, and the counts are useful without them.
+        let time = |ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms));
+        if stats.is_paused {
+            let since = connection.send(&keys.stream, cmd("GET").arg(keys.paused()));
+            stats.paused_since = since.ok().and_then(|since| time(unsigned(&since)?));
+        }
+        if stats.dead_letters > 0 {
+            stats.last_dead_letter = self.last_dead_letter(connection).and_then(time);
+        }
+        Ok(stats)
     }
 
     pub(crate) fn read_backlog(&self, connection: &mut BoundedConnection) -> Result<Backlog, Error> {
@@ -162,6 +172,7 @@ fn parse(
     Some(Stats {
         queue: store.name.to_string(),
         is_paused,
+        paused_since: None,
         has_group,
         length,
         length_is_estimate: is_estimate,
@@ -177,9 +188,11 @@ fn parse(
         dead_letters: unsigned(dead_letters.first()?)?,
         #[expect(deprecated)]
         dead: unsigned(dead_letters.first()?)?,
+        last_dead_letter: None,
         instances: instances.count,
         workers: instances.workers,
         queue_workers: instances.queue_workers,
+        stalled: Some(instances.stalled).filter(|time| !time.is_zero()),
         leader,
         average,
         predicted_wait: backlog.predicted_wait(average, instances),
@@ -233,11 +246,12 @@ impl Backlog {
 }
 
 fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
-    let (is_deleted, max_bytes) = (if delete_on_ack { "1" } else { "0" }, COUNTED_BYTES.to_string());
-    scripts::BACKLOG.eval_with(
-        &[&keys.stream],
-        &[keys.group.as_str(), is_deleted, &max_bytes, &keys.returned(), &keys.waiting_for("")],
-    )
+    scripts::BACKLOG.eval_with(&[&keys.stream], &backlog_arguments(keys, delete_on_ack))
+}
+
+pub(super) fn backlog_arguments(keys: &QueueKeys, delete_on_ack: bool) -> [String; 5] {
+    let is_deleted = u8::from(delete_on_ack).to_string();
+    [keys.group.clone(), is_deleted, COUNTED_BYTES.to_string(), keys.returned(), keys.waiting_for("")]
 }
 
 fn parse_backlog(reply: Value) -> Option<Backlog> {

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
+use prometheus_client::encoding::DescriptorEncoder;
 
 use super::TaskRunner;
+use super::page::{PageWriter, render};
 use crate::clock::Instant;
-use crate::runner::model::{Stats, TaskState};
+use crate::runner::model::Stats;
 use crate::runner::store::QueueStore;
 use crate::runner::worker::instance::Instance;
-use crate::runner::worker::metrics::AtomicHistogram;
 
 /// How many queues that only other processes name get series. Any producer can add a queue.
 const MAX_OTHER_QUEUES: usize = 100;
@@ -28,19 +26,10 @@ impl TaskRunner {
     /// the log and [`on_error`](crate::runner::Builder::on_error).
     #[must_use]
     pub fn metrics(&self) -> String {
-        let group = ("name".into(), self.instance.store.keys.group.clone().into());
-        let mut registry = Registry::with_labels([group].into_iter());
         let (queues, stats) = self.read_queues();
-        registry.register_collector(Box::new(Scrape {
-            instance: Arc::clone(&self.instance),
-            queues,
-            stats,
-            hung: self.hung_workers().count,
-        }));
-        let mut page = self.instance.elector.metrics();
-        // Writing to a string cannot fail.
-        prometheus_text::encode(&mut page, &registry).ok();
-        page
+        let scrape =
+            Scrape { instance: Arc::clone(&self.instance), queues, stats, hung: self.hung_workers().count };
+        self.instance.elector.metrics() + &render(&self.instance.store.keys.group, scrape)
     }
 
     /// The queues to report, and the stats of those that can be read.
@@ -79,51 +68,13 @@ struct Scrape {
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = PageWriter(encoder);
-        self.write_queues(&mut page)?;
+        page.queues(self.queues.iter().map(|queue| &*queue.name), &self.stats)?;
         self.write_workers(&mut page)?;
         self.write_tasks(&mut page)
     }
 }
 
 impl Scrape {
-    fn write_queues(&self, page: &mut PageWriter<'_>) -> fmt::Result {
-        let is_up = |name: &str| self.stats.iter().any(|stats| stats.queue == name);
-        let up = self.queues.iter().map(|queue| ([("queue", &*queue.name)], is_up(&queue.name).into()));
-        page.gauges("taskrunner_queue_up", "Whether the queue could be read from Redis: 1 or 0.", up)?;
-        let depths = self.stats.iter().flat_map(|stats| {
-            let states = [
-                (TaskState::Waiting, stats.waiting),
-                (TaskState::Running, stats.running),
-                (TaskState::Unhandled, stats.unhandled),
-                (TaskState::Delayed, stats.delayed),
-                (TaskState::Failing, stats.failing),
-                (TaskState::Dead, stats.dead_letters),
-            ];
-            states.map(|(state, count)| ([("queue", &*stats.queue), ("state", state.as_str())], count as f64))
-        });
-        page.gauges("taskrunner_queue_tasks", "Tasks by state.", depths)?;
-        let mut gauge = |name, help, value: fn(&Stats) -> f64| {
-            page.gauges(name, help, self.stats.iter().map(|stats| ([("queue", &*stats.queue)], value(stats))))
-        };
-        gauge("taskrunner_queue_paused", "Whether the queue is paused: 1 or 0.", |stats| {
-            stats.is_paused.into()
-        })?;
-        gauge("taskrunner_queue_workers", "The group's workers that serve the queue.", |stats| {
-            stats.queue_workers.into()
-        })?;
-        gauge(
-            "taskrunner_queue_oldest_task_seconds",
-            "Age of the oldest waiting, running or unhandled task.",
-            |stats| stats.oldest.unwrap_or_default().as_secs_f64(),
-        )?;
-        gauge("taskrunner_queue_longest_wait_seconds", "Age of the oldest waiting task.", |stats| {
-            stats.longest_wait.unwrap_or_default().as_secs_f64()
-        })?;
-        gauge("taskrunner_queue_predicted_wait_seconds", "How long a new task would wait.", |stats| {
-            if stats.is_served() { stats.predicted_wait.as_secs_f64() } else { f64::INFINITY }
-        })
-    }
-
     fn write_workers(&self, page: &mut PageWriter<'_>) -> fmt::Result {
         let Instance { pool, queues, counters, .. } = &*self.instance;
         let mut gauge = |name, help, value| page.gauges(name, help, [([], value)].into_iter());
@@ -164,49 +115,5 @@ impl Scrape {
 impl fmt::Debug for Scrape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Scrape").field("stats", &self.stats).finish_non_exhaustive()
-    }
-}
-
-type Labels<'a, const N: usize> = [(&'a str, &'a str); N];
-
-/// Writes one metric at a time, with all its series.
-struct PageWriter<'a>(DescriptorEncoder<'a>);
-
-impl PageWriter<'_> {
-    fn gauges<'a, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        mut series: impl Iterator<Item = (Labels<'a, N>, f64)>,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        series.try_for_each(|(labels, value)| metric.encode_family(&labels)?.encode_gauge(&value))
-    }
-
-    /// The encoder appends `_total` to the name.
-    fn counters<'a, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        mut series: impl Iterator<Item = (Labels<'a, N>, u64)>,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
-        series.try_for_each(|(labels, count)| {
-            metric.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)
-        })
-    }
-
-    fn histograms<'a>(
-        &mut self,
-        name: &str,
-        help: &str,
-        mut series: impl Iterator<Item = (Labels<'a, 2>, &'a AtomicHistogram)>,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        series.try_for_each(|(labels, histogram)| {
-            let (sum, buckets) = (histogram.sum().as_secs_f64(), histogram.buckets());
-            let count = buckets.iter().map(|(_, count)| count).sum();
-            metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
-        })
     }
 }

@@ -14,7 +14,7 @@ use crate::runner::store::BoundedConnection;
 use crate::runner::threads::{GracePeriod, run_in_parallel};
 use crate::runner::worker::instance::{Instance, QueueSchedules};
 use crate::runner::worker::queue::{QueueState, all_of};
-use crate::runner::worker::{keeper, returns};
+use crate::runner::worker::{history, keeper, returns};
 
 /// How long a thread with nothing left to do takes to end, on a busy machine.
 const THREAD_END: Duration = Duration::from_millis(500);
@@ -215,7 +215,7 @@ impl TaskRunner {
         };
         let withdraw = |(store, _): &QueueSchedules| store.withdraw_schedules(&mut connect(), &instance.id);
         // All of them are tried, even if the first one fails.
-        let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 4] = [
+        let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
             &leave_queues,
             &|| keeper::report_timings(instance, &mut connect()),
             &|| {
@@ -229,6 +229,12 @@ impl TaskRunner {
                 )
             },
             &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
+            &|| {
+                // A few runs missing from a chart do not make the stop a failure.
+                history::record_runs(instance, &mut connect())
+                    .unwrap_or_else(|error| instance.callbacks.report(error));
+                Ok(())
+            },
         ];
         Result::from_iter(instance.call_each(&steps, &|step| step()))
             .inspect(|()| self.warn_of_stranded_retries(&mut connect()))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crossbeam_channel::never;
 
 use super::execute::resize_pool;
+use super::history::{RECORD_RUNS_EVERY, record_runs};
 use super::instance::Instance;
 use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
@@ -53,6 +54,10 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         chore(now + REPORT_TIMINGS_EVERY, |keeper| {
             report_timings(keeper.instance, keeper.connection)?;
             Ok(Instant::now() + REPORT_TIMINGS_EVERY)
+        }),
+        chore(now + RECORD_RUNS_EVERY, |keeper| {
+            record_runs(keeper.instance, keeper.connection)?;
+            Ok(Instant::now() + RECORD_RUNS_EVERY)
         }),
         chore(now, |keeper| Ok(Instant::now() + warn_of_go_leader(keeper.instance))),
         chore(now, |keeper| Ok(keeper.leader_check.run(keeper.instance, keeper.connection)?)),

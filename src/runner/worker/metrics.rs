@@ -28,6 +28,9 @@ pub(crate) struct QueueCounters {
     /// Deliveries of unknown tasks, invalid messages and unreadable payloads.
     pub(crate) rejected: AtomicU64,
     pub(crate) dead_letters: AtomicU64,
+    /// How many runs have been sent to the queue's history.
+    pub(super) successes_in_history: AtomicU64,
+    pub(super) failures_in_history: AtomicU64,
 }
 
 /// One task's metrics, by the index of the queue. Most tasks only ever run from one, so each is created on first use.
@@ -70,6 +73,12 @@ impl TaskMetrics {
 
     pub(crate) fn succeeded(&self) -> u64 {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
+    }
+
+    /// The runs that failed, panicked or timed out.
+    pub(super) fn failed(&self) -> u64 {
+        let failures = [TaskOutcome::Failed, TaskOutcome::Panicked, TaskOutcome::TimedOut];
+        failures.into_iter().map(|outcome| self.outcomes[outcome as usize].load(Ordering::Relaxed)).sum()
     }
 
     /// The label and the count of each outcome.

@@ -16,6 +16,7 @@ pub(crate) mod fetch;
 pub(crate) mod handler;
 pub(crate) mod health;
 pub(crate) mod heartbeat;
+pub(crate) mod history;
 pub(crate) mod instance;
 pub(crate) mod keeper;
 mod leader_check;

@@ -199,7 +199,7 @@ fn a_stop_leaves_the_queues_of_healthy_nodes_while_another_node_hangs() {
 }
 
 #[track_caller]
-fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
+pub(super) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
     let dir = tempfile::tempdir().expect("a directory");
     files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).expect("it is written"));
     let input = fs::File::open(dir.path().join("stdin")).map_or_else(|_| Stdio::null(), Stdio::from);

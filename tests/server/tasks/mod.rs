@@ -19,6 +19,7 @@ mod metrics;
 mod middleware;
 mod migration;
 mod model;
+mod monitor;
 mod periodic;
 mod queue_commands;
 mod queue_options;

@@ -89,6 +89,7 @@ fn assert_nothing_is_left(server: &Server) {
         ":declarations:",
         ":reclaim:",
         ":queues",
+        ":history:",
     ];
     for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
         match server.command(&["TYPE", key]).text() {

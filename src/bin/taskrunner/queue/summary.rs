@@ -109,6 +109,9 @@ fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Ve
     if let Some(wait) = too_long(stats.longest_wait) {
         let text = format!("is stuck or overloaded: a task has been waiting for {wait}");
         add("stuck", &text, "see what the workers are running with `queue workers`");
+    } else if let Some(time) = stats.stalled.filter(|_| stats.is_stalled()).map(short) {
+        let text = format!("may be stuck: every worker has been on the same task for at least {time}");
+        add("stalled", &text, "see what the workers are running with `queue workers`");
     }
     if let Some(late) = too_long(stats.next_due.and_then(|due| due.elapsed().ok())) {
         let text = format!("is stuck: a delayed task was due {late} ago");

@@ -7,7 +7,7 @@ use redis::{Cmd, cmd, from_redis_value};
 
 use super::{CHECK, RedisListener, RedisSession, RedisStore, USAGE};
 use crate::clock::Instant;
-use crate::election::error::{Error, Operation};
+use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, look};
 use crate::election::store::{Answer, Listener, Session};
@@ -74,7 +74,7 @@ impl RedisStore {
             self.endpoint.connection_and_subscription(&USAGE).map_err(Error::session)?;
         let (mut session, mut listener) = (RedisSession::new(connection), RedisListener::new(subscription));
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
-        let failed = |error| Error::store(Operation::Look, group.name(), error);
+        let failed = |error| Error::reading("check the server of", group.name(), error);
 
         let (lacking, can_publish, info): (Vec<String>, bool, String) =
             match session.try_rights(&group, &deadline) {
@@ -121,16 +121,39 @@ impl RedisStore {
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        // The last leader's settings, also if nobody leads now.
-        let settings = session.call(&group, cmd("HMGET").arg(group.term()).arg("replicas"), &deadline);
-        let replicas: Vec<Option<String>> =
-            settings.ok().and_then(|it| from_redis_value(it).ok()).unwrap_or_default();
-        findings.extend(judge(&info, replicas.iter().any(Option::is_some)));
+        findings.extend(judge(&info, session.is_strict(&group, &deadline)));
         Ok(findings)
+    }
+
+    /// The part of [`check`](Self::check) that is about the server's settings: eviction, persistence and replicas. It
+    /// writes nothing, and blocks for at most 2 s.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`check`](Self::check).
+    pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
+        let group = Group::new(group)?;
+        let mut session = RedisSession::new(self.endpoint.connection(&USAGE).map_err(Error::session)?);
+        let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+        // In a script, so that a cluster redirects it to the group's node.
+        let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";
+        let info: String = session
+            .call(&group, cmd("EVAL").arg(script).arg(1).arg(group.lease()), &deadline)
+            .and_then(|info| from_redis_value(info).map_err(|_| session.connection.unexpected_reply()))
+            .map_err(|error| Error::reading("check the server of", group.name(), error))?;
+        Ok(judge(&info, session.is_strict(&group, &deadline)))
     }
 }
 
 impl RedisSession {
+    /// Whether the last leader used strict mode, even if nobody leads now.
+    fn is_strict(&mut self, group: &Group, deadline: &Deadline) -> bool {
+        let settings = self.call(group, cmd("HMGET").arg(group.term()).arg("replicas"), deadline);
+        let replicas: Vec<Option<String>> =
+            settings.ok().and_then(|it| from_redis_value(it).ok()).unwrap_or_default();
+        replicas.iter().any(Option::is_some)
+    }
+
     /// Calls the script that tries the rights, on the server that has the group.
     fn try_rights(&mut self, group: &Group, deadline: &Deadline) -> Reply {
         // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.

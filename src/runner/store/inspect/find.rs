@@ -1,8 +1,9 @@
 //! Looking a task up by its id.
 
 use super::queue::{InspectedQueue, SETS};
+use crate::clock::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{TaskInfo, TaskState};
+use crate::runner::model::{TaskLookup, TaskState};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::index::{INDEX, STREAMS};
 use crate::runner::store::scripts::Script;
@@ -10,13 +11,15 @@ use crate::runner::store::scripts::Script;
 const FIND: Script = Script(&[INDEX, STREAMS, SETS, include_str!("../scripts/inspect/find.lua")]);
 
 impl InspectedQueue {
+    /// Checks every place at least once, and stops scanning at `deadline`.
     pub(crate) fn find(
         &self,
         connection: &mut BoundedConnection,
         id: &str,
-    ) -> Result<Option<TaskInfo>, Error> {
+        deadline: Instant,
+    ) -> Result<TaskLookup, Error> {
         if id.is_empty() {
-            return Ok(None);
+            return Ok(TaskLookup::NotFound);
         }
         let (keys, score) = (&self.store.keys, delayed_score(id));
         let mut step = |(place, place_keys): &(&str, Vec<String>), cursor: &[u8]| {
@@ -38,18 +41,21 @@ impl InspectedQueue {
                 let Some(from) = cursor else { continue };
                 let mut read = step(place, from)?;
                 if let Some(task) = read.tasks.pop() {
-                    return Ok(Some(task));
+                    return Ok(TaskLookup::Found(task.into()));
                 }
                 *cursor = read.cursor;
+            }
+            if Instant::now() >= deadline && cursors.iter().any(Option::is_some) {
+                return Ok(TaskLookup::Unfinished);
             }
         }
         // The task may have been requeued, or have moved during a scan.
         for place in places.iter().filter(|(place, _)| *place != "delayed") {
             if let Some(task) = step(place, &[])?.tasks.pop() {
-                return Ok(Some(task));
+                return Ok(TaskLookup::Found(task.into()));
             }
         }
-        Ok(None)
+        Ok(TaskLookup::NotFound)
     }
 }
 

@@ -1,0 +1,110 @@
+//! Reading all the groups on a server over shared connections.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::handle::Client;
+use crate::clock::Instant;
+use crate::election::{self, GroupKeyList, GroupKind, GroupStatus, RedisStore};
+use crate::runner::error::Error;
+use crate::runner::model::Stats;
+use crate::runner::settings::{Queue, Settings};
+use crate::runner::store::ServerConnections;
+
+/// A scan that took longer than this is not repeated at once.
+const QUICK_SCAN: Duration = Duration::from_millis(50);
+/// The pause after such a scan, as a multiple of its duration.
+const SCAN_PAUSE_FACTOR: u32 = 100;
+const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(5 * 60);
+/// For all the queues of one group.
+const QUEUES_LIMIT: Duration = Duration::from_secs(4);
+
+/// Reads every group on a server: elections, jobs, shards and queues. `taskrunner dashboard` is built on it.
+///
+/// It has no background threads, and its few connections are shared by all groups and all clones.
+///
+/// # Examples
+///
+/// ```no_run
+/// use taskrunner::election::RedisStore;
+/// use taskrunner::runner::Monitor;
+///
+/// let monitor = Monitor::new(RedisStore::open("redis://127.0.0.1/")?);
+/// for group in monitor.groups()? {
+///     for (queue, stats) in monitor.queues(&group)? {
+///         println!("{:?} {queue}: {} waiting", group.name, stats?.waiting);
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Monitor {
+    server: ServerConnections,
+    /// The result of the last slow scan, and when to scan again.
+    scanned: Arc<Mutex<Option<(GroupKeyList, Instant)>>>,
+}
+
+impl Monitor {
+    /// A monitor for this server or cluster. It connects on first use.
+    #[must_use]
+    pub fn new(store: RedisStore) -> Self {
+        Self { server: ServerConnections::new(store.keeping_sessions()), scanned: Arc::default() }
+    }
+
+    /// The store to pass to [`election::history`], [`election::inspect_shards`] and the like, so that they reuse the
+    /// monitor's connections.
+    #[must_use]
+    pub fn store(&self) -> &RedisStore {
+        &self.server.redis
+    }
+
+    /// Like [`election::groups`], for frequent calls. Every status is current, but in a database that takes more than
+    /// 50 ms to scan, a new group can take up to five minutes to appear.
+    ///
+    /// # Errors
+    ///
+    /// Why the server did not answer.
+    pub fn groups(&self) -> Result<Vec<GroupStatus>, election::Error> {
+        let (scanned, began) =
+            (|| self.scanned.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let recent = scanned().clone().filter(|(_, until)| began < *until);
+        if let Some((keys, _)) = recent {
+            return keys.read(self.store());
+        }
+        let (keys, took) = (GroupKeyList::scan(self.store())?, began.elapsed());
+        let groups = keys.read(self.store());
+        let pause = (took * SCAN_PAUSE_FACTOR).min(LONGEST_SCAN_PAUSE);
+        *scanned() = (took > QUICK_SCAN).then(|| (keys, Instant::now() + pause));
+        groups
+    }
+
+    /// A client for a group's default queue, with default options. Creating it does no I/O.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](crate::runner::ErrorKind::Permanent) for an invalid name.
+    pub fn client(&self, group: &str) -> Result<Client, Error> {
+        let store = Arc::new(self.server.queue(group, &Queue::default())?);
+        Ok(Client::new(store, &Settings::default(), Arc::default(), Arc::default()))
+    }
+
+    /// The statistics of each queue that a group has registered, by name, within 4 s in total. A queue that cannot be
+    /// read has its own error. Groups of other [kinds](GroupKind) have no queues.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::stats`], if the list of queues cannot be read.
+    pub fn queues(&self, group: &GroupStatus) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
+        let (Some(name), Some(GroupKind::Queue)) = (&group.name, group.kind) else {
+            return Ok(BTreeMap::new());
+        };
+        self.client(name)?.with_store(|store, connection| {
+            connection.set_deadline(Instant::now() + QUEUES_LIMIT);
+            let registry = store.read_registry(connection)?;
+            let read =
+                |queue| store.sibling(&queue)?.read_stats(connection, &registry, group.lease.leader.clone());
+            Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
+        })
+    }
+}

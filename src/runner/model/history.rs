@@ -1,0 +1,87 @@
+//! A queue's throughput, failures and depth over time.
+
+use std::time::{Duration, SystemTime};
+
+/// How many of the latest samples show a trend.
+const TREND_SAMPLES: usize = 6;
+/// A smaller increase in depth is noise.
+const MIN_GROWTH: u64 = 10;
+
+/// The period that [`Client::history`](crate::runner::Client::history) covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum HistorySpan {
+    /// The last hour, in steps of a minute.
+    Hour,
+    /// The last day, in steps of ten minutes.
+    Day,
+}
+
+/// A queue's recent throughput, failures and depth.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueHistory {
+    /// The time that each point covers.
+    pub step: Duration,
+    /// One point for each step of the span, oldest first. The last step is still in progress.
+    pub points: Vec<HistoryPoint>,
+}
+
+/// One step of a [`QueueHistory`]. `None` means that nothing was recorded, which is not the same as zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryPoint {
+    /// When the step began, by the server's clock.
+    pub start: SystemTime,
+    /// The runs that succeeded.
+    pub succeeded: Option<u64>,
+    /// The runs that failed, panicked or timed out, whether or not they were retried.
+    pub failed: Option<u64>,
+    /// The most waiting tasks that the leader saw. It counts them once a minute.
+    pub depth: Option<u64>,
+}
+
+impl QueueHistory {
+    /// The point since which the depth has risen at every step, if it has done so for at least the last five steps and
+    /// by at least ten tasks. A single burst does not count as growth.
+    #[must_use]
+    pub fn growing_since(&self) -> Option<&HistoryPoint> {
+        // The current step may have no sample yet.
+        let (current, earlier) = self.points.split_last()?;
+        let points = if current.depth.is_some() { &self.points } else { earlier };
+        let rising = points.chunk_by(|a, b| a.depth.is_some() && a.depth < b.depth).next_back()?;
+        let (first, last) = (rising.first()?, rising.last()?);
+        (rising.len() >= TREND_SAMPLES && last.depth? - first.depth? >= MIN_GROWTH).then_some(first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_steady_recent_rise_is_growth() {
+        let cases = [
+            ("- 90 5 10 20 30 40 50", Some(5)),
+            ("- 5 10 20 30 40 50 -", Some(5)),
+            ("5 10 20 30 40 50 - -", None),
+            ("5 10 - 20 30 40 50 60", None),
+            ("5 10 20 30 40 50 45", None),
+            ("0 0 0 0 900 900", None),
+            ("1 2 3 4 5 6", None),
+            ("-", None),
+        ];
+        for (depths, expected) in cases {
+            let start = SystemTime::UNIX_EPOCH;
+            let point = |depth: &str| HistoryPoint {
+                start,
+                succeeded: None,
+                failed: None,
+                depth: depth.parse().ok(),
+            };
+            let history =
+                QueueHistory { step: Duration::ZERO, points: depths.split(' ').map(point).collect() };
+            assert_eq!(history.growing_since().and_then(|point| point.depth), expected, "{depths}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! A queue's history: each instance adds its runs, and the leader samples the depth.
+//!
+//! It is a hash with two rings, in the fields `hour:0` to `hour:59` and `day:0` to `day:143`. A value is `START
+//! SUCCEEDED FAILED [DEPTH]`, where `START` is in Unix seconds and tells a current step from one of an earlier lap.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use redis::{Value, cmd};
+
+use super::connection::BoundedConnection;
+use super::fence::{ChoreError, FencedStore};
+use super::queue::QueueStore;
+use super::reply::{list, malformed, text, unsigned};
+use super::scripts::Script;
+use super::stats::backlog_arguments;
+use crate::runner::error::Error;
+use crate::runner::model::{HistoryPoint, HistorySpan, QueueHistory};
+
+const HISTORY: &str = include_str!("scripts/history.lua");
+const RECORD_RUNS: Script = Script(&[HISTORY, "add_to_history(KEYS[1], ARGV[1], ARGV[2])"]);
+const SAMPLE_DEPTH: Script = Script(&[
+    HISTORY,
+    "local function backlog(KEYS, ARGV)\n",
+    include_str!("scripts/backlog.lua"),
+    "end\n",
+    include_str!("scripts/leader/sample_depth.lua"),
+]);
+
+impl QueueStore {
+    pub(crate) fn record_runs(
+        &self,
+        connection: &mut BoundedConnection,
+        succeeded: u64,
+        failed: u64,
+    ) -> Result<(), Error> {
+        let key = self.keys.history();
+        let reply = connection.send(&key, &RECORD_RUNS.eval_with(&[&key], &[succeeded, failed]));
+        reply.map(drop).map_err(|error| Error::call(format!("add runs to the history in {key:?}"), error))
+    }
+
+    pub(crate) fn history(
+        &self,
+        connection: &mut BoundedConnection,
+        span: HistorySpan,
+    ) -> Result<QueueHistory, Error> {
+        let (ring, step, length) = match span {
+            HistorySpan::Hour => ("hour", 60, 60),
+            HistorySpan::Day => ("day", 600, 144),
+        };
+        let (key, fields) =
+            (self.keys.history(), Vec::from_iter((0..length).map(|at| format!("{ring}:{at}"))));
+        let replies = connection.send_all(&key, [cmd("TIME"), cmd("HMGET").arg(&key).arg(fields).take()]);
+        Result::from_iter(replies)
+            .and_then(|replies| parse(replies, step).ok_or_else(malformed))
+            .map_err(|error| Error::call(format!("read the history in {key:?}"), error))
+    }
+}
+
+impl FencedStore<'_> {
+    /// Records how many tasks are waiting. Returns the time until the server's next minute.
+    pub(crate) fn sample_depth(
+        &self,
+        connection: &mut BoundedConnection,
+        delete_on_ack: bool,
+    ) -> Result<Duration, ChoreError> {
+        let (keys, key) = (self.keys(), self.keys().history());
+        let mut eval = self.eval(SAMPLE_DEPTH, &[&keys.stream, &key]);
+        eval.arg(&backlog_arguments(keys, delete_on_ack));
+        let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
+        let seconds = unsigned(&self.send(connection, &keys.stream, &eval, action)?);
+        Ok(Duration::from_secs(seconds.ok_or_else(|| Error::call(action(), malformed()))?))
+    }
+}
+
+/// Reads the server's time and the values of a ring.
+fn parse(replies: Vec<Value>, step: u64) -> Option<QueueHistory> {
+    let [time, ring] = <[Value; 2]>::try_from(replies).ok()?;
+    let (current, ring) = (unsigned(list(time)?.first()?)? / step, list(ring)?);
+    let length = ring.len() as u64;
+    let point = |number: u64| {
+        let start = number * step;
+        let stored = text(&ring[(number % length) as usize])
+            .and_then(|value| value.strip_prefix(&format!("{start} ")));
+        let part = |index| stored?.split(' ').nth(index)?.parse().ok();
+        HistoryPoint {
+            start: UNIX_EPOCH + Duration::from_secs(start),
+            succeeded: part(0),
+            failed: part(1),
+            depth: part(2),
+        }
+    };
+    let points = ((current + 1).saturating_sub(length)..=current).map(point).collect();
+    Some(QueueHistory { step: Duration::from_secs(step), points })
+}
