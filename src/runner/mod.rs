@@ -69,7 +69,7 @@ pub use deprecated::*;
 pub use error::{Error, ErrorKind};
 pub use model::{
     AnyTask, Cancellation, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, DelayedTaskInfo,
-    FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo, Load, Measurement, Missed,
+    FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Missed,
     QueueHistory, QueueInfo, Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskInfo,
     TaskLookup, TaskPage, TaskQuery, TaskState, TaskTiming,
 };

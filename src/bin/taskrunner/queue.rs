@@ -9,6 +9,7 @@ mod dispatch;
 mod failing;
 mod json_lines;
 mod legacy;
+mod limits;
 mod list;
 mod pause;
 mod purge;

@@ -225,12 +225,13 @@ fn store_of(task: &AnyTask, stores: &[Arc<QueueStore>]) -> Result<Arc<QueueStore
     Ok(stores.iter().find(|other| other.name == store.name).cloned().unwrap_or_else(|| Arc::new(store)))
 }
 
-/// Gives each handler its metrics for the queues that are served.
+/// Gives each handler its own queue, and its metrics for the queues that are served.
 fn with_metrics(handlers: Vec<Handler>, stores: &[Arc<QueueStore>]) -> Result<TasksByName<Handler>, Error> {
     let named = handlers.into_iter().map(|mut handler| {
         let own = store_of(&handler.task, stores)?;
         let served = stores.iter().filter(|store| store.options.weight > 0);
         handler.metrics = TaskMetricsByQueue::new(served.map(|store| store.name == own.name));
+        handler.queue = Arc::clone(&own.name);
         Ok((Arc::clone(handler.task.name()), handler))
     });
     named.collect()

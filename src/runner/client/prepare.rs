@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, PreparedTask, UniqueLock, millis};
+use crate::runner::model::{AnyTask, LaneList, PreparedTask, UniqueLock, millis};
 use crate::runner::store::DelayedDraft;
 
 const MAX_HEADERS: usize = 32;
@@ -36,11 +36,16 @@ impl<'a> Preparer<'a> {
     }
 
     pub(super) fn prepare(&self, payload: &(impl Serialize + ?Sized)) -> Result<PreparedTask, Error> {
-        if self.task.is_unique() {
-            let payload = to_json(self.task.name(), payload)?;
-            return self.with_lock(self.task.lock(&payload)?.expect("the task is unique"), &payload);
+        let (task, name) = (self.task, self.task.name());
+        if !task.is_unique() && task.limits().is_empty() {
+            return Ok(self.with_message(write_between(name, &self.before_payload, payload, "}")?));
         }
-        Ok(self.with_message(write_between(self.task.name(), &self.before_payload, payload, "}")?))
+        let payload = to_json(name, payload)?;
+        let prepared = match task.lock(&payload)? {
+            Some(lock) => self.with_lock(lock, &payload)?,
+            None => self.with_message(check_size(name, format!("{}{payload}}}", self.before_payload))?),
+        };
+        Ok(PreparedTask { lanes: task.limits().lanes(name, &payload)?, ..prepared })
     }
 
     /// A task that needs a unique lock with this name, for this long.
@@ -58,7 +63,7 @@ impl<'a> Preparer<'a> {
 
     pub(super) fn with_message(&self, message: String) -> PreparedTask {
         let queue = Arc::clone(self.client.shared_queue_name());
-        PreparedTask { message, lock: None, queue, headers: self.headers.clone() }
+        PreparedTask { message, lock: None, queue, headers: self.headers.clone(), lanes: LaneList::default() }
     }
 
     /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock.

@@ -206,6 +206,12 @@ impl TestQueue {
         tasks[index].state = State::Waiting;
     }
 
+    /// Ends a run without using an attempt.
+    pub(super) fn postpone(&self, index: usize, task: &AnyTask, delay: Duration) {
+        self.tasks()[index].attempts -= 1;
+        self.end(index, task, Some(delay));
+    }
+
     fn tasks(&self) -> MutexGuard<'_, Vec<DispatchedTask>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -202,6 +202,9 @@ impl TestClient {
     /// Runs this task once for each payload that waits, in the order in which they are due, without waiting for that time.
     /// Returns how many there were. What is dispatched meanwhile waits for the next call.
     ///
+    /// So does a task that [postpones](crate::runner::Retry::postpone) itself, which is not counted, and any behind it under
+    /// a concurrency limit of 1. Rate limits are ignored.
+    ///
     /// # Errors
     ///
     /// [`Failed`](ErrorKind::Failed) for the first one that fails. The others still wait. So does the failed one, for its next
@@ -220,10 +223,14 @@ impl TestClient {
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
         let task = AnyTask::from(task.into());
-        let mut count = 0;
+        let (mut count, mut postponed) = (0, Vec::new());
         for (index, waiting) in self.queue.waiting(&task) {
             let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
             self.queue.make_due(index, &task)?;
+            let lane = task.limits().lanes(task.name(), &waiting.payload)?.ordered_lane();
+            if lane.as_ref().is_some_and(|lane| postponed.contains(lane)) {
+                continue;
+            }
             let context = Context::for_test(task.clone()).with_id(id).with_attempt(attempt).with_client(self);
             let context =
                 Context { headers: waiting.headers.clone().into(), ..context.with_queue(&waiting.queue) };
@@ -239,6 +246,11 @@ impl TestClient {
                 continue;
             };
             let backoff = match NextAttempt::of(&*error) {
+                NextAttempt::Postponed(delay) => {
+                    self.queue.postpone(index, &task, delay);
+                    postponed.extend(lane);
+                    continue;
+                }
                 _ if attempt > task.retries() => None,
                 NextAttempt::Never => None,
                 NextAttempt::After(delay) => Some(delay),

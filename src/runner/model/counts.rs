@@ -68,7 +68,7 @@ impl Counts {
     }
 
     /// The counts as if the current attempt had not begun.
-    pub(super) fn without_attempt(self) -> Self {
+    pub(crate) fn without_attempt(self) -> Self {
         Self { attempts: self.attempts.saturating_sub(1), ..self }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::SystemTime;
 
+use super::limit::LimitInfo;
 use super::stats::Stats;
 use crate::runner::error::Error;
 
@@ -21,18 +22,28 @@ pub enum TaskState {
     Unhandled,
     /// Dispatched with a delay, and not in the queue yet.
     Delayed,
-    /// Waiting for its next attempt after a failure.
+    /// Waiting for its next attempt after a failure, or because it has postponed itself.
     Failing,
     /// A dead letter.
     Dead,
+    /// Held back by a [rate or concurrency limit](crate::guide::rate_limits).
+    Limited,
 }
 
 impl TaskState {
     /// Every state.
-    pub const ALL: &[Self] =
-        &[Self::Waiting, Self::Running, Self::Unhandled, Self::Delayed, Self::Failing, Self::Dead];
+    pub const ALL: &[Self] = &[
+        Self::Waiting,
+        Self::Running,
+        Self::Limited,
+        Self::Unhandled,
+        Self::Delayed,
+        Self::Failing,
+        Self::Dead,
+    ];
     /// The states of tasks that have yet to run: all except `Running` and `Dead`.
-    pub const QUEUED: &[Self] = &[Self::Waiting, Self::Unhandled, Self::Delayed, Self::Failing];
+    pub const QUEUED: &[Self] =
+        &[Self::Waiting, Self::Limited, Self::Unhandled, Self::Delayed, Self::Failing];
 
     /// The name in lower case, which [`str::parse`] accepts.
     #[must_use]
@@ -44,6 +55,7 @@ impl TaskState {
             Self::Delayed => "delayed",
             Self::Failing => "failing",
             Self::Dead => "dead",
+            Self::Limited => "limited",
         }
     }
 }
@@ -93,6 +105,10 @@ pub struct TaskInfo {
     pub host: Option<String>,
     /// A dead letter's [own id](super::DeadLetter::id).
     pub dead_letter_id: Option<String>,
+    /// The limit that holds a limited task back.
+    pub limit: Option<LimitInfo>,
+    /// Its key under that limit, if the limit is per key. Beyond 100 characters, a hash stands for the rest.
+    pub limit_key: Option<String>,
 }
 
 /// The result of [`Inspector::task_within`](crate::runner::Inspector::task_within).

@@ -5,6 +5,7 @@
 //! | state | where the task is |
 //! |---|---|
 //! | delayed | in the sorted set of delayed tasks |
+//! | limited | outside the stream, held back by a rate or concurrency limit |
 //! | waiting | in the stream, not yet delivered |
 //! | held | pending, with heartbeats from the instance that has fetched it or runs it |
 //! | idle | pending, without heartbeats |
@@ -19,6 +20,9 @@
 //! |---|---|---|
 //! | | dispatched with a delay | delayed |
 //! | | dispatched, or its schedule is due | waiting |
+//! | | dispatched, and a limit has no permit left | limited |
+//! | limited | it has a permit of each of its limits | waiting |
+//! | held | about to start, but a limit has no permit left | limited |
 //! | delayed | due | waiting |
 //! | delayed | due, but another task holds its unique lock | ended |
 //! | delayed | due, but unreadable or repeatedly too large to move | dead |
@@ -37,7 +41,7 @@
 //! | dead | requeued | waiting, or delayed if it died there |
 //! | dead | deleted, or past the retention limits | ended |
 //! | held | its queue is paused before it starts | idle |
-//! | delayed, waiting, failing | cancelled | ended |
+//! | delayed, limited, waiting, failing | cancelled | ended |
 //! | any but held | purged | ended |
 
 use std::time::Duration;
@@ -45,7 +49,7 @@ use std::time::Duration;
 use super::counts::{Counts, GivenUp};
 use super::entry::Entry;
 use super::message::Retried;
-use super::task::NextAttempt;
+use super::retry::NextAttempt;
 use super::time::millis;
 use crate::runner::error::Error;
 
@@ -142,7 +146,7 @@ impl RetryLimits {
         call_callback: impl FnOnce() -> Option<bool>,
     ) -> Transition {
         use FailureKind::{Failed, Interrupted, UnknownTask, UnreadablePayload};
-        use NextAttempt::{After, ByBackoff};
+        use NextAttempt::{After, ByBackoff, Postponed};
         let failures = counts.attempts.saturating_sub(if stores_retry { counts.crashes } else { 0 });
         let has_retry = failures <= self.retries && counts.attempts < self.last_attempt();
         match failure {
@@ -152,7 +156,9 @@ impl RetryLimits {
                 Transition::Retry(Some(delay), Counts { unreadable_ms: 0, ..counts })
             }
             Interrupted(ByBackoff) => Transition::HandBack(NextInstance::AnyAtOnce),
-            Interrupted(After(delay)) => Transition::Retry(Some(delay), counts.without_attempt()),
+            Failed(Postponed(delay)) | Interrupted(After(delay) | Postponed(delay)) => {
+                Transition::Retry(Some(delay), counts.without_attempt())
+            }
             UnknownTask { name, has_waited: false } => {
                 Transition::HandBack(NextInstance::KnowsTask(name.to_owned()))
             }
@@ -190,7 +196,7 @@ pub(crate) fn is_retry_of_other_group(entry: &Entry, group: &str, delete_on_ack:
 #[cfg(test)]
 mod tests {
     use super::FailureKind::{Failed, Interrupted, Permanent, UnknownTask, UnreadablePayload};
-    use super::NextAttempt::{After, ByBackoff, Never};
+    use super::NextAttempt::{After, ByBackoff, Never, Postponed};
     use super::*;
     use crate::runner::error::ErrorKind;
 
@@ -228,6 +234,7 @@ mod tests {
             (Failed(After(LATER)), counts(2, 0), Transition::Retry(Some(LATER), counts(2, 0))),
             (Failed(ByBackoff), counts(3, 0), Transition::DeadLetter),
             (Failed(After(LATER)), counts(3, 0), Transition::DeadLetter),
+            (Failed(Postponed(LATER)), counts(3, 0), Transition::Retry(Some(LATER), counts(2, 0))),
             (Failed(Never), counts(1, 0), Transition::DeadLetter),
             (Failed(ByBackoff), counts(6, 4), Transition::Retry(None, counts(6, 4))),
             (Failed(ByBackoff), counts(7, 6), Transition::DeadLetter),

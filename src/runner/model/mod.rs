@@ -9,9 +9,11 @@ mod error_pattern;
 mod history;
 mod inspection;
 mod lifecycle;
+mod limit;
 mod listing;
 mod message;
 mod retention;
+mod retry;
 mod schedule;
 mod stats;
 mod summary;
@@ -22,12 +24,14 @@ mod turns;
 pub use history::{HistoryPoint, HistorySpan, QueueHistory};
 pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
+pub use limit::LimitInfo;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
 pub use retention::Retention;
+pub use retry::Retry;
 pub use schedule::{Missed, Schedule, ScheduleInfo};
 pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use summary::{DeadLetterCause, DeadLetterSummary};
-pub use task::{AnyTask, FailedTask, Retry, Task};
+pub use task::{AnyTask, FailedTask, Task};
 
 pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
@@ -36,12 +40,14 @@ pub(crate) use error_pattern::error_pattern;
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
 };
+pub(crate) use limit::LaneList;
 pub(crate) use message::{
     DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,
 };
+pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use summary::{CauseKey, LetterTally};
-pub(crate) use task::{FailedTaskCallback, NextAttempt, TasksByName, TextError, by_name, default_backoff};
+pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{due_time, millis};
 pub(crate) use turns::Turns;

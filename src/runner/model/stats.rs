@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use super::limit::LimitInfo;
 use crate::election::Leader;
 
 /// The state of a group and one of its queues, from [`Client::stats`](crate::runner::Client::stats).
@@ -37,6 +38,10 @@ pub struct Stats {
     pub unhandled: u64,
     /// How many failed tasks wait for their next attempt.
     pub failing: u64,
+    /// How many tasks are held back by a limit. They are not in the queue.
+    pub limited: u64,
+    /// The rate and concurrency limits that have tasks now, or had some recently, by task name.
+    pub limits: Vec<LimitInfo>,
     /// How long ago the oldest task that is not done was dispatched.
     pub oldest: Option<Duration>,
     /// How many tasks are delayed.

@@ -1,4 +1,4 @@
-//! A task's options, and the errors with which it fails.
+//! A task's options.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
@@ -10,8 +10,9 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::limit::Limits;
 use super::message::TaskMessage;
-use crate::causes::with_causes;
+use super::retry::LONGEST_BACKOFF;
 use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind};
 
@@ -20,8 +21,6 @@ const DEFAULT_RETRIES: u32 = 10;
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
 /// The longest time between two attempts by the default backoff.
 const LONGEST_DEFAULT_BACKOFF: Duration = Duration::from_secs(24 * 60 * 60);
-/// The longest time between two attempts, whatever a task asks for.
-const LONGEST_BACKOFF: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The longest time for which a task can be unique.
 const LONGEST_UNIQUE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(10);
@@ -73,6 +72,7 @@ pub struct AnyTask {
     timeout: Option<Duration>,
     reservation_timeout: Duration,
     unique: Option<Unique>,
+    limits: Limits,
 }
 
 type BackoffFunction = dyn Fn(u32) -> Duration + Send + Sync;
@@ -83,10 +83,11 @@ struct Unique {
     /// For how long at most.
     lasts: Duration,
     /// Makes the key of a payload. Without it all tasks of the name have the same key.
-    key: Option<Arc<UniqueKey>>,
+    key: Option<Arc<KeyFunction>>,
 }
 
-type UniqueKey = dyn Fn(&RawValue) -> Result<String, serde_json::Error> + Send + Sync;
+/// Makes a key of a payload.
+pub(super) type KeyFunction = dyn Fn(&RawValue) -> Result<String, serde_json::Error> + Send + Sync;
 
 impl<P> Task<P> {
     /// A task with this name and the defaults.
@@ -111,7 +112,8 @@ impl<P> Task<P> {
     /// How long a failed task waits until it is tried again. The closure gets the number of the failed attempt, from 1.
     /// At most a year.
     ///
-    /// The leader moves the task back to the queue when it is due. An error can decide otherwise, see [`Retry`].
+    /// The leader moves the task back to the queue when it is due. An error can decide otherwise, see
+    /// [`Retry`](super::Retry).
     ///
     /// Defaults to 5 s after the first attempt, and twice as long after each further one, up to a day, each up to a tenth
     /// shorter or longer by chance. So ten retries take about 85 minutes.
@@ -190,9 +192,12 @@ impl<P> Task<P> {
     where
         P: DeserializeOwned,
     {
-        let key = move |payload: &RawValue| serde_json::from_str(payload.get()).map(|payload| key(&payload));
-        self.inner.unique = Some(Unique { lasts, key: Some(Arc::new(key)) });
+        self.inner.unique = Some(Unique { lasts, key: Some(key_function(key)) });
         self
+    }
+
+    pub(super) fn limits_mut(&mut self) -> &mut Limits {
+        &mut self.inner.limits
     }
 }
 
@@ -216,6 +221,7 @@ impl AnyTask {
                 self.name,
             )));
         }
+        self.limits.check(&self.name)?;
         let Some(unique) = &self.unique else { return Ok(()) };
         if unique.lasts < Duration::from_secs(1) || unique.lasts > LONGEST_UNIQUE {
             return Err(Error::options(format!(
@@ -252,6 +258,10 @@ impl AnyTask {
         Ok(delay.min(LONGEST_BACKOFF))
     }
 
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
     pub(crate) fn is_unique(&self) -> bool {
         self.unique.is_some()
     }
@@ -265,14 +275,7 @@ impl AnyTask {
     pub(crate) fn lock(&self, payload: &RawValue) -> Result<Option<(String, Duration)>, Error> {
         let Some(unique) = &self.unique else { return Ok(None) };
         let Some(key) = &unique.key else { return Ok(Some((self.name.to_string(), unique.lasts))) };
-        let key = caught(|| key(payload)).map_err(|panic| {
-            let what = format!("the closure for the unique key of task {:?} panicked: {panic}", self.name);
-            Error::new(ErrorKind::Panicked, what)
-        })?;
-        let key = key.map_err(|error| {
-            let what = format!("could not read the payload of task {:?} for its unique key", self.name);
-            Error::with(ErrorKind::Payload, what, error)
-        })?;
+        let key = call_key_function(&**key, "unique", &self.name, payload)?;
         let key = if key.is_empty() { &*self.name } else { key.as_str() };
         Ok(Some((format!("{}:{key}", self.name), unique.lasts)))
     }
@@ -298,6 +301,29 @@ impl AnyTask {
     }
 }
 
+pub(super) fn key_function<P: DeserializeOwned>(
+    key: impl Fn(&P) -> String + Send + Sync + 'static,
+) -> Arc<KeyFunction> {
+    Arc::new(move |payload: &RawValue| serde_json::from_str(payload.get()).map(|payload| key(&payload)))
+}
+
+/// `purpose` names the key in errors.
+pub(super) fn call_key_function(
+    key: &KeyFunction,
+    purpose: &str,
+    task: &str,
+    payload: &RawValue,
+) -> Result<String, Error> {
+    let key = caught(|| key(payload)).map_err(|panic| {
+        let what = format!("the closure for the {purpose} key of task {task:?} panicked: {panic}");
+        Error::new(ErrorKind::Panicked, what)
+    })?;
+    key.map_err(|error| {
+        let what = format!("could not read the payload of task {task:?} for its {purpose} key");
+        Error::with(ErrorKind::Payload, what, error)
+    })
+}
+
 /// The default time to wait after a failed attempt. `dice` is a random number from 0 to 1.
 pub(crate) fn default_backoff(attempt: u32, dice: f64) -> Duration {
     let delay = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
@@ -314,6 +340,7 @@ impl From<String> for AnyTask {
             timeout: None,
             reservation_timeout: Duration::ZERO,
             unique: None,
+            limits: Limits::default(),
         }
     }
 }
@@ -465,120 +492,6 @@ impl<'a> FailedTask<'a> {
 pub(crate) type FailedTaskCallback =
     dyn Fn(&FailedTask<'_>) -> Result<(), Box<dyn StdError + Send + Sync>> + Send + Sync;
 
-/// An error with which a task decides when it is tried again.
-///
-/// It shows the text of the error that it is made from. It also counts if it is the cause of another error.
-///
-/// # Examples
-///
-/// ```
-/// use std::error::Error;
-/// use std::time::Duration;
-/// use taskrunner::runner::{Context, Retry};
-///
-/// fn charge(_: &Context, order: String) -> Result<(), Box<dyn Error + Send + Sync>> {
-///     // No other attempt will find a number here.
-///     let order: u64 = order.parse().map_err(Retry::never)?;
-///     if order == 17 {
-///         return Err(Retry::after(Duration::from_secs(30), "the bank is closed").into());
-///     }
-///     // After any other error, the task's backoff decides.
-///     std::fs::read_to_string("/run/secrets/bank")?;
-///     Ok(())
-/// }
-/// ```
-#[derive(Debug)]
-pub struct Retry(Decision);
-
-/// What a [`Retry`] says. It is the cause of the `Retry`, since libraries that wrap an error can hide its type, but not that
-/// of its cause. It has the same text, which [`with_causes`] shows once.
-#[derive(Debug)]
-struct Decision {
-    next: NextAttempt,
-    error: Box<dyn StdError + Send + Sync>,
-}
-
-impl Retry {
-    /// The task is tried again after this time, at most a year, if it has retries left.
-    #[must_use]
-    pub fn after(delay: Duration, error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self(Decision { next: NextAttempt::After(delay.min(LONGEST_BACKOFF)), error: error.into() })
-    }
-
-    /// The task is given up at once, whatever retries it has left.
-    #[must_use]
-    pub fn never(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self(Decision { next: NextAttempt::Never, error: error.into() })
-    }
-
-    /// The wrapped error, which [middleware](crate::runner::Builder::middleware) can downcast.
-    #[must_use]
-    pub fn get_ref(&self) -> &(dyn StdError + Send + Sync + 'static) {
-        &*self.0.error
-    }
-}
-
-impl fmt::Display for Retry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl StdError for Retry {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        Some(&self.0)
-    }
-}
-
-impl fmt::Display for Decision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.error.fmt(f)
-    }
-}
-
-impl StdError for Decision {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.error.source()
-    }
-}
-
-/// When a failed task is tried again, if it has retries left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NextAttempt {
-    /// As its backoff says.
-    ByBackoff,
-    After(Duration),
-    Never,
-}
-
-impl NextAttempt {
-    /// What the first [`Retry`] among an error and its causes says.
-    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
-        let mut causes = std::iter::successors(Some(error), |&error| error.source());
-        let decision = causes.find_map(|cause| cause.downcast_ref::<Decision>());
-        decision.map_or(Self::ByBackoff, |decision| decision.next)
-    }
-}
-
-/// The text of a user's error and its causes. The error itself is not kept, since its code could panic later.
-#[derive(Debug)]
-pub(crate) struct TextError(pub(crate) String);
-
-impl TextError {
-    /// Calls the user's code, which may panic.
-    pub(crate) fn new(error: &(dyn StdError + 'static)) -> Self {
-        Self(with_causes(&error.to_string(), error.source()))
-    }
-}
-
-impl fmt::Display for TextError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl StdError for TextError {}
-
 /// Tasks, or what belongs to them, by name.
 pub(crate) type TasksByName<T> = HashMap<Arc<str>, T>;
 
@@ -597,8 +510,6 @@ pub(crate) fn by_name(tasks: impl IntoIterator<Item = AnyTask>) -> Result<TasksB
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     fn raw(json: &str) -> Box<RawValue> {
@@ -642,51 +553,6 @@ mod tests {
         assert_eq!([1, 2, 3].map(|attempt| of(task.clone(), attempt)), [Ok(ms(2)), Ok(ms(4)), Ok(ms(8))]);
         assert_eq!(of(Task::new("mail").backoff(|_| Duration::MAX), 1), Ok(LONGEST_BACKOFF));
         assert_eq!(of(Task::new("mail").backoff(|_| panic!("no idea")), 1), Err("no idea".to_owned()));
-    }
-
-    /// As `anyhow` and others wrap an error in a sentence of their own.
-    #[derive(Debug)]
-    struct Outer(Retry);
-
-    impl fmt::Display for Outer {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("outer")
-        }
-    }
-
-    impl StdError for Outer {
-        fn source(&self) -> Option<&(dyn StdError + 'static)> {
-            Some(&self.0)
-        }
-    }
-
-    /// As `anyhow::Error` and `#[error(transparent)]` of `thiserror` stand for an error, which then cannot be downcast.
-    #[derive(Debug)]
-    struct Transparent(Retry);
-
-    impl fmt::Display for Transparent {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            self.0.fmt(f)
-        }
-    }
-
-    impl StdError for Transparent {
-        fn source(&self) -> Option<&(dyn StdError + 'static)> {
-            self.0.source()
-        }
-    }
-
-    #[test]
-    fn an_error_decides_on_the_next_attempt_also_as_the_cause_of_another_and_keeps_its_text() {
-        let never = || Retry::never(io::Error::other("no luck"));
-        assert_eq!(never().to_string(), "no luck");
-        assert_eq!(NextAttempt::of(&never()), NextAttempt::Never);
-        assert_eq!(NextAttempt::of(&Outer(never())), NextAttempt::Never);
-        assert_eq!(NextAttempt::of(&Transparent(never())), NextAttempt::Never);
-        assert_eq!(TextError::new(&Outer(never())).0, "outer: no luck");
-        assert_eq!(TextError::new(&Transparent(never())).0, "no luck");
-        assert_eq!(NextAttempt::of(&Retry::after(ms(7), "later")), NextAttempt::After(ms(7)));
-        assert_eq!(NextAttempt::of(&io::Error::other("no luck")), NextAttempt::ByBackoff);
     }
 
     #[test]

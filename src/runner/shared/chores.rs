@@ -34,6 +34,16 @@ impl<S> Chore<S> {
         Self { topic: Some(topic), ..self }
     }
 
+    /// Moves the next run to this time, unless it is due already or about to be.
+    pub(crate) fn reschedule(&mut self, at: Instant) {
+        let next = self.timer.next();
+        self.timer.postpone(if next <= Instant::now() + Duration::from_millis(1) {
+            at.min(next)
+        } else {
+            at
+        });
+    }
+
     /// Limits the backoff after a failure.
     pub(crate) fn with_longest_pause(self, pause: Duration) -> Self {
         Self { timer: self.timer.with_longest_pause(pause), ..self }

@@ -23,7 +23,7 @@ const DISPATCH_UNIQUE: Script = Script(&[LOCK_RULES, include_str!("scripts/dispa
 /// How many tasks are sent together.
 const MAX_TASKS_IN_PART: usize = 1000;
 /// How many bytes of tasks are sent together. A single task can have more.
-const MAX_BYTES_IN_PART: usize = 256 << 10;
+pub(super) const MAX_BYTES_IN_PART: usize = 256 << 10;
 
 impl QueueStore {
     /// Adds tasks of one name to the queue, and returns for each its id or why it was not added. A task counts as added
@@ -47,6 +47,9 @@ impl QueueStore {
                 added
             };
             return tasks.map(add_one).collect();
+        }
+        if !task.limits().is_empty() {
+            return self.dispatch_limited(connection, replicas, task, tasks);
         }
         let commands = tasks.map(|task| {
             let task = task?;
@@ -97,7 +100,7 @@ pub(super) fn send_in_parts<T, R>(
 }
 
 /// The error for the tasks after one that failed, if its error says something about them.
-fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
+pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
     let kind = match error.kind() {
         ErrorKind::Payload | ErrorKind::Panicked | ErrorKind::Duplicate => return None,
         ErrorKind::Unknown => ErrorKind::Transient,
@@ -166,7 +169,11 @@ fn add_unique_on_cluster(
             return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
         }
     };
-    let add = Request::one(&keys.stream, &prepared.xadd(&keys.stream, &message));
+    let add = match prepared.lanes.is_empty() {
+        true => prepared.xadd(&keys.stream, &message),
+        false => keys.add_limited(&[(prepared, &message)]),
+    };
+    let add = Request::one(&keys.stream, &add);
     let added = connection.send_durably(quarters(3), &add, replicas).swap_remove(0);
     if added.as_ref().is_err_and(|error| !is_unknown(error)) {
         // If this fails, the lock expires.
@@ -240,16 +247,17 @@ impl PreparedTask {
         command.arg("XADD").arg(stream).arg("*").arg(FIELD).arg(message).arg(self.headers_field()).take()
     }
 
-    fn headers_field(&self) -> Option<(&str, &str)> {
+    pub(super) fn headers_field(&self) -> Option<(&str, &str)> {
         Some((Entry::HEADERS_FIELD, self.headers.as_deref()?))
     }
 }
 
 /// The id in the reply to a command that adds a task. `None` if another task holds the lock.
-fn entry_id(task: &AnyTask, reply: Reply) -> Result<Option<String>, Error> {
+pub(super) fn entry_id(task: &AnyTask, reply: Reply) -> Result<Option<String>, Error> {
     let failed = |error| Error::call(dispatching(task), error);
     match reply.map_err(failed)? {
         Value::Nil => Ok(None),
+        Value::Array(mut ids) if ids.len() == 1 => entry_id(task, Ok(ids.remove(0))),
         reply => {
             let id = bytes(reply).and_then(|id| String::from_utf8(id).ok());
             id.map(Some).ok_or_else(|| failed(malformed()))

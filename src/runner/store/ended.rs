@@ -9,6 +9,8 @@ use super::scripts::Script;
 pub(super) const ENDED: &str = concat!(
     include_str!("scripts/index.lua"),
     include_str!("scripts/append_task.lua"),
+    include_str!("limits/records.lua"),
+    include_str!("limits/rules.lua"),
     include_str!("scripts/ended.lua"),
 );
 
@@ -17,7 +19,10 @@ impl QueueKeys {
     pub(super) fn ended_keys(&self) -> Vec<String> {
         let [records, expiries, outbox] =
             ["records", "expiries", "outbox"].map(|name| self.beside_stream(name));
-        vec![records, expiries, outbox, self.cancelled(), self.stream.clone()]
+        self.limit_keys()
+            .into_iter()
+            .chain([records, expiries, outbox, self.cancelled(), self.stream.clone()])
+            .collect()
     }
 
     /// The command that runs a script which includes [`ENDED`], on its own keys followed by those.

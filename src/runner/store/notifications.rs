@@ -25,10 +25,12 @@ pub(crate) enum Topic {
     /// An instance has handed entries back to the group.
     EntriesReturned,
     PauseChanged,
+    /// A rate limit will admit a task sooner than the instances expect.
+    LimitTimerSet,
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::DelayedAdded,
         Self::OwnDelayedAdded,
         Self::QueuesChanged,
@@ -38,7 +40,10 @@ impl Topic {
         Self::TaskCancelled,
         Self::EntriesReturned,
         Self::PauseChanged,
+        Self::LimitTimerSet,
     ];
+    /// Those with a channel for each queue.
+    const PER_QUEUE: [Self; 2] = [Self::TaskCancelled, Self::LimitTimerSet];
 }
 
 /// What a subscriber has received.
@@ -51,7 +56,7 @@ pub(crate) enum Notification {
 /// A subscription to every topic of an instance's queues.
 pub(crate) struct TopicSubscriber {
     subscription: Subscription,
-    /// In the order of [`Topic::ALL`], followed by those for the cancellations in other queues.
+    /// In the order of [`Topic::ALL`], followed by those of [`Topic::PER_QUEUE`] for each other queue.
     channels: Vec<String>,
 }
 
@@ -74,9 +79,12 @@ impl QueueStore {
             Topic::TaskCancelled => self.keys.cancel_channel(),
             Topic::EntriesReturned => self.keys.returned_channel(),
             Topic::PauseChanged => self.keys.pause_channel(),
+            Topic::LimitTimerSet => self.keys.limits_channel(),
         });
-        let others =
-            queues.iter().filter(|queue| queue.name != self.name).map(|queue| queue.keys.cancel_channel());
+        let others = queues
+            .iter()
+            .filter(|queue| queue.name != self.name)
+            .flat_map(|queue| [queue.keys.cancel_channel(), queue.keys.limits_channel()]);
         let channels = channels.into_iter().chain(others).collect();
         Ok(TopicSubscriber { subscription, channels })
     }
@@ -89,10 +97,11 @@ impl TopicSubscriber {
             match self.subscription.next(&self.channels, &deadline)? {
                 PubSubEvent::Subscribed => return Ok(Some(Notification::Subscribed)),
                 PubSubEvent::Message { channel, .. } => {
-                    if let Some(index) = self.channels.iter().position(|name| *name == channel) {
-                        return Ok(Some(Notification::Message(
-                            *Topic::ALL.get(index).unwrap_or(&Topic::TaskCancelled),
-                        )));
+                    let topics = Topic::ALL.into_iter().chain(Topic::PER_QUEUE.into_iter().cycle());
+                    if let Some((_, topic)) =
+                        self.channels.iter().zip(topics).find(|(name, _)| **name == channel)
+                    {
+                        return Ok(Some(Notification::Message(topic)));
                     }
                 }
                 PubSubEvent::Nothing => {}

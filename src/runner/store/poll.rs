@@ -109,9 +109,9 @@ impl QueueStore {
             });
         }
         let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
-        let of_served = Vec::from_iter(
-            served.iter().flat_map(|Self { keys, .. }| [keys.stream.clone(), keys.retries(), keys.paused()]),
-        );
+        let of_served = Vec::from_iter(served.iter().flat_map(|Self { keys, .. }| {
+            [keys.stream.clone(), keys.retries(), keys.paused(), keys.limits()]
+        }));
         let (own_delayed, registry) = (keys.own_delayed(), keys.registry());
         let all = [
             &keys.instances,
@@ -139,11 +139,12 @@ impl QueueStore {
 }
 
 fn parse(reply: Value) -> Option<PollReply> {
-    let [pending, retries, delayed, capacity, schedules, paused, groups, own_delayed, queues] =
-        <[Value; 9]>::try_from(list(reply)?).ok()?;
+    let [pending, retries, delayed, capacity, schedules, paused, groups, own_delayed, queues, limits] =
+        <[Value; 10]>::try_from(list(reply)?).ok()?;
     let due = [
         (Topic::EntriesReturned, pending),
         (Topic::RetryAdded, retries),
+        (Topic::LimitTimerSet, limits),
         (Topic::DelayedAdded, delayed),
         (Topic::OwnDelayedAdded, own_delayed),
     ];

@@ -161,8 +161,11 @@ fn move_due<E>(
 ) -> Result<Option<Duration>, E> {
     let (retries, stream) = (keys.retries(), &keys.stream);
     let action = || format!("move failed tasks from {retries:?} back to the stream {stream:?}");
-    Ok(unsigned(&send(&[&retries, stream, &keys.retries_index(), &keys.stream_index()], &action)?)
-        .map(Duration::from_millis))
+    Ok(unsigned(&send(
+        &[&retries, stream, &keys.retries_index(), &keys.stream_index(), &keys.limit_tasks()],
+        &action,
+    )?)
+    .map(Duration::from_millis))
 }
 
 /// Extends the locks of unique tasks that wait for their next attempt, on a cluster. A lock that is not extended expires,

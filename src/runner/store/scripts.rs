@@ -75,6 +75,7 @@ pub(crate) const NO_FENCE_WITH_WRITE: Script =
 pub(crate) const MOVE_RETRIES: Script = Script(&[
     include_str!("scripts/append_task.lua"),
     include_str!("scripts/index.lua"),
+    include_str!("limits/moved.lua"),
     include_str!("scripts/leader/move_retries.lua"),
 ]);
 pub(crate) const POSTPONE: Script = script!("leader/postpone");

@@ -7,6 +7,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside, replication};
+use super::limits::parse_limits;
 use super::queue::QueueStore;
 use super::registry::Registry;
 use super::reply::{list, malformed, pairs, text, unsigned};
@@ -43,7 +44,7 @@ impl QueueStore {
         let last_average = beside(&keys.metrics, "last");
         let commands = [
             (&keys.stream, vec![backlog_command(keys, delete_on_ack)]),
-            (&retries, vec![cmd("ZCARD").arg(&retries).take()]),
+            (&retries, vec![cmd("ZCARD").arg(&retries).take(), cmd("HGETALL").arg(keys.limits()).take()]),
             (&keys.dead_letters, vec![cmd("XLEN").arg(&keys.dead_letters).take()]),
             (&keys.instances, instances_commands(keys)),
             (
@@ -161,6 +162,8 @@ fn parse(
     let [stream, retries, dead_letters, instances, metrics] = <[Vec<Value>; 5]>::try_from(replies).ok()?;
     let [backlog] = <[Value; 1]>::try_from(stream).ok()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
+    let [failing, limits] = <[Value; 2]>::try_from(retries).ok()?;
+    let (limited, limits) = parse_limits(limits)?;
     let backlog = parse_backlog(backlog)?;
     let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = backlog;
     let instances = InstanceCount::of(store, &parse_instances(instances)?);
@@ -181,7 +184,9 @@ fn parse(
         longest_wait,
         running: backlog.held.saturating_sub(backlog.unhandled),
         unhandled: backlog.unhandled,
-        failing: unsigned(retries.first()?)?,
+        failing: unsigned(&failing)?,
+        limited,
+        limits,
         oldest,
         delayed,
         next_due,

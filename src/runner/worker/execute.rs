@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::admission::{admit, is_limited};
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
@@ -15,8 +16,8 @@ use crate::panics::caught;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
-    AnyTask, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextInstance, TaskMessage, TextError,
-    Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
+    AnyTask, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TaskMessage,
+    TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
@@ -73,19 +74,26 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
+    let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
+    let admitted = match (handler, &message) {
+        (Some(handler), Ok(message)) => admit(instance, queue, handler, message.payload, &held),
+        _ => Ok(true),
+    };
+    if matches!(admitted, Ok(false)) {
+        return;
+    }
     if held.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
-        return instance.settle(queue, ended(held, lock, Ending::Cancelled));
+        return instance.settle(queue, ended(handler, held, lock, Ending::Cancelled));
     }
-    let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
-    let result = run_task(instance, queue, handler, message.as_ref(), &held);
+    let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &held));
     let message = message.as_ref().ok();
     let Err((failure, error)) = result else {
-        return instance.settle(queue, ended(held, lock, Ending::Succeeded));
+        return instance.settle(queue, ended(handler, held, lock, Ending::Succeeded));
     };
     if held.cancelled_at().is_some() {
         log::debug!("{error}; it was cancelled, and is not tried again");
-        return instance.settle(queue, ended(held, lock, Ending::Cancelled));
+        return instance.settle(queue, ended(handler, held, lock, Ending::Cancelled));
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
@@ -103,8 +111,13 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
 }
 
 /// The settlement of a task that has ended without a dead letter.
-fn ended(entry: HeldEntry, lock: Option<UniqueLock>, ending: Ending) -> Settlement {
-    let is_tracked = ending != Ending::Succeeded;
+fn ended(
+    handler: Option<&Handler>,
+    entry: HeldEntry,
+    lock: Option<UniqueLock>,
+    ending: Ending,
+) -> Settlement {
+    let is_tracked = ending != Ending::Succeeded || is_limited(handler, entry.entry());
     match is_tracked {
         true => Settlement::Finish(Box::new(FinishedTask { entry, ending, lock })),
         false => Settlement::Acknowledge { entry, lock },
@@ -133,7 +146,7 @@ fn settle_failure(
     let settlement = match next {
         Transition::Acknowledge => {
             report(error);
-            ended(held, lock, Ending::Dead)
+            ended(handler, held, lock, Ending::Dead)
         }
         Transition::Retry(delay, counts) if fits_script(entry) => {
             let backoff = || Some(backoff_delay(instance, &handler?.task, counts.attempts));
@@ -145,6 +158,7 @@ fn settle_failure(
                 (None, ErrorKind::Payload) => {
                     report(error.and(", so it waits up to an hour for an instance that can"));
                 }
+                _ if !uses_attempt => log::debug!("{error}"),
                 _ => report(
                     error.and(&format!(", and is tried again in {:?}", Duration::from_millis(millis(delay)))),
                 ),
@@ -246,6 +260,7 @@ fn run_task<'a>(
             RunError::Payload(_) => _ = reject(),
             RunError::Panicked(..) => record(TaskOutcome::Panicked),
             RunError::Failed(..) if held.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
+            RunError::Failed(_, NextAttempt::Postponed(_)) => record(TaskOutcome::Postponed),
             RunError::Failed(..) if timed_out.is_some() => record(TaskOutcome::TimedOut),
             RunError::Failed(..) if is_interrupted => record(TaskOutcome::Interrupted),
             RunError::Failed(..) => record(TaskOutcome::Failed),
@@ -269,6 +284,7 @@ fn explain(
         }
         RunError::Failed(error, next) => {
             let what = match timed_out {
+                _ if matches!(next, NextAttempt::Postponed(_)) => format!("{attempt} asked to run later"),
                 Some(timeout) => format!("{attempt} did not succeed within its timeout ({timeout:?})"),
                 None if is_interrupted => format!("{attempt} was interrupted by the stop"),
                 None => format!("{attempt} failed"),

@@ -1,6 +1,7 @@
 //! The user's code for a task, with its payload type erased.
 
 use std::error::Error as StdError;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -20,6 +21,9 @@ pub(crate) struct Handler {
     read: fn(&RawValue) -> Result<(), serde_json::Error>,
     pub(crate) times: RunTimes,
     pub(crate) metrics: TaskMetricsByQueue,
+    /// The name of the queue to which this instance would dispatch the task.
+    pub(crate) queue: Arc<str>,
+    other_queue_warning: Once,
 }
 
 type RunTask = dyn Fn(&Hooks, &Context, &RawValue) -> Result<(), RunError> + Send + Sync;
@@ -59,12 +63,28 @@ impl Handler {
             read,
             times: RunTimes::default(),
             metrics: TaskMetricsByQueue::default(),
+            queue: Arc::default(),
+            other_queue_warning: Once::new(),
         }
     }
 
     /// Whether the task can read this payload.
     pub(crate) fn check_payload(&self, payload: &RawValue) -> Result<(), serde_json::Error> {
         (self.read)(payload)
+    }
+
+    /// Warns once if a limited task arrives in another queue than its own.
+    pub(crate) fn check_queue(&self, queue: &str) {
+        if *self.queue != *queue {
+            self.other_queue_warning.call_once(|| {
+                crate::log::warn!(
+                    "task {:?} has arrived in queue {queue:?} instead of {:?}, and each queue counts its limits \
+                     separately; dispatch it to one queue, and name that with Task::queue",
+                    self.task.name(),
+                    self.queue,
+                );
+            });
+        }
     }
 
     pub(crate) fn retries(&self) -> u32 {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::instance::Instance;
+use super::limits::{LimitUpkeep, run_timers};
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::redis::CallError;
@@ -19,15 +20,16 @@ const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
 /// How often the pause is read, in case a message was missed.
 const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
 
-/// Sends a queue's heartbeats and reads its pause and cancellations, until `ending` is set. Each queue has a thread for
-/// this, so that a cluster node that hangs costs no other queue its tasks.
+/// Sends a queue's heartbeats, reads its pause and cancellations, and does the chores of its limits, until `ending` is
+/// set. Each queue has a thread for this, so that a cluster node that hangs costs no other queue its tasks.
 pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
-    let (now, chore) = (Instant::now(), Chore::<(&Instance, &QueueState, &mut BoundedConnection)>::new);
+    let (now, chore) =
+        (Instant::now(), Chore::<(&Instance, &QueueState, &mut BoundedConnection, LimitUpkeep)>::new);
     let chores = vec![
         // Entries cannot wait long for their heartbeats, even after a failure.
-        chore(now, |(instance, queue, connection)| Ok(send_heartbeats(instance, queue, connection)?))
+        chore(now, |(instance, queue, connection, _)| Ok(send_heartbeats(instance, queue, connection)?))
             .with_longest_pause(heartbeat_pause(queue)),
-        chore(now, |(_, queue, connection)| {
+        chore(now, |(_, queue, connection, _)| {
             queue.set_paused(queue.store.is_queue_paused(connection)?);
             // The poll misses a pause that begins and ends between two of its looks.
             Ok(Instant::now()
@@ -39,20 +41,29 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         })
         .woken_by(Topic::PauseChanged),
         // If the notification is lost, the next heartbeat finds the cancelled tasks.
-        chore(now, |(_, queue, connection)| {
+        chore(now, |(_, queue, connection, _)| {
             queue.held.cancel(&queue.store.read_cancelled(connection)?);
             Ok(Instant::NEVER)
         })
         .woken_by(Topic::TaskCancelled),
+        chore(now, |(instance, queue, connection, upkeep)| Ok(upkeep.run(instance, queue, connection)?))
+            .woken_by(Topic::LimitTimerSet),
+        chore(Instant::NEVER, |(_, queue, connection, _)| Ok(run_timers(queue, connection)?)),
     ];
+    let limit_timer = chores.len() - 1;
     let mut chores = ChoreLoop {
         chores,
         wakeups: &queue.wakeups,
         callbacks: &instance.callbacks,
         ending: &instance.ending,
     };
-    let mut state = (instance, queue, connection);
-    while let WakeReason::Chore = chores.wait(&crossbeam_channel::never::<()>()) {
+    let mut state = (instance, queue, connection, LimitUpkeep::default());
+    loop {
+        match chores.wait(&queue.limit_timer.1) {
+            WakeReason::Ending | WakeReason::Received(None) => return,
+            WakeReason::Received(Some(at)) => chores.chores[limit_timer].reschedule(at),
+            WakeReason::Chore => {}
+        }
         chores.run_most_overdue(&mut state);
     }
 }

@@ -13,10 +13,12 @@ pub(crate) enum TaskOutcome {
     TimedOut,
     Cancelled,
     Interrupted,
+    Postponed,
 }
 
 /// The labels of the outcomes, in the order of [`TaskOutcome`].
-const OUTCOMES: [&str; 6] = ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted"];
+const OUTCOMES: [&str; 7] =
+    ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted", "postponed"];
 
 /// The upper bounds of the histograms' buckets, in seconds.
 const BOUNDS: [f64; 16] =

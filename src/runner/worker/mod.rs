@@ -2,7 +2,8 @@
 //!
 //! 1. `tr-fetch-N` reads new entries ([`fetch`]), and `tr-reclaim` takes over idle ones ([`reclaim`]). Both add them to
 //!    the [`pool`].
-//! 2. `tr-work-N` runs a task, and asks the model what happens to it next ([`execute`]).
+//! 2. `tr-work-N` checks a task's limits ([`admission`]), runs it, and asks the model what happens to it next
+//!    ([`execute`]).
 //! 3. `tr-settle` tells the server, in batches ([`settle`]).
 //!
 //! Each queue has its own `tr-reclaim`, `tr-settle` and `tr-heartbeat`. The [`keeper`] and the others serve all queues.
@@ -10,6 +11,7 @@
 //! Until it is settled, each entry gets a [`heartbeat`]. The instance [`returns`] the entries
 //! that it cannot start soon, and those that a stop interrupts.
 
+mod admission;
 mod cursors;
 pub(crate) mod execute;
 pub(crate) mod fetch;
@@ -20,6 +22,7 @@ pub(crate) mod history;
 pub(crate) mod instance;
 pub(crate) mod keeper;
 mod leader_check;
+mod limits;
 pub(crate) mod listen;
 pub(crate) mod metrics;
 mod overdue;

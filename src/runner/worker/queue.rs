@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::cursors::Cursors;
 use super::settlement::Settlement;
@@ -43,6 +43,8 @@ pub(crate) struct QueueState {
     /// For this queue's own threads.
     pub(crate) wakeups: Wakeups,
     pub(crate) wake_watcher: Wakeup,
+    /// Tells the heartbeat thread when to admit rate-limited tasks.
+    pub(super) limit_timer: (Sender<Instant>, Receiver<Instant>),
     pause: AtomicU8,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
@@ -71,6 +73,7 @@ impl QueueState {
             has_returned: AtomicBool::new(false),
             wakeups: Wakeups::default(),
             wake_watcher: Wakeup::default(),
+            limit_timer: bounded(16),
             pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),

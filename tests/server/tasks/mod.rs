@@ -15,6 +15,7 @@ mod hostile;
 mod inspect;
 mod leader;
 mod lifecycle;
+mod limits;
 mod metrics;
 mod middleware;
 mod migration;

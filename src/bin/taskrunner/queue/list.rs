@@ -7,9 +7,9 @@ use base32::Alphabet::Crockford;
 use taskrunner::runner::{Inspector, TaskInfo, TaskQuery, TaskState};
 
 use super::console::Console;
-use super::show;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, short, without_task};
+use super::{limits, show};
 use crate::args::queue::TaskListOptions;
 use crate::lines::{Format, one_line};
 use crate::output::{CliError, usage};
@@ -117,7 +117,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// A row for each task, with its error below it. `widths` carries the columns over from page to page.
+/// A row for each task, with its limit or error below it. `widths` carries the columns over from page to page.
 fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: &Console<'_>) -> Vec<String> {
     /// A longer cell shifts only its own row.
     const WIDEST: usize = 40;
@@ -133,9 +133,10 @@ fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: 
         row.iter().zip(*widths).map(|(cell, width)| format!("{cell:<width$}  ")).collect()
     };
     let mut lines = Vec::from_iter(has_header.then(|| align(&header) + "TASK"));
-    for (TaskInfo { task, payload, error, .. }, row) in tasks.iter().zip(&rows) {
+    for (info @ TaskInfo { task, payload, error, .. }, row) in tasks.iter().zip(&rows) {
         let columns = format!("{}{} ", align(row), task.as_deref().unwrap_or(UNREADABLE));
         lines.push(console.with_payload(&columns, payload.as_deref().unwrap_or(NO_PAYLOAD)));
+        lines.extend(limits::reason(info).map(|reason| one_line(&format!("    limit: {reason}"))));
         lines.extend(
             error.iter().map(|error| one_line(&format!("    {}", without_task(error, task.as_deref())))),
         );

@@ -62,6 +62,7 @@ impl Preview {
         for &state in TaskState::ALL.iter().filter(|state| states.contains(state)) {
             let count = match state {
                 TaskState::Waiting => stats.waiting,
+                TaskState::Limited => stats.limited,
                 TaskState::Unhandled => stats.unhandled,
                 TaskState::Delayed => stats.delayed,
                 TaskState::Failing => stats.failing,

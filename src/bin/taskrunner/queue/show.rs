@@ -6,6 +6,7 @@ use serde_json::Value;
 use taskrunner::runner::{TaskInfo, TaskState};
 
 use super::console::Console;
+use super::limits;
 use super::target::{Target, read_error};
 use super::text::UNREADABLE;
 use crate::args::queue::ShowOptions;
@@ -51,6 +52,8 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("host", task.host.as_deref())
         .field("dead_letter_id", task.dead_letter_id.as_deref())
         .field("error", task.error.as_deref())
+        .field("limit", task.limit.as_ref().map(limits::json))
+        .field("limit_key", task.limit_key.as_deref())
         .field("headers", Value::from_iter(task.headers.clone()))
         .json("payload", task.payload.as_deref())
 }
@@ -63,6 +66,7 @@ fn text(task: &TaskInfo) -> Vec<String> {
     let meaning = match task.state {
         TaskState::Unhandled => " (no instance has a handler for it)",
         TaskState::Failing => " (waiting for a retry)",
+        TaskState::Limited => " (held back by a limit)",
         _ => "",
     };
     let mut fields = vec![
@@ -70,6 +74,7 @@ fn text(task: &TaskInfo) -> Vec<String> {
         ("id", Some(task.id.clone())),
         ("task", Some(task.task.as_deref().unwrap_or(UNREADABLE).to_owned())),
         ("state", Some(format!("{}{meaning}", task.state))),
+        ("limit", limits::reason(task)),
         ("attempts", Some(task.attempts.to_string())),
         (if task.state == TaskState::Dead { "failed" } else { "enqueued" }, task.since.map(time)),
         ("due", task.due.map(time)),

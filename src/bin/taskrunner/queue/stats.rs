@@ -4,10 +4,10 @@ use serde_json::{Map, Value};
 use taskrunner::runner::Stats;
 
 use super::console::Console;
-use super::legacy;
 use super::summary::{self, Summary};
 use super::target::{Target, read_error};
 use super::text::{counted, time_text};
+use super::{legacy, limits};
 use crate::args::queue::{QueueOptions, StatsOptions};
 use crate::lines::{Format, JsonObject, one_line, unix_us};
 use crate::output::CliError;
@@ -56,6 +56,8 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("length_is_estimate", found.length_is_estimate)
         .field("pending", found.pending)
         .field("failing", found.failing)
+        .field("limited", found.limited)
+        .field("limits", Value::from_iter(found.limits.iter().map(limits::json)))
         .field("oldest_ms", found.oldest.map(whole_ms))
         .field("delayed", found.delayed)
         .field("next_due_us", found.next_due.map(unix_us))
@@ -113,6 +115,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
         ("task", format!("{task}: {}, {average:.3} ms on average", counted(timing.count, "time")))
     });
     fields.extend(timings);
+    fields.extend(found.limits.iter().map(|limit| ("limit", limits::text(limit))));
     fields.into_iter().map(|(name, value)| one_line(&format!("{name:<14}  {value}"))).collect()
 }
 

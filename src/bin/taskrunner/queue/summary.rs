@@ -45,7 +45,9 @@ pub(super) fn text(queues: &[Summary]) -> Vec<String> {
     if queues.is_empty() {
         return Vec::new();
     }
-    let header = ["QUEUE", "STATUS", "WAITING", "RUNNING", "DELAYED", "FAILING", "DEAD", "WORKERS", "WAITED"];
+    let header = [
+        "QUEUE", "STATUS", "WAITING", "RUNNING", "LIMITED", "DELAYED", "FAILING", "DEAD", "WORKERS", "WAITED",
+    ];
     let mut lines = vec![String::new()];
     lines.extend(table(header, queues.iter().map(Summary::row)));
     for Summary { stats, problems } in queues {
@@ -69,6 +71,7 @@ impl Summary {
             "paused": stats.is_paused,
             "waiting": stats.waiting,
             "running": stats.running,
+            "limited": stats.limited,
             "unhandled": stats.unhandled,
             "delayed": stats.delayed,
             "failing": stats.failing,
@@ -79,12 +82,22 @@ impl Summary {
         })
     }
 
-    fn row(&self) -> [String; 9] {
-        let Stats { queue, waiting, running, delayed, failing, dead_letters, queue_workers, .. } =
+    fn row(&self) -> [String; 10] {
+        let Stats { queue, waiting, running, limited, delayed, failing, dead_letters, queue_workers, .. } =
             &self.stats;
         let waited = self.stats.longest_wait.map_or_else(|| "-".to_owned(), short);
-        let cells: [&dyn ToString; 9] =
-            [queue, &self.status(), waiting, running, delayed, failing, dead_letters, queue_workers, &waited];
+        let cells: [&dyn ToString; 10] = [
+            queue,
+            &self.status(),
+            waiting,
+            running,
+            limited,
+            delayed,
+            failing,
+            dead_letters,
+            queue_workers,
+            &waited,
+        ];
         cells.map(ToString::to_string)
     }
 

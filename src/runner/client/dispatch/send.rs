@@ -36,10 +36,22 @@ pub(super) struct Dispatcher<'a> {
 impl<'a> Dispatcher<'a> {
     pub(super) fn new(client: &'a Client, task: &'a AnyTask, options: &SendOptions) -> Result<Self, Error> {
         task.check()?;
-        let client = match options.queue.as_deref().or(task.queue()) {
-            Some(name) => Cow::Owned(client.for_queue(name)?),
-            None => Cow::Borrowed(client),
+        let client_for = |queue: Option<&str>| match queue {
+            Some(name) => client.for_queue(name).map(Cow::Owned),
+            None => Ok(Cow::Borrowed(client)),
         };
+        let client = client_for(options.queue.as_deref().or(task.queue()))?;
+        if options.queue.is_some()
+            && !task.limits().is_empty()
+            && client_for(task.queue())?.queue_name() != client.queue_name()
+        {
+            return Err(Error::options(format!(
+                "task {:?} cannot go to queue {:?}: it has limits, which are counted in its own queue; set that with \
+                 Task::queue",
+                task.name(),
+                client.queue_name(),
+            )));
+        }
         Ok(Self { client, task, headers: encode_headers(task, &options.headers)? })
     }
 

@@ -6,9 +6,10 @@ use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::index::{INDEX, STREAMS};
+use crate::runner::store::limits::ROW;
 use crate::runner::store::scripts::Script;
 
-const FIND: Script = Script(&[INDEX, STREAMS, SETS, include_str!("../scripts/inspect/find.lua")]);
+const FIND: Script = Script(&[INDEX, STREAMS, SETS, ROW, include_str!("../scripts/inspect/find.lua")]);
 
 impl InspectedQueue {
     /// Checks every place at least once, and stops scanning at `deadline`.
@@ -31,8 +32,17 @@ impl InspectedQueue {
         // In the order in which tasks move, so that one that moves meanwhile is found in the next place.
         let mut places =
             Vec::from_iter(self.keys_of(TaskState::Delayed).into_iter().map(|key| ("delayed", vec![key])));
-        let queue =
-            ("queue", vec![keys.stream.clone(), keys.stream_index(), keys.retries(), keys.retries_index()]);
+        let queue = (
+            "queue",
+            vec![
+                keys.stream.clone(),
+                keys.stream_index(),
+                keys.retries(),
+                keys.retries_index(),
+                keys.limits(),
+                keys.limit_tasks(),
+            ],
+        );
         places.extend([queue, ("dead", vec![keys.dead_letters.clone(), keys.dead_index()])]);
         // The places take turns, so that a long scan of one does not delay a quick hit in another.
         let mut cursors = vec![Some(Vec::new()); places.len()];

@@ -8,6 +8,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{TaskPage, TaskQuery, TaskState};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::index::STREAMS;
+use crate::runner::store::limits::LIST_LIMITED;
 use crate::runner::store::scripts::Script;
 
 const LIST: Script = Script(&[STREAMS, SETS, include_str!("../scripts/inspect/list.lua")]);
@@ -33,7 +34,12 @@ impl InspectedQueue {
             let room = limit - tasks.len();
             let Some(key) = keys.get(usize::from(part)).filter(|_| room > 0) else { break };
             let mut read = |count: usize| {
-                let mut eval = LIST.eval(&[key]);
+                let mut eval = match state {
+                    TaskState::Limited => {
+                        LIST_LIMITED.eval(&[key, &self.store.keys.limits(), &self.store.keys.limit_tasks()])
+                    }
+                    _ => LIST.eval(&[key]),
+                };
                 eval.arg(state.as_str()).arg(&self.store.keys.group).arg(&cursor).arg(count);
                 let action = || format!("list the {state} tasks of queue {:?}", self.store.name);
                 self.read_step(connection, key, &eval).map_err(|error| Error::call(action(), error))

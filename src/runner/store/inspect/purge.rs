@@ -11,6 +11,7 @@ use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::without_cut_payload;
 use crate::runner::store::ended::ENDED;
 use crate::runner::store::index::STREAMS;
+use crate::runner::store::limits::PURGE_LIMITED;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::scripts::Script;
 
@@ -20,8 +21,14 @@ const OTHER_GROUPS: Script = Script(&[include_str!("../scripts/other_groups.lua"
 /// For how many call limits a step keeps releasing locks despite failures.
 const RELEASE_CALL_LIMITS: u32 = 10;
 /// The order in which tasks move, so that one that moves meanwhile is deleted in its next state.
-const ORDER: [TaskState; 5] =
-    [TaskState::Delayed, TaskState::Failing, TaskState::Waiting, TaskState::Unhandled, TaskState::Dead];
+const ORDER: [TaskState; 6] = [
+    TaskState::Delayed,
+    TaskState::Limited,
+    TaskState::Failing,
+    TaskState::Waiting,
+    TaskState::Unhandled,
+    TaskState::Dead,
+];
 
 impl InspectedQueue {
     pub(crate) fn purge(
@@ -81,6 +88,7 @@ impl InspectedQueue {
         let (store, keys) = (&self.store, &self.store.keys);
         let (other_keys, keeps) = match state {
             TaskState::Delayed => (Vec::new(), self.has_other_main && key == keys.delayed),
+            TaskState::Limited => (Vec::new(), false),
             TaskState::Failing => (vec![keys.retries_index(), keys.cancelled()], false),
             TaskState::Dead => (vec![keys.dead_index()], is_shared),
             // Runners that delete what they acknowledge would never remove skipped entries.
@@ -91,12 +99,13 @@ impl InspectedQueue {
         };
         let script_keys = Vec::from_iter([key].into_iter().chain(other_keys.iter().map(String::as_str)));
         let name = serde_json::Value::from(&*store.name).to_string();
+        let script = if state == TaskState::Limited { PURGE_LIMITED } else { PURGE };
         let mut cursor = Some(Vec::new());
         while let Some(from) = cursor {
             // The other keys can be in other slots, and nothing follows from deleting their tasks.
             let ends_tasks = state != TaskState::Dead && key != keys.delayed;
             let mut eval =
-                if ends_tasks { keys.eval_ending(PURGE, &script_keys) } else { PURGE.eval(&script_keys) };
+                if ends_tasks { keys.eval_ending(script, &script_keys) } else { PURGE.eval(&script_keys) };
             eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(keeps)).arg(&name);
             let (next, count, messages): (Value, u64, Vec<Value>) =
                 FromRedisValue::from_redis_value(connection.send(key, &eval)?).map_err(|_| malformed())?;

@@ -71,6 +71,7 @@ impl InspectedQueue {
         match state {
             TaskState::Waiting | TaskState::Running | TaskState::Unhandled => vec![keys.stream.clone()],
             TaskState::Delayed => self.delayed_sets.clone(),
+            TaskState::Limited => vec![keys.limit_held()],
             TaskState::Failing => vec![keys.retries()],
             TaskState::Dead => vec![keys.dead_letters.clone()],
         }

@@ -6,9 +6,12 @@ use redis::{Cmd, Value};
 
 use super::queue::InspectedQueue;
 use crate::redis::CallError;
-use crate::runner::model::{DeadLetter, DelayedMessage, Entry, TaskInfo, TaskMessage, TaskState, due_time};
+use crate::runner::model::{
+    DeadLetter, DelayedMessage, Entry, LaneList, TaskInfo, TaskMessage, TaskState, due_time,
+};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::{delayed, task_id, task_name, without_cut_payload};
+use crate::runner::store::limits::parse_limit;
 use crate::runner::store::reply::{bytes, list, lossy, malformed, text, unsigned};
 
 /// What one call of a script has read.
@@ -38,7 +41,8 @@ impl InspectedQueue {
         decode(connection.send(key, eval)?).ok_or_else(malformed)
     }
 
-    /// Reads `[kind, entry, consumer, deliveries]` from a stream, or `[kind, entry, error, score]` from a sorted set.
+    /// Reads `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
+    /// `[kind, entry, lane, limit]` for a task that is held back.
     fn decode_row(&self, row: Value) -> Option<TaskInfo> {
         let [kind, entry, detail, number] = <[Value; 4]>::try_from(list(row)?).ok()?;
         let (entry, detail) = (Entry { deliveries: 0, ..Entry::from_value(entry)? }, lossy(&bytes(detail)?));
@@ -50,6 +54,12 @@ impl InspectedQueue {
                 error: Some(detail),
                 ..self.describe(&entry, TaskState::Failing)
             },
+            "limited" => {
+                let limit = parse_limit(&detail, &number);
+                let limit_key =
+                    LaneList::key_of(&detail).filter(|_| limit.as_ref().is_some_and(|limit| limit.per_key));
+                TaskInfo { state: TaskState::Limited, limit, limit_key, ..self.describe_queued(&entry, "") }
+            }
             "dead" => {
                 let letter = DeadLetter::new(&entry);
                 TaskInfo {
@@ -102,6 +112,8 @@ impl InspectedQueue {
             due: None,
             host: None,
             dead_letter_id: None,
+            limit: None,
+            limit_key: None,
         };
         if matches!(state, TaskState::Delayed | TaskState::Dead)
             && let Some(member) = delayed(entry)

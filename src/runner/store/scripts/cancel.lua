@@ -1,4 +1,4 @@
--- Cancels a task that is in the queue, waits for a retry, or runs. Looks at a part of them, and is called again for the rest.
+-- Cancels a task that is in the queue, is held back, waits for a retry, or runs. Looks at a part of them, and is called again for the rest.
 -- KEYS: stream, retries, cancelled tasks, the indexes of the first two, and those of ended.lua.
 -- ARGV: group, the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and where
 -- to go on (empty at the first call).
@@ -65,10 +65,16 @@ local function cancel(entry)
   end
 end
 
+-- At every step, since a task can move there during the search.
+local held_back = cancel_held_back(id)
+if held_back then return removed(held_back) end
+
 local place, from = string.match(ARGV[5], '^(%S+) (.*)$')
 if not place then
-  if string.match(id, '^%d+%-%d+$') then
-    local entry = redis.call('XRANGE', stream, id, id)[1]
+  local admitted = used_limits() and used_limits().task(id)
+  local entry_id = admitted and admitted.entry or string.match(id, '^%d+%-%d+$')
+  if entry_id then
+    local entry = redis.call('XRANGE', stream, entry_id, entry_id)[1]
     local outcome = entry and is_of_task(entry) and cancel(entry)
     if outcome then return outcome end
   end

@@ -1,12 +1,13 @@
 -- Renews an instance's records, and checks which chores have work. A key that cannot be read counts as work, so that its
 -- chore reports the error.
 -- KEYS: instances, the record for Go, retries, shared delayed tasks, capacity, schedules, own delayed tasks, registry;
--- then the stream, the retries and the pause key of each queue that is served.
+-- then the stream, the retries, the pause key and the limits of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
 -- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms, the queues to register,
 -- the channel that announces new ones.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
--- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry.
+-- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry;
+-- whether any limit is in use.
 record_for_go({KEYS[2]}, {ARGV[1], ARGV[4] / 1000})
 record({KEYS[1]}, {ARGV[1], ARGV[2], ARGV[3], ARGV[4], '0'})
 local time, ahead = redis.call('TIME'), tonumber(ARGV[6])
@@ -33,8 +34,9 @@ if ARGV[7] == '1' then
   if #all > 0 then all[#all + 1] = math.floor((now - ARGV[8]) / 10000) end
   schedules = digest(all)
 end
-local may_reclaim, paused, groups = false, {}, {}
-for i = 9, #KEYS, 3 do
+local may_reclaim, has_limits, paused, groups = false, false, {}, {}
+for i = 9, #KEYS, 4 do
+  has_limits = has_limits or redis.pcall('EXISTS', KEYS[i + 3]) == 1
   may_reclaim = may_reclaim or any(redis.pcall('XPENDING', KEYS[i], ARGV[5], '-', '+', 1)) or any_due(KEYS[i + 1], now)
   paused[#paused + 1] = redis.pcall('GET', KEYS[i + 2])
   groups[#groups + 1] = other_groups({KEYS[i]}, {ARGV[5]})
@@ -51,4 +53,5 @@ return {
   groups,
   ahead > 0 and any_due(KEYS[7], (now + ahead) / 1000),
   is_registered and registry,
+  has_limits,
 }

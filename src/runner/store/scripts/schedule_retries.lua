@@ -38,7 +38,7 @@ local function append(member)
   local entry_id, count = append_task(stream, fields), #appended
   if type(entry_id) ~= 'string' then return false end
   appended[count + 1], appended[count + 2] = task_id, entry_id
-  return true
+  return entry_id
 end
 
 local function end_task(member)
@@ -47,6 +47,7 @@ local function end_task(member)
 end
 
 local ended, deleted, added, scores, next_lock = {}, {}, {}, {}, 6
+local limits = used_limits()
 local has_index, unindexed, indexed = redis.call('EXISTS', KEYS[4]) == 1, {}, {}
 for i = 4, #ARGV, 8 do
   local id, delay, member, lock, value = ARGV[i], ARGV[i + 3], ARGV[i + 4], nil, ARGV[i + 6]
@@ -57,7 +58,7 @@ for i = 4, #ARGV, 8 do
     ended[#ended + 1] = id
     local is_long = tonumber(delay) >= SHORT_DELAY
     local _, task_id
-    if has_index or is_long or has_cancelled then _, task_id = cmsgpack.unpack_one(member) end
+    if has_index or is_long or has_cancelled or limits then _, task_id = cmsgpack.unpack_one(member) end
     if has_index and task_id ~= id then unindexed[#unindexed + 1] = task_id .. ' ' .. id end
     local holder = lock and redis.pcall('GET', lock)
     if ARGV[i + 5] ~= '0' then member = with_copy(member, id, tonumber(ARGV[i + 5])) end
@@ -66,7 +67,9 @@ for i = 4, #ARGV, 8 do
       end_task(member or ARGV[i + 4])
       if holder == value then redis.pcall('DEL', lock) end
     elseif member then
-      if delay ~= '0' or not append(member) then
+      local entry_id = delay == '0' and append(member)
+      if limits then limits.task_failed(task_id, now + delay, entry_id) end
+      if not entry_id then
         local score, count = scores[delay] or string.format('%.0f', now + delay), #added
         scores[delay], added[count + 1], added[count + 2] = score, score, member
         if is_long then indexed[#indexed + 1], indexed[#indexed + 2] = score, task_id end

@@ -1,5 +1,6 @@
 -- Does one step of the search for a task in one place. index.rs explains the indexes.
--- KEYS for 'queue': stream, its index, retries, their index. For 'dead': dead letters, their index. For 'delayed': the set.
+-- KEYS for 'queue': stream, its index, retries, their index, the limits, the records of limited tasks.
+-- For 'dead': dead letters, their index. For 'delayed': the set.
 -- ARGV: place, group, cursor (empty at first), the task's id, the score that the id implies ('any' if unknown).
 -- Returns the next cursor (nil at the end) and the task's row, if it was found.
 local place, group, wanted, is_first = ARGV[1], ARGV[2], ARGV[4], ARGV[3] == ''
@@ -13,9 +14,9 @@ local function row_if_wanted(stream, id, fields)
   return pending and entry_row(stream, id, fields, pending)
 end
 
-local function look_up_entry(stream, index)
+local function look_up_entry(stream, index, likely)
   local members = redis.call('ZRANGE', index, '[' .. wanted .. ' ', '(' .. wanted .. '!', 'BYLEX', 'LIMIT', 0, 100)
-  table.insert(members, 1, ' ' .. wanted)
+  table.insert(members, 1, ' ' .. (likely or wanted))
   for _, member in ipairs(members) do
     local id = string.match(member, ' (%d+%-%d+)$')
     -- The server refuses numbers that are too large for an id.
@@ -85,7 +86,8 @@ function find.queue()
     if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
     return lacks_some(score_at(retries, 0), soon) and soon
   end
-  return look_up_entry(queue, KEYS[2]) or score and look_up_member('failing', retries, score, prefix)
+  local held_back, admitted = limited_row(KEYS[5], KEYS[6], wanted)
+  return held_back or look_up_entry(queue, KEYS[2], admitted) or score and look_up_member('failing', retries, score, prefix)
     or scan_stream(queue, KEYS[2]) or scan_set('failing', retries, matches, scan_to)
 end
 

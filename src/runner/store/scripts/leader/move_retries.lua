@@ -1,6 +1,6 @@
 -- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
 -- or 1 MB.
--- KEYS[3..]: retries, stream, and the index of each.
+-- KEYS[3..]: retries, stream, the index of each, and the records of limited tasks.
 -- ARGV[3]: for how many ms to look ahead.
 -- Returns after how many ms the next one is due, or nil if none is due within that time.
 if not leads() then return redis.status_reply('NOTLEADER') end
@@ -13,11 +13,13 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local function due_by(time, count, ...)
   return redis.call('ZRANGE', retries, '-inf', string.format('%.0f', time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
-local task_ids, moved, is_indexed = {}, {}, nil
+local task_ids, moved, is_indexed, has_limited = {}, {}, nil, nil
 local function add(task)
   local id, fields = cmsgpack.unpack(task)
   local entry_id = type(id) == 'string' and append_task(stream, fields)
   assert(type(entry_id) == 'string')
+  if has_limited == nil then has_limited = redis.pcall('EXISTS', KEYS[7]) == 1 end
+  if has_limited then record_entry(KEYS[7], id, entry_id) end
   if is_indexed == nil then is_indexed = redis.pcall('EXISTS', KEYS[5]) == 1 or is_longer(stream, LONG_STREAM) end
   if not is_indexed then return end
   local count = #task_ids + 1

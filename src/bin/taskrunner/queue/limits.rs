@@ -1,0 +1,28 @@
+//! Rate and concurrency limits, as the `queue` commands print them.
+
+use serde_json::{Value, json};
+use taskrunner::runner::{LimitInfo, TaskInfo};
+
+use crate::status::whole_ms;
+
+pub(super) fn json(limit: &LimitInfo) -> Value {
+    json!({
+        "task": limit.task,
+        "kind": limit.kind(),
+        "count": limit.count,
+        "period_ms": limit.period.map(whole_ms),
+        "burst": limit.burst,
+        "limited": limit.limited,
+        "admitted": limit.admitted,
+    })
+}
+
+pub(super) fn text(limit: &LimitInfo) -> String {
+    format!("{}: {limit}, {} held back", limit.task, limit.limited)
+}
+
+/// The limit that holds a task back, with the task's key.
+pub(super) fn reason(task: &TaskInfo) -> Option<String> {
+    let key = task.limit_key.as_ref().map(|key| format!(" ({key:?})"));
+    Some(format!("{}{}", task.limit.as_ref()?, key.unwrap_or_default()))
+}

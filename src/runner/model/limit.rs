@@ -1,0 +1,291 @@
+//! Rate and concurrency limits, as a task declares them. `store/limits` enforces them.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use sha1::{Digest, Sha1};
+
+use super::entry::Entry;
+use super::task::{KeyFunction, Task, call_key_function, key_function};
+use crate::runner::error::Error;
+
+const SHORTEST_PERIOD: Duration = Duration::from_millis(1);
+const LONGEST_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The default burst is what the rate allows in this time. With less, the trip to a worker would slow a fast rate down.
+const DEFAULT_BURST_TIME: Duration = Duration::from_millis(100);
+/// A longer key is stored as its beginning and a hash.
+const MAX_KEY_CHARS: usize = 100;
+
+impl<P> Task<P> {
+    /// Runs at most `count` of these tasks at once, across all instances. With 1, they run in dispatch order, retries
+    /// included. See [Rate and concurrency limits](crate::guide::rate_limits).
+    ///
+    /// Defaults to no limit.
+    #[must_use]
+    pub fn concurrency(self, count: u32) -> Self {
+        self.with_limit(Limit { count, period: None, burst: None, key: None })
+    }
+
+    /// Like [`concurrency`](Self::concurrency), but counted for each key. Producers and workers both call `key`, so it
+    /// must depend only on the payload.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::Task;
+    ///
+    /// let sync = Task::new("sync").concurrency_by(1, |account: &u64| account.to_string());
+    /// ```
+    #[must_use]
+    pub fn concurrency_by(self, count: u32, key: impl Fn(&P) -> String + Send + Sync + 'static) -> Self
+    where
+        P: DeserializeOwned,
+    {
+        self.with_limit(Limit { count, period: None, burst: None, key: Some(key_function(key)) })
+    }
+
+    /// Starts `count` of these tasks per `period` at most, evenly spaced, across all instances. Retries count too. No
+    /// period has more than `count` plus the [`burst`](Self::burst). The period can be from 1 ms to a year.
+    ///
+    /// Defaults to no limit.
+    #[must_use]
+    pub fn rate_limit(self, count: u32, period: Duration) -> Self {
+        self.with_limit(Limit { count, period: Some(period), burst: None, key: None })
+    }
+
+    /// Like [`rate_limit`](Self::rate_limit), but counted for each key. Producers and workers both call `key`, so it must
+    /// depend only on the payload.
+    #[must_use]
+    pub fn rate_limit_by(
+        self,
+        count: u32,
+        period: Duration,
+        key: impl Fn(&P) -> String + Send + Sync + 'static,
+    ) -> Self
+    where
+        P: DeserializeOwned,
+    {
+        self.with_limit(Limit { count, period: Some(period), burst: None, key: Some(key_function(key)) })
+    }
+
+    /// How many tasks may start at once after a quiet time, under the rate limit that was set last.
+    ///
+    /// Defaults to what the rate allows in 100 ms, rounded up: 1 for up to 10 a second, and 10 for 100 a second.
+    #[must_use]
+    pub fn burst(mut self, burst: u32) -> Self {
+        let limits = self.limits_mut();
+        match limits.all.iter_mut().rfind(|limit| limit.period.is_some()) {
+            Some(limit) => limit.burst = Some(burst),
+            None => limits.has_stray_burst = true,
+        }
+        self
+    }
+
+    fn with_limit(mut self, limit: Limit) -> Self {
+        self.limits_mut().all.push(limit);
+        self
+    }
+}
+
+/// A limit that is in force in a queue. It displays as `1 at a time per key` or `5 per 1s`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LimitInfo {
+    /// The name of the task that it limits.
+    pub task: String,
+    /// Whether it is counted for each key.
+    pub per_key: bool,
+    /// How many tasks may run at once, or start per period.
+    pub count: u32,
+    /// The period of a rate limit. `None` for a concurrency limit.
+    pub period: Option<Duration>,
+    /// The burst of a rate limit.
+    pub burst: Option<u32>,
+    /// How many tasks it holds back.
+    pub limited: u64,
+    /// How many tasks it has let through that have not ended or, for a rate limit, started.
+    pub admitted: u64,
+}
+
+impl LimitInfo {
+    /// The method of [`Task`] that sets it: `concurrency`, `concurrency_by`, `rate_limit` or `rate_limit_by`.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        KINDS[position(self.per_key, self.period) - 1]
+    }
+
+    /// Reads a limit's name and numbers, as a line of a [`LaneList`] has them.
+    pub(crate) fn parse(name: &str, numbers: &str, limited: u64, admitted: u64) -> Option<Self> {
+        let (task, position) = name.split_once('\t')?;
+        let [count, micros, burst] = Vec::from_iter(numbers.split(' ')).try_into().ok()?;
+        let period = Some(Duration::from_micros(micros.parse().ok()?)).filter(|period| !period.is_zero());
+        Some(Self {
+            task: task.to_owned(),
+            per_key: position.starts_with(['1', '2']),
+            count: count.parse().ok()?,
+            period,
+            burst: period.and(burst.parse().ok()),
+            limited,
+            admitted,
+        })
+    }
+}
+
+impl fmt::Display for LimitInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (count, scope) = (self.count, if self.per_key { " per key" } else { "" });
+        let Some(period) = self.period else { return write!(f, "{count} at a time{scope}") };
+        let period = jiff::SignedDuration::try_from(period).unwrap_or(jiff::SignedDuration::MAX);
+        write!(f, "{count} per {period:#}{scope}")
+    }
+}
+
+/// The order in which a task passes its limits. Those per key come first, so that a task which waits for its own key
+/// holds nothing that other keys need.
+const KINDS: [&str; 4] = ["concurrency_by", "rate_limit_by", "concurrency", "rate_limit"];
+
+/// A limit's position in [`KINDS`], from 1.
+fn position(per_key: bool, period: Option<Duration>) -> usize {
+    usize::from(period.is_some()) + if per_key { 1 } else { 3 }
+}
+
+#[derive(Clone)]
+struct Limit {
+    count: u32,
+    /// `None` for a concurrency limit.
+    period: Option<Duration>,
+    burst: Option<u32>,
+    key: Option<Arc<KeyFunction>>,
+}
+
+impl Limit {
+    fn position(&self) -> usize {
+        position(self.key.is_some(), self.period)
+    }
+
+    /// How many tasks it lets through at once.
+    fn burst(&self) -> u32 {
+        let Some(period) = self.period else { return self.count };
+        let default = (DEFAULT_BURST_TIME * self.count).as_nanos().div_ceil(period.as_nanos().max(1));
+        self.burst.unwrap_or(default.try_into().unwrap_or(u32::MAX).min(self.count))
+    }
+
+    fn line(&self, task: &str, key: String) -> String {
+        let (micros, key) =
+            (self.period.unwrap_or_default().as_micros(), serde_json::Value::from(shorten(key)));
+        format!("{} {micros} {} {task}\t{}{key}\n", self.count, self.burst(), self.position())
+    }
+}
+
+fn shorten(key: String) -> String {
+    let Some((end, _)) = key.char_indices().nth(MAX_KEY_CHARS) else { return key };
+    format!("{}...{}", &key[..end], base32::encode(base32::Alphabet::Crockford, &Sha1::digest(&key)))
+}
+
+/// The limits of one task, in the order in which they were set.
+#[derive(Clone, Default)]
+pub(crate) struct Limits {
+    all: Vec<Limit>,
+    has_stray_burst: bool,
+}
+
+impl Limits {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(crate) fn has_rate(&self) -> bool {
+        self.all.iter().any(|limit| limit.period.is_some())
+    }
+
+    pub(super) fn check(&self, task: &str) -> Result<(), Error> {
+        let refuse = |problem: &str| Err(Error::options(format!("task {task:?} has {problem}")));
+        if self.has_stray_burst {
+            return refuse(
+                "a burst without a rate limit; call burst() after rate_limit() or rate_limit_by()",
+            );
+        }
+        for (index, limit) in self.all.iter().enumerate() {
+            let kind = KINDS[limit.position() - 1];
+            if let Some(period) = limit.period.filter(|it| !(SHORTEST_PERIOD..=LONGEST_PERIOD).contains(it)) {
+                return refuse(&format!(
+                    "a {kind} with the period {period:?}; it must be from 1ms to a year"
+                ));
+            }
+            if limit.count == 0 || limit.burst == Some(0) {
+                let zero = if limit.count == 0 { kind } else { "burst" };
+                return refuse(&format!(
+                    "a {zero} of 0, so it would never run; use at least 1, or pause its queue"
+                ));
+            }
+            // Replacing the first would silently drop a limit that the user means to add to.
+            if self.all[..index].iter().any(|other| other.position() == limit.position()) {
+                return refuse(&format!("{kind}() twice; a task can have one limit of each kind"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The lanes of a task with this payload. Calls the user's key functions.
+    pub(crate) fn lanes(&self, task: &str, payload: &RawValue) -> Result<LaneList, Error> {
+        let line = |limit: &Limit| {
+            let key = limit.key.as_deref().map(|key| call_key_function(key, "limit", task, payload));
+            Ok(limit.line(task, key.transpose()?.unwrap_or_default()))
+        };
+        self.in_order().map(line).collect::<Result<_, _>>().map(LaneList)
+    }
+
+    /// The limits with empty keys.
+    pub(crate) fn declaration(&self, task: &str) -> LaneList {
+        LaneList(self.in_order().map(|limit| limit.line(task, String::new())).collect())
+    }
+
+    fn in_order(&self) -> impl Iterator<Item = &Limit> {
+        (1..=KINDS.len()).filter_map(|position| self.all.iter().find(|limit| limit.position() == position))
+    }
+}
+
+/// The lanes that a task must pass, in order. A *lane* is one key under one limit.
+///
+/// Each is a line: `<count> <period in µs, or 0> <burst> <task><tab><position><key as JSON>`. From `<task>` on, that is the
+/// lane's name, and without the key, the limit's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LaneList(String);
+
+impl LaneList {
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The lane within which tasks keep their order: the first one, if it runs one at a time.
+    pub(crate) fn ordered_lane(&self) -> Option<String> {
+        Some(self.0.lines().next()?.strip_prefix("1 0 1 ")?.to_owned())
+    }
+
+    /// The key in a lane's name.
+    pub(crate) fn key_of(lane: &str) -> Option<String> {
+        serde_json::from_str(lane.split_once('\t')?.1.get(1..)?).ok()
+    }
+
+    /// Whether this very entry was admitted under exactly these limits.
+    pub(crate) fn has_admitted(&self, entry: &Entry) -> bool {
+        let lanes =
+            entry.permit().and_then(|permit| permit.strip_prefix(entry.id.as_bytes())?.strip_prefix(b"\n"));
+        lanes == Some(self.0.as_bytes())
+    }
+}
+
+impl Entry {
+    /// The field of an admitted task: a line with its entry's id, and its [`LaneList`]. The id makes the field worthless in
+    /// a copy, such as a retry or a requeued dead letter, whichever version has made it.
+    pub(crate) fn permit(&self) -> Option<&[u8]> {
+        self.fields.iter().skip(1).find(|(field, _)| field == b"permit").map(|(_, value)| &**value)
+    }
+}

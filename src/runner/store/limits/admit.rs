@@ -1,0 +1,115 @@
+//! What an instance does for limits: asking whether a task may start, running the timers, and repairing permits.
+
+use std::time::Duration;
+
+use redis::{Cmd, FromRedisValue, cmd};
+
+use super::RULES;
+use crate::runner::error::Error;
+use crate::runner::model::{COUNTS_FIELD, Entry, LaneList, RETRY_FIELD, Retried};
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::index::STREAMS;
+use crate::runner::store::queue::QueueStore;
+use crate::runner::store::reply::{bytes, malformed};
+use crate::runner::store::scripts::Script;
+
+const START: Script = Script(&[RULES, include_str!("start.lua")]);
+const TIMERS: Script = Script(&[RULES, include_str!("timers.lua")]);
+const REPAIR: Script = Script(&[RULES, STREAMS, include_str!("repair.lua")]);
+
+/// Whether a fetched task may start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Run,
+    /// It is held back, or another instance has taken it over.
+    Gone,
+    Cancelled,
+    /// A copy of the task, with the same id, has not ended.
+    Duplicate,
+}
+
+/// The state of an unfinished search for lost permits.
+#[derive(Default)]
+pub(crate) struct RepairCursor(Vec<u8>);
+
+impl QueueStore {
+    pub(crate) fn has_limits(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        self.call_limits(connection, cmd("EXISTS").arg(self.keys.limits()), "read")
+    }
+
+    /// Charges a start to a task's limits, or holds the task back. Also returns the time until the next timer.
+    pub(crate) fn admit(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &Entry,
+        consumer: &str,
+        lanes: &LaneList,
+    ) -> Result<(Admission, Option<Duration>), Error> {
+        let (keys, counts) = (&self.keys, entry.counts().without_attempt());
+        let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
+        let mut eval = keys.eval_limits(START, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
+        eval.arg(&keys.group)
+            .arg(self.options.delete_on_ack)
+            .arg(&*entry.id)
+            .arg(consumer)
+            .arg(entry.deliveries);
+        eval.arg(entry.task_id()).arg(lanes.as_str()).arg(2 * entry.task_fields().len());
+        eval.arg(counts.to_field().map(|counts| (COUNTS_FIELD, counts)))
+            .arg(RETRY_FIELD)
+            .arg(retried.to_field());
+        let (name, timer): (String, Option<u64>) =
+            self.call_limits(connection, &eval, "check a task against")?;
+        let admission = match &*name {
+            "run" => Admission::Run,
+            "cancelled" => Admission::Cancelled,
+            "duplicate" => Admission::Duplicate,
+            _ => Admission::Gone,
+        };
+        Ok((admission, timer.map(Duration::from_micros)))
+    }
+
+    /// Admits the tasks whose time has come. Returns whether any timer was due, and the time until the next one.
+    ///
+    /// `declared` has the limits of each task that this instance runs, or nothing.
+    pub(crate) fn run_limit_timers(
+        &self,
+        connection: &mut BoundedConnection,
+        declared: &[(&str, LaneList)],
+    ) -> Result<(bool, Option<Duration>), Error> {
+        let declared =
+            serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
+        let eval = self.keys.eval_limits(TIMERS, &[&self.keys.stream]).arg(declared.to_string()).take();
+        let (visited, timer): (u64, Option<u64>) =
+            self.call_limits(connection, &eval, "admit tasks under")?;
+        Ok((visited > 0, timer.map(Duration::from_micros)))
+    }
+
+    /// Does one step of releasing the permits of tasks that no longer exist. Returns whether there is more to do.
+    pub(crate) fn repair_permits(
+        &self,
+        connection: &mut BoundedConnection,
+        cursor: &mut RepairCursor,
+    ) -> Result<bool, Error> {
+        let keys = &self.keys;
+        let mut eval = keys.eval_limits(REPAIR, &[&keys.stream, &keys.retries()]);
+        // After a failure the search starts again, since what it has seen may be outdated.
+        eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
+        let Some(next) = bytes(self.call_limits(connection, &eval, "check the permits of")?) else {
+            return Ok(false);
+        };
+        cursor.0 = next;
+        Ok(true)
+    }
+
+    fn call_limits<T: FromRedisValue>(
+        &self,
+        connection: &mut BoundedConnection,
+        command: &Cmd,
+        action: &str,
+    ) -> Result<T, Error> {
+        let reply = connection.send(&self.keys.stream, command);
+        reply
+            .and_then(|reply| T::from_redis_value(reply).map_err(|_| malformed()))
+            .map_err(|error| Error::call(format!("{action} the limits of queue {:?}", self.name), error))
+    }
+}

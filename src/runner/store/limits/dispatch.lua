@@ -1,0 +1,19 @@
+-- Adds tasks with limits: to the stream if they may run, or else to those that are held back.
+-- KEYS: stream, both keys of each unique lock, the limits' keys.
+-- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
+-- unique, the value of its lock and for how many ms that lasts.
+-- Returns each task's id, or nil if its lock is held.
+local limits, ids, lock_at = open_limits(KEYS[1], #KEYS - 5), {}, 2
+-- Changes nothing, but a server that is out of memory refuses it.
+redis.call('ZADD', limits.keys.held, 'XX', '0', '')
+limits.check_access()
+for i, task in ipairs(cmsgpack.unpack(ARGV[1])) do
+  local fields, lanes, value, lasts = unpack(task)
+  local lock = value and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
+  if lock and lock ~= KEYS[lock_at] then fields[2] = with_lock(fields[2], lock) end
+  ids[i] = (lock or not value) and limits.add(fields, lanes)
+  if lock then redis.call('SET', lock, value, 'PX', lasts) end
+  if value then lock_at = lock_at + 2 end
+end
+limits.commit()
+return ids

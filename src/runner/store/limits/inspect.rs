@@ -1,0 +1,43 @@
+//! Reading limits, and listing and purging the tasks that they hold back.
+
+use redis::Value;
+use serde::Deserialize;
+
+use crate::runner::model::LimitInfo;
+use crate::runner::store::ended::ENDED;
+use crate::runner::store::index::STREAMS;
+use crate::runner::store::reply::{pairs, text};
+use crate::runner::store::scripts::Script;
+
+/// Defines `limited_row`.
+pub(crate) const ROW: &str = include_str!("row.lua");
+pub(crate) const LIST_LIMITED: Script = Script(&[ROW, include_str!("list.lua")]);
+pub(crate) const PURGE_LIMITED: Script = Script(&[ENDED, STREAMS, include_str!("purge.lua")]);
+
+#[derive(Deserialize)]
+struct StoredLimit {
+    numbers: String,
+    waiting: u64,
+    admitted: u64,
+}
+
+impl StoredLimit {
+    fn parse(record: &Value) -> Option<Self> {
+        serde_json::from_str(text(record)?).ok()
+    }
+}
+
+/// Takes the name of a limit or of one of its lanes. `None` if the limit was removed.
+pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
+    let stored = StoredLimit::parse(record)?;
+    LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted)
+}
+
+/// Reads the hash of limits. Returns the number of held-back tasks, and the limits that are in force.
+pub(crate) fn parse_limits(hash: Value) -> Option<(u64, Vec<LimitInfo>)> {
+    let mut records = pairs(hash)?;
+    records.sort_by(|(one, _), (other, _)| text(one).cmp(&text(other)));
+    let limited =
+        records.iter().filter_map(|(_, record)| StoredLimit::parse(record)).map(|limit| limit.waiting).sum();
+    Some((limited, records.iter().filter_map(|(name, record)| parse_limit(text(name)?, record)).collect()))
+}

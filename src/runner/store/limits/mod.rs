@@ -1,0 +1,63 @@
+//! Rate and concurrency limits. A limited task waits outside the stream, and enters it when it may run.
+//!
+//! A task passes its [lanes](crate::runner::model::LaneList) in a fixed order, and takes a *permit* from each. A lane that
+//! has none left holds it back. With all its permits, a task is *admitted* to the stream. The script that ends it releases
+//! them and admits the next. Heartbeats and reclaiming cover a crash, so a permit needs no expiry.
+//!
+//! | key | type | content |
+//! |---|---|---|
+//! | `limits` | hash | for each limit in use: the numbers in force, when they were last declared, and counts |
+//! | `limit-lanes` | hash | for each lane: its permits, its held-back tasks and its recent starts, as numbers |
+//! | `limit-tasks` | hash | for each task: its lanes and permits, and its entry's id or, while held back, its fields |
+//! | `limit-held` | sorted set | the held-back tasks in lexical order: lane, first entry id, task id |
+//! | `limit-timers` | sorted set | lanes, by when their rate allows the next task |
+//! | `limit-checks` | sorted set | admitted tasks, by when to check that they still exist |
+//!
+//! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
+
+mod admit;
+mod dispatch;
+mod inspect;
+
+pub(crate) use admit::{Admission, RepairCursor};
+pub(super) use inspect::{LIST_LIMITED, PURGE_LIMITED, ROW, parse_limit, parse_limits};
+
+use redis::Cmd;
+
+use super::keys::QueueKeys;
+use super::scripts::Script;
+
+/// Defines `open_limits`.
+const RULES: &str = concat!(include_str!("records.lua"), include_str!("rules.lua"));
+
+impl QueueKeys {
+    /// It exists while any limit is in use.
+    pub(super) fn limits(&self) -> String {
+        self.beside_stream("limits")
+    }
+
+    pub(super) fn limit_tasks(&self) -> String {
+        self.beside_stream("limit-tasks")
+    }
+
+    pub(super) fn limit_held(&self) -> String {
+        self.beside_stream("limit-held")
+    }
+
+    /// In the order in which `open_limits` reads them.
+    pub(super) fn limit_keys(&self) -> [String; 6] {
+        let [lanes, timers, checks] =
+            ["limit-lanes", "limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
+        [self.limits(), lanes, self.limit_tasks(), self.limit_held(), timers, checks]
+    }
+
+    /// The channel that announces a new first timer. Scripts derive it from the key.
+    pub(super) fn limits_channel(&self) -> String {
+        format!("taskrunner:wake:{}", self.limits())
+    }
+
+    /// The command that runs a script on its own keys, followed by those of the limits.
+    fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
+        script.eval(&Vec::from_iter(own.iter().copied().chain(self.limit_keys().iter().map(String::as_str))))
+    }
+}

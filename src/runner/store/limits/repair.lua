@@ -1,0 +1,79 @@
+-- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
+-- without releasing its permits, and retry it without recording where it is.
+-- KEYS: stream, retries, the limits' keys.
+-- ARGV: group, the state of an unfinished search (empty at first).
+-- Returns the state for the next step, or nil if nothing is left to do for now.
+local queue, retries, limits = queue_stream(KEYS[1], ARGV[1]), KEYS[2], open_limits(KEYS[1], 3)
+local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
+-- `missing` has the last known entry of each task that is searched for.
+local search = ARGV[2] ~= '' and cmsgpack.unpack(ARGV[2]) or {missing = {}, pass = 1, rank = -1}
+local missing, bytes_left = search.missing, 1048576
+
+if ARGV[2] == '' then
+  for _, id in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', string.format('%.0f', now), 'BYSCORE', 'LIMIT', 0, STEP)) do
+    local task = limits.task(id)
+    if task and not task.fields then
+      local pending = queue.open(task.entry)
+      local waiting = pending and not pending[1] and redis.call('XRANGE', queue.key, task.entry, task.entry)[1]
+      if waiting or pending and pending[1] then
+        local age = math.abs(now - 1000 * string.match(task.entry, '%d+'))
+        limits.check_after(task, now + math.min(age / 2, LONGEST_PAUSE))
+      else
+        missing[id] = task.entry
+        if not search.after or is_before(task.entry, search.after) then search.after = task.entry end
+      end
+      bytes_left = bytes_left - size_of(waiting and waiting[2] or {})
+      if bytes_left <= 0 then break end
+    else
+      limits.stop_checking(id)
+    end
+  end
+end
+for id, entry in pairs(missing) do
+  local task = limits.task(id)
+  -- An instance of this version has seen it since the last step.
+  if not task or task.fields or task.entry ~= entry then missing[id] = nil end
+end
+
+-- Both return whether they have reached the end. This one goes backwards, since due tasks leave at the front.
+local function scan_retries()
+  for _ = 1, STEP do
+    local member, due = unpack(redis.call('ZRANGE', retries, search.rank, search.rank, 'WITHSCORES'))
+    if not member then
+      search.rank = -1
+      return true
+    end
+    local is_ours, _, id = pcall(cmsgpack.unpack_one, member)
+    if is_ours and missing[id] then
+      missing[id] = nil
+      limits.task_failed(id, math.max(due, now / 1000))
+    end
+    search.rank, bytes_left = search.rank - 1, bytes_left - #member
+    if bytes_left <= 0 then return false end
+  end
+end
+
+local function scan_stream()
+  local start = queue.start()
+  local from = is_before(search.after, start) and start or '(' .. search.after
+  local last, has_more = walk_stream('XRANGE', queue.key, from, '+', 4 * STEP, function(entry, fields)
+    local id, is_ours = queue.task(entry, fields)
+    if is_ours and missing[id] and queue.open(entry) then
+      missing[id], limits.task(id).entry = nil, entry
+      limits.check_after(limits.task(id), now)
+    end
+  end)
+  search.after = last or search.after
+  return not has_more
+end
+
+-- A task can move between two steps, so a search looks at both places twice.
+local passes = {scan_retries, scan_stream, scan_retries, scan_stream}
+while next(missing) and passes[search.pass] and passes[search.pass]() do search.pass = search.pass + 1 end
+for id in pairs(missing) do
+  -- Postponing the check keeps other instances from starting the same search.
+  if passes[search.pass] then limits.check_after(limits.task(id), now) else limits.task_ended(id) end
+end
+limits.commit(true)
+if not next(missing) then return false end
+return passes[search.pass] and cmsgpack.pack(search) or ''

@@ -1,0 +1,59 @@
+-- Decides whether a fetched task may start. If not, it moves the task out of the stream.
+-- KEYS: stream, cancelled tasks, the stream's index, the limits' keys.
+-- ARGV: group, whether to delete entries (1 or 0), the entry's id, consumer and number of deliveries, the task's id, its
+-- lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
+-- Returns the name of an `Admission`, and the µs until the next timer.
+local stream, group, deletes, entry, id = KEYS[1], ARGV[1], ARGV[2] == '1', ARGV[3], ARGV[6]
+-- After a script's first write, a server that is out of memory lets it finish.
+redis.call('XACK', stream, group, '0-0')
+local pending = redis.call('XPENDING', stream, group, entry, entry, 1, ARGV[4])[1]
+if not pending or pending[4] ~= tonumber(ARGV[5]) then return {'gone', false} end
+if redis.call('ZSCORE', KEYS[2], id) then return {'cancelled', false} end
+
+local limits = open_limits(stream, 4)
+local task = limits.task(id) or limits.new_task(id, entry)
+local function is_open(other)
+  return redis.call('XPENDING', stream, group, other, other, 1)[1]
+    or deletes and redis.call('XRANGE', stream, '(' .. entry, other, 'COUNT', 1)[1] and redis.call('XRANGE', stream, other, other)[1]
+end
+if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
+task.entry = entry
+
+-- This instance's keys replace the stored ones. Limits that it does not know still apply.
+local by_position, names = {}, {}
+for _, list in ipairs({task.lanes, limits.declare_all(ARGV[7])}) do
+  for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = name end
+end
+for position = 1, 4 do names[#names + 1] = by_position[position] end
+if #names == 0 then return {'run', false} end
+
+-- A permit is void if the key has changed, the limit was lowered, or an earlier start has used it.
+local function is_valid(i)
+  if i > task.passed or names[i] ~= task.lanes[i] then return false end
+  local lane = limits.lane(names[i])
+  if lane.position % 2 == 1 then return lane.admitted <= lane.limit.burst end
+  return not task.has_started and limits.allowance(lane) >= 1
+end
+local valid = 0
+while is_valid(valid + 1) do valid = valid + 1 end
+limits.rewind(task, valid)
+limits.set_lanes(task, names)
+if limits.advance(task) then
+  limits.start(task)
+  limits.commit(true)
+  return {'run', limits.next_timer()}
+end
+
+local stored = redis.call('XRANGE', stream, entry, entry)[1]
+-- Whoever reclaims a deleted entry reports it.
+if not stored then return {'gone', false} end
+task.fields, task.last = {}, {unpack(ARGV, 9)}
+for i = 1, tonumber(ARGV[8]), 2 do
+  if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
+end
+limits.stop_checking(id)
+limits.commit(true)
+redis.call('XACK', stream, group, entry)
+if deletes then redis.call('XDEL', stream, entry) end
+redis.pcall('ZREM', KEYS[3], id .. ' ' .. entry)
+return {'gone', limits.next_timer()}

@@ -1,0 +1,23 @@
+-- Declares an instance's limits, and admits from the lanes whose timer is due or whose limit has changed.
+-- KEYS: stream, the limits' keys.
+-- ARGV: a JSON object with the lane list of each task that the instance runs.
+-- Returns how many lanes it visited, and the µs until the next timer.
+local limits, MOST = open_limits(KEYS[1], 2), 200
+local keys, declared = limits.keys, cjson.decode(ARGV[1])
+local stored, visited, has_more = redis.call('HGETALL', keys.limits), 0, false
+for i = 1, #stored, 2 do
+  local name = stored[i]
+  local list, limit = declared[string.sub(name, 1, -3)], limits.limit(name)
+  if list then limits.declare(name, string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2)) or '') end
+  while limit.revisit_from and visited < MOST do
+    local member = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
+    limit.revisit_from = member and limits.lane(string.match(member, '^(.*")%d+ %S+$')).name .. '~'
+    visited = visited + 1
+  end
+  has_more = has_more or limit.revisit_from
+end
+local due = redis.call('ZRANGE', keys.timers, '-inf', string.format('%.0f', limits.now), 'BYSCORE', 'LIMIT', 0, MOST)
+-- Set for a lane that has lost its record too, so that its timer is cleared.
+for _, name in ipairs(due) do limits.lane(name).timer = limits.now end
+limits.commit(true)
+return {visited + #due, has_more and 0 or limits.next_timer()}

@@ -1,0 +1,86 @@
+//! Checking a fetched task against its limits, just before it starts.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use serde_json::value::RawValue;
+
+use super::handler::Handler;
+use super::instance::Instance;
+use super::limits::set_timer;
+use super::queue::QueueState;
+use super::settlement::{Reassignment, Settlement};
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance};
+use crate::runner::shared::held::HeldEntry;
+use crate::runner::store::{Admission, fits_script};
+
+/// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Whether the entry's task needs or may hold permits.
+pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
+    entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
+}
+
+/// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.
+pub(super) fn admit(
+    instance: &Instance,
+    queue: &QueueState,
+    handler: &Handler,
+    payload: &RawValue,
+    held: &HeldEntry,
+) -> Result<bool, (FailureKind<'static>, Error)> {
+    let (entry, task, store) = (held.entry(), &handler.task, &queue.store);
+    if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
+        return Ok(true);
+    }
+    let refuse = |failure, error: Error| {
+        let what = format!("{} could not start", held.describe(task.name(), &store.name));
+        (failure, Error::with(error.kind(), what, error))
+    };
+    let lanes = task.limits().lanes(task.name(), payload).map_err(|error| match error.kind() {
+        ErrorKind::Payload => refuse(FailureKind::UnreadablePayload, error),
+        _ => refuse(FailureKind::Failed(NextAttempt::ByBackoff), error),
+    })?;
+    handler.check_queue(&store.name);
+    // In a stream that keeps its entries, the permit may be another group's.
+    if !task.limits().has_rate() && store.options.delete_on_ack && lanes.has_admitted(entry) {
+        return Ok(true);
+    }
+    if !fits_script(entry) {
+        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
+        return Err(refuse(FailureKind::Permanent, error));
+    }
+    // One of the client's connections, so that many workers delay no heartbeat.
+    let settings = &instance.settings;
+    let mut connection =
+        store.client_connection(&instance.ending, settings.call_limit, settings.max_connections);
+    let reply = store.admit(&mut connection, entry, &held.batch.consumer, &lanes);
+    if let Ok((_, Some(timer))) = reply {
+        set_timer(queue, timer);
+    }
+    let to = match reply.map(|(admission, _)| admission) {
+        Ok(Admission::Run) => return Ok(true),
+        Ok(Admission::Cancelled) => {
+            held.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
+            return Ok(true);
+        }
+        Ok(Admission::Gone) => {
+            held.end_heartbeats();
+            return Ok(false);
+        }
+        Ok(Admission::Duplicate) => NextInstance::AnyAfterDelay,
+        Err(error) if error.kind() == ErrorKind::Permanent => {
+            instance.report_unless(&instance.ending, error);
+            NextInstance::AnyAfterDelay
+        }
+        Err(error) => {
+            instance.report_unless(&instance.ending, error);
+            instance.stopping.wait(FAILURE_PAUSE);
+            NextInstance::AnyAtOnce
+        }
+    };
+    instance.settle(queue, Settlement::Reassign(Reassignment { entry: held.clone(), to }));
+    Ok(false)
+}

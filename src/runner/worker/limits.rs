@@ -1,0 +1,75 @@
+//! The chores that keep a queue's limits moving. The instances that serve the queue do them, and not the leader, which
+//! may not know the tasks or may be an older release.
+//!
+//! An instance sets its timer when it starts a task, and gives it up when another instance was faster. So the calls grow
+//! with the rate, and not with the rate times the instances.
+
+use std::time::Duration;
+
+use super::instance::Instance;
+use super::queue::QueueState;
+use crate::clock::Instant;
+use crate::runner::error::Error;
+use crate::runner::store::{BoundedConnection, RepairCursor};
+
+/// How often an instance declares its limits and checks permits, while the queue has limited tasks.
+const DECLARE_EVERY: Duration = Duration::from_secs(1);
+/// How often an instance without limits looks for tasks that an earlier deploy has held back.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The pause between the steps of a repair, which leaves the server time for others.
+const REPAIR_PAUSE: Duration = Duration::from_millis(20);
+/// Timers that are closer than this run together.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+
+/// Admits the tasks whose time has come. Returns when to call again.
+pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
+    let (was_due, next) = queue.store.run_limit_timers(connection, &[])?;
+    Ok(next.filter(|next| was_due || *next <= TIMER_RESOLUTION).map_or(Instant::NEVER, timer_at))
+}
+
+/// Has [`run_timers`] called after this time.
+pub(super) fn set_timer(queue: &QueueState, after: Duration) {
+    // If the channel is full, the thread is about to set its timer anyway.
+    queue.limit_timer.0.try_send(timer_at(after)).ok();
+}
+
+fn timer_at(after: Duration) -> Instant {
+    Instant::now() + after.max(TIMER_RESOLUTION)
+}
+
+/// Declares this instance's limits, and releases lost permits.
+#[derive(Default)]
+pub(super) struct LimitUpkeep {
+    cursor: RepairCursor,
+    repair_at: Option<Instant>,
+}
+
+impl LimitUpkeep {
+    /// Returns when to call again.
+    pub(super) fn run(
+        &mut self,
+        instance: &Instance,
+        queue: &QueueState,
+        connection: &mut BoundedConnection,
+    ) -> Result<Instant, Error> {
+        let (store, now) = (&queue.store, Instant::now());
+        let mut limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
+        if !store.has_limits(connection)? {
+            let has_own = limits.any(|(_, limits)| !limits.is_empty());
+            return Ok(now + if has_own { DECLARE_EVERY } else { store.unless_polled(LOOK_EVERY) });
+        }
+        let has_more = match self.repair_at.is_none_or(|at| at <= now) {
+            true => Some(store.repair_permits(connection, &mut self.cursor)),
+            false => None,
+        };
+        // Also after a failed repair, or the limits would lapse.
+        let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
+        if let (_, Some(next)) = store.run_limit_timers(connection, &declared)? {
+            set_timer(queue, next);
+        }
+        if let Some(has_more) = has_more.transpose()? {
+            self.repair_at = Some(Instant::now() + if has_more { REPAIR_PAUSE } else { DECLARE_EVERY });
+        }
+        Ok(self.repair_at.unwrap_or(now))
+    }
+}

@@ -1,0 +1,131 @@
+//! Limits that change, and workers that know nothing of them.
+
+use std::time::Duration;
+
+use taskrunner::runner::{Client, Retry, TaskRunner};
+
+use super::{CAP, Fleet, HOUR, per_key, plain};
+use crate::support::eventually;
+use crate::tasks::STREAM;
+
+#[test]
+fn removing_a_limit_releases_what_it_held_back() {
+    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    let before = fleet.start(&task);
+    // More keys than one script revisits.
+    fleet.send(&task, &Vec::from_iter((0..600).map(|n| format!("{}{}", n / 2, n % 2))).join(" "));
+    fleet.next().fail(Retry::postpone(HOUR));
+    before.stop(CAP).expect("stopped");
+    let _after = fleet.start(&plain());
+    (1..600).for_each(|_| drop(fleet.next()));
+    fleet.client.retry_now(None).expect("retried");
+    fleet.starts(["00"]);
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn the_strictest_limit_of_a_live_instance_applies() {
+    let (fleet, [slow, fast]) =
+        (Fleet::new(), [HOUR, Duration::from_millis(1)].map(|period| plain().rate_limit(1, period)));
+    let old = fleet.start(&slow);
+    fleet.send(&fast, "a1 a2 a3");
+    fleet.starts(["a1"]);
+    let _new = fleet.start(&fast);
+    fleet.runs.1.recv_timeout(Duration::from_secs(5)).expect_err("the old instance still declares its limit");
+    old.stop(CAP).expect("stopped");
+    fleet.starts(["a2", "a3"]);
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn a_workers_limit_and_key_override_those_of_an_outdated_producer() {
+    for outdated in [per_key(3), plain().concurrency_by(1, String::clone), plain().concurrency(9)] {
+        let fleet = Fleet::new();
+        fleet.send(&outdated, "a1 a2 a3");
+        fleet.holds_back(0);
+        let _runner = fleet.start(&per_key(1));
+        for left in [2, 1, 0] {
+            let _running = fleet.next();
+            fleet.holds_back(left);
+        }
+        fleet.leaves_nothing();
+    }
+}
+
+/// Does what an older worker does with the first three entries: it ends one, stores one for a retry, and puts one back in
+/// the stream. Other tasks surround them, so that a search takes several steps.
+const OLDER_WORKER: &str = r#"
+    redis.call('XGROUP', 'CREATE', KEYS[1], ARGV[1], '0')
+    local entries = redis.call('XRANGE', KEYS[1], '-', '+')
+    local other = {'payload', '{"task_name":"other","payload":0}'}
+    for i = 1, 3000 do
+      redis.call('XADD', KEYS[1], '*', unpack(other))
+      redis.call('ZADD', KEYS[2], 9e12 + i, cmsgpack.pack(i .. '-0', other, ''))
+    end
+    for _, entry in ipairs(entries) do redis.call('XDEL', KEYS[1], entry[1]) end
+    redis.call('ZADD', KEYS[2], 9e12, cmsgpack.pack(ARGV[2], entries[2][2], 'no luck'))
+    redis.call('XADD', KEYS[1], '*', unpack(entries[3][2]))"#;
+
+#[test]
+fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let ids = fleet.send(&task, "a1 b1 c1 a2 b2 c2");
+    let bench = &fleet.bench;
+    bench.server.command(&["EVAL", OLDER_WORKER, "2", STREAM, &bench.retries(), &bench.group, &ids[1]]);
+    let inspector = fleet.client.inspector();
+    inspector.pause(STREAM).expect("paused");
+    let _runner = fleet.start_with(bench.builder().task("other", crate::tasks::noting::<u8>().0), &task);
+    fleet.holds_back(2);
+    inspector.resume(STREAM).expect("resumed");
+    fleet.starts(["a2", "c1"]);
+    fleet.starts(["c2"]);
+    fleet.holds_back(1);
+    fleet.client.retry_now(Some("hook")).expect("retried");
+    fleet.starts(["b1"]);
+    fleet.starts(["b2"]);
+}
+
+#[test]
+fn a_worker_that_was_taken_over_admits_no_successor() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let bench = &fleet.bench;
+    let runner = fleet.start_with(bench.builder().queue(bench.queue().reclaim_delay(HOUR)), &task);
+    fleet.send(&task, "a1 a2");
+    let run = fleet.next();
+    bench.server.command(&["XAUTOCLAIM", STREAM, &bench.group, "another", "0", "0"]);
+    drop(run);
+    eventually(CAP, || (runner.activity().busy == 0).then_some(()).ok_or("it runs"));
+    runner.stop(CAP).expect("stopped");
+    fleet.holds_back(1);
+    let _runner = fleet.start(&task);
+    fleet.starts(["a1"]);
+    fleet.starts(["a2"]);
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn limits_need_only_the_documented_permissions() {
+    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
+    let (bench, guide) = (&fleet.bench, include_str!("../../../../src/guide/redis.md"));
+    let rights =
+        |from: &str| guide.split_once(from).and_then(|(_, rest)| rest.split('`').next()).expect("documented");
+    let url = |user: &str, rights: &str| {
+        let rule = format!("ACL SETUSER {user} on >password ~tests:* ~taskrunner:* {rights}");
+        assert_eq!(bench.server.command(&Vec::from_iter(rule.split_whitespace())).text(), "OK");
+        bench.server.url().replace("://", &format!("://{user}:password@"))
+    };
+    let client = |url| Client::builder(url, &*bench.group).queue(bench.queue()).connect().expect("a client");
+    let producer = rights("only dispatches tasks needs `");
+    let error = task.dispatch(&client(url("old", producer)), "a0").expect_err("too few permissions");
+    assert_eq!(error.kind(), taskrunner::runner::ErrorKind::Permanent);
+    fleet.leaves_nothing();
+    let client = client(url("new", &format!("{producer} {}", rights("tasks with limits, it also needs `"))));
+    ["a1", "a2"].into_iter().for_each(|payload| _ = task.dispatch(&client, payload).expect("dispatched"));
+    // The repair is needed, too.
+    bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    let worker = TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*bench.group);
+    let _runner = fleet.start_with(worker.queue(bench.queue()), &task);
+    fleet.next().fail(Retry::postpone(Duration::from_millis(1)));
+    fleet.starts(["a2"]);
+    fleet.leaves_nothing();
+}

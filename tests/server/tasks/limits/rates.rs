@@ -1,0 +1,48 @@
+//! Rates count starts. The soak tests measure them.
+
+use std::time::{Duration, Instant};
+
+use taskrunner::runner::Retry;
+
+use super::{CAP, Fleet, HOUR, key, per_key, plain};
+
+#[test]
+fn a_backlog_drains_no_faster_than_its_rate_and_does_not_pile_up_while_no_worker_runs() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(20, Duration::from_secs(1)));
+    for _ in 0..8 {
+        fleet.send(&task, "a1");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    // The default burst of this rate is 2.
+    fleet.holds_back(6);
+    let from = Instant::now();
+    let _runners = [fleet.start(&task), fleet.start(&task)];
+    for started in 1..=8_u32 {
+        assert_eq!(fleet.next().attempt, 1);
+        assert!(from.elapsed() >= Duration::from_millis(50) * started.saturating_sub(2));
+    }
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn each_key_has_its_own_rate_and_burst() {
+    let (fleet, task) =
+        (Fleet::new(), plain().rate_limit_by(1, HOUR, |payload| key(payload)).burst(2).concurrency(1));
+    let _runner = fleet.start(&task);
+    fleet.send(&task, "a1 a2 a3 b1 b2 b3 c1");
+    ["a1", "a2", "b1", "b2", "c1"].into_iter().for_each(|payload| drop(fleet.starts([payload])));
+    fleet.holds_back(2);
+}
+
+#[test]
+fn retries_and_restarts_count_as_starts() {
+    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR).burst(3));
+    let runner = fleet.start(&task);
+    fleet.send(&task, "a1");
+    fleet.next().fail(Retry::after(Duration::ZERO, "no luck"));
+    let _interrupted = fleet.next();
+    runner.stop(CAP).expect("stopped");
+    let _runner = fleet.start(&task);
+    fleet.next().fail(Retry::postpone(Duration::ZERO));
+    fleet.holds_back(1);
+}
