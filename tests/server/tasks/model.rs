@@ -70,7 +70,12 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
             }
         }
         for index in 0..groups.len() {
+            // A rate's record is deleted by an instance that serves its queue.
+            step(&mut groups, index, Operation::Start(app::Version::New));
             while let Some(operation) = operation::wind_down(&groups[index].model) {
+                if matches!(operation, Operation::Stop(_)) {
+                    groups[index].outlive_rates();
+                }
                 step(&mut groups, index, operation);
             }
         }

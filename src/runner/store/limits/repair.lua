@@ -3,7 +3,7 @@
 -- KEYS: stream, retries, the limits' keys.
 -- ARGV: group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now.
-local queue, retries, limits = queue_stream(KEYS[1], ARGV[1]), KEYS[2], open_limits(KEYS[1], 3)
+local retries, queue, limits = KEYS[2], queue_stream(KEYS[1], ARGV[1]), open_limits(KEYS[1], 3)
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
 local search = ARGV[2] ~= '' and cmsgpack.unpack(ARGV[2]) or {missing = {}, pass = 1, rank = -1}

@@ -56,10 +56,14 @@ pub(super) enum Kind {
     Added,
     /// The old version cannot read its payload.
     Changed,
+    /// One at a time per key.
+    Ordered,
+    /// One at a time, with a rate that is checked at each start and never reached.
+    Metered,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Plain,
         Self::NoRetries,
         Self::UniqueByKey,
@@ -67,6 +71,8 @@ impl Kind {
         Self::TimesOut,
         Self::Added,
         Self::Changed,
+        Self::Ordered,
+        Self::Metered,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -78,6 +84,8 @@ impl Kind {
             Self::TimesOut => "медленно_sum",
             Self::Added => "[%a*] {new}",
             Self::Changed => "retry",
+            Self::Ordered => "1 0 1 %d+",
+            Self::Metered => "1 0 1",
         }
     }
 
@@ -95,6 +103,8 @@ impl Kind {
             Self::UniqueByKey => task.unique_by(HOUR, |job| job.key.clone()),
             Self::UniqueByName => task.unique(HOUR),
             Self::TimesOut => task.timeout(Duration::from_millis(50)),
+            Self::Ordered => task.concurrency_by(1, |job| job.key.clone()),
+            Self::Metered => task.concurrency(1).rate_limit(1000, Duration::from_secs(1)),
             _ => task,
         }
     }
@@ -118,8 +128,9 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn draw(number: usize, random: &mut StdRng) -> Self {
         let keys = ["a", "a", "}\0\n\u{1b}\u{85}😀\",\"payload\":"];
-        // Unique tasks are more frequent, so that they meet.
-        let kinds = [&Kind::ALL[..], &[Kind::UniqueByKey; 2]].concat();
+        // Unique and limited tasks are more frequent, so that they meet.
+        let kinds =
+            [&Kind::ALL[..], &[Kind::UniqueByKey; 2], &[Kind::Ordered; 3], &[Kind::Metered; 2]].concat();
         Self {
             number,
             kind: kinds[random.random_range(0..kinds.len())],
@@ -132,6 +143,15 @@ impl Job {
             key: keys[random.random_range(0..keys.len())].to_owned(),
             wide: random.random(),
             float: random.random::<f64>() * 100.0,
+        }
+    }
+
+    /// Jobs of one group run in order if this is the same.
+    pub(super) fn lane(&self) -> Option<(usize, Kind, &str)> {
+        match self.kind {
+            Kind::Ordered => Some((self.queue, self.kind, &self.key)),
+            Kind::Metered => Some((self.queue, self.kind, "")),
+            _ => None,
         }
     }
 
@@ -152,6 +172,7 @@ pub(super) enum Verdict {
     Fail,
     GiveUp,
     Panic,
+    Postpone,
 }
 
 pub(super) type RunResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
@@ -162,6 +183,7 @@ impl Verdict {
             Self::Succeed => Ok(()),
             Self::Fail => Err("no\nluck".into()),
             Self::GiveUp => Err(Retry::never("hopeless").into()),
+            Self::Postpone => Err(Retry::postpone(HOUR).into()),
             // Unlike `panic!`, this prints nothing.
             Self::Panic => std::panic::resume_unwind(Box::new("on purpose")),
         }

@@ -19,6 +19,8 @@ pub(super) struct Model {
     pub(super) paused: [bool; QUEUES.len()],
     /// The events that have yet to happen, in any order.
     pub(super) awaited: Vec<Event>,
+    /// The limited tasks that have not ended, in the order in which they joined their lanes.
+    lined_up: Vec<usize>,
     /// Every schedule that was ever declared, and whether it is due.
     schedules: BTreeMap<&'static str, bool>,
 }
@@ -46,6 +48,7 @@ pub(super) enum State {
     /// Its dispatch failed.
     Refused,
     Delayed,
+    Limited,
     Waiting,
     /// Its instance has stopped or died.
     Orphaned,
@@ -80,6 +83,7 @@ pub(super) struct Snapshot {
     /// In the stream, or waiting for a retry.
     pub(super) unfinished: usize,
     pub(super) delayed: BTreeSet<usize>,
+    pub(super) limited: BTreeSet<usize>,
     /// With their attempts.
     pub(super) failing: Vec<(usize, u32)>,
     pub(super) dead: Vec<(usize, u32)>,
@@ -106,7 +110,7 @@ impl ModelTask {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.is_unfinished() || self.state == State::Delayed
+        self.is_unfinished() || matches!(self.state, State::Delayed | State::Limited)
     }
 
     pub(super) fn is_in_queue(&self) -> bool {
@@ -134,6 +138,10 @@ impl ModelTask {
             self.state = State::Ended;
             return;
         }
+        if verdict == Verdict::Postpone {
+            self.state = State::Failing;
+            return;
+        }
         // Only its own failures use up its retries.
         (self.attempts, self.failures) = (self.attempts + 1, self.failures + 1);
         let is_given_up = verdict == Verdict::GiveUp || self.failures > self.job.kind.retries();
@@ -144,8 +152,38 @@ impl ModelTask {
 impl Model {
     pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
         let outcome = self.change(operation);
-        self.run_what_can_run();
+        // Twice, since a cancelled task ends when it is fetched, which admits the next.
+        for _ in 0..2 {
+            self.apply_limits();
+            self.run_what_can_run();
+        }
         outcome
+    }
+
+    /// Admits the first task of each lane, and holds the others back.
+    fn apply_limits(&mut self) {
+        let Self { tasks, lined_up, .. } = self;
+        lined_up.retain(|task| tasks[*task].is_open());
+        for task in tasks.iter_mut().filter(|task| task.state == State::Waiting && task.job.lane().is_some())
+        {
+            if !lined_up.contains(&task.job.number) {
+                lined_up.push(task.job.number);
+                task.state = State::Limited;
+            }
+        }
+        for (position, &task) in lined_up.iter().enumerate() {
+            let is_first =
+                lined_up[..position].iter().all(|other| tasks[*other].job.lane() != tasks[task].job.lane());
+            if is_first && tasks[task].state == State::Limited {
+                tasks[task].state = State::Waiting;
+            }
+        }
+    }
+
+    /// Whether an instance fetches from this task's queue.
+    pub(super) fn is_served(&self, task: usize) -> bool {
+        let queue = self.tasks[task].job.queue;
+        !self.paused[queue] && self.instances.values().any(|version| version.serves(queue))
     }
 
     fn change(&mut self, operation: &Operation) -> Outcome {
@@ -228,7 +266,7 @@ impl Model {
         let task = &mut self.tasks[number];
         match task.state {
             State::Refused | State::Dead | State::Ended => Cancellation::NotFound,
-            State::Delayed | State::Waiting | State::Failing => {
+            State::Delayed | State::Limited | State::Waiting | State::Failing => {
                 task.state = State::Ended;
                 Cancellation::Removed
             }
@@ -294,6 +332,7 @@ impl Model {
         Snapshot {
             unfinished: unfinished().count(),
             delayed: all(State::Delayed).map(|task| task.job.number).collect(),
+            limited: all(State::Limited).map(|task| task.job.number).collect(),
             failing: with_attempts(State::Failing),
             dead: with_attempts(State::Dead),
             is_paused: self.paused[queue],

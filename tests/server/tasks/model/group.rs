@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::election::{RedisStore, inspect};
-use taskrunner::runner::{Client, DeadLetterFilter, Error, ErrorKind, TaskState};
+use taskrunner::runner::{Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
 
 use super::app::{HOUR, Job, Kind, QUEUES, TICKS, Version};
 use super::clock::Clock;
@@ -45,7 +45,7 @@ impl<'a> Group<'a> {
         let client = &self.client;
         match *operation {
             Operation::Dispatch(ref job) | Operation::Delay(ref job) => {
-                let dispatch = job.kind.task().prepare(client).queue(QUEUES[job.queue]).headers(&job.headers);
+                let dispatch = job.kind.task().queue(QUEUES[job.queue]).prepare(client).headers(&job.headers);
                 let dispatch =
                     if matches!(operation, Operation::Delay(_)) { dispatch.delay(HOUR) } else { dispatch };
                 match dispatch.send(job) {
@@ -115,6 +115,13 @@ impl<'a> Group<'a> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    /// Waits until the rates have forgotten the last starts.
+    pub(super) fn outlive_rates(&self) {
+        for key in QUEUES.map(|queue| self.clock(queue).of_stream("limits")) {
+            eventually(CAP, || (self.server.command(&["EXISTS", &key]).int() == 0).then_some(()).ok_or(&key));
+        }
     }
 
     fn clock(&self, queue: &'a str) -> Clock<'a> {
@@ -201,6 +208,7 @@ impl<'a> Group<'a> {
             dead.map(|one| (self.number(one.payload), one.attempts.unwrap_or(0))).collect();
         dead.sort_unstable();
         let stats = client.stats()?;
+        let limited = client.inspector().list(queue, &TaskQuery::new(TaskState::Limited))?.tasks;
         let instances = stats.instances as usize;
         let schedules = client
             .for_queue(TICKS)?
@@ -214,6 +222,7 @@ impl<'a> Group<'a> {
             unfinished: (unfinished.int() + self.server.command(&["XLEN", &self.clock(TICKS).stream()]).int())
                 as usize,
             delayed: client.delayed(u32::MAX)?.into_iter().map(|one| self.number(one.payload)).collect(),
+            limited: limited.into_iter().map(|one| self.number(one.payload)).collect(),
             failing,
             dead,
             is_paused: stats.is_paused,

@@ -42,8 +42,9 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     use Operation::*;
     let random = &mut StdRng::seed_from_u64(seed);
     let job = Job::draw(model.tasks.len(), random);
-    let verdict = [Verdict::Succeed, Verdict::Fail, Verdict::Fail, Verdict::GiveUp, Verdict::Panic]
-        [random.random_range(0..5)];
+    let verdict =
+        [Verdict::Succeed, Verdict::Fail, Verdict::Fail, Verdict::GiveUp, Verdict::Panic, Verdict::Postpone]
+            [random.random_range(0..6)];
     let version = if random.random() { Version::New } else { Version::Old };
     let queue = random.random_range(0..QUEUES.len());
     // Until it is reclaimed, the task of a killed instance looks as if it were running.
@@ -58,10 +59,12 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     let is_up = instance.is_some();
     let has_room = model.tasks.iter().filter(|task| task.is_open()).count() < MAX_TASKS;
     let survives_kill = model.tasks.iter().all(|task| !task.is_in_queue() || task.kills < MAX_KILLS);
+    // A delayed or requeued task joins its lane when it is fetched, so several that wait for that have no fixed order.
+    let joins_now = |task: &usize| model.tasks[*task].job.lane().is_none() || model.is_served(*task);
     let choices = [
         (10, has_room.then(|| Dispatch(job.clone()))),
         (4, has_room.then_some(Delay(job))),
-        (4, any(|task| task.state == State::Delayed).filter(|_| is_up).map(MakeDue)),
+        (4, any(|task| task.state == State::Delayed).filter(|_| is_up).filter(joins_now).map(MakeDue)),
         (12, any(|task| task.state == State::Running).map(|task| Finish(task, verdict))),
         (
             5,
@@ -72,7 +75,7 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
         // It is chance where a task is that instances pass on, and so what `cancel` returns for it.
         (4, any(|task| task.is_open() && !task.is_passed_on()).map(Cancel)),
         (1, any(|task| matches!(task.state, State::Dead | State::Ended)).map(Cancel)),
-        (4, any(|task| task.state == State::Dead).filter(|_| has_room).map(Requeue)),
+        (4, any(|task| task.state == State::Dead).filter(|_| has_room).filter(joins_now).map(Requeue)),
         (1, any(|task| task.state == State::Dead).map(DeleteDeadLetter)),
         (2, Some(SetPaused(queue, true))),
         (if model.paused[queue] { 6 } else { 1 }, Some(SetPaused(queue, false))),
@@ -95,10 +98,10 @@ pub(super) fn wind_down(model: &Model) -> Option<Operation> {
         return Some(Operation::SetPaused(queue, false));
     }
     let of_task = |task: &ModelTask| match task.state {
-        State::Refused | State::Ended => None,
+        State::Refused | State::Limited | State::Ended => None,
         State::Dead => Some(Operation::DeleteDeadLetter(task.job.number)),
         State::Running => Some(Operation::Finish(task.job.number, Verdict::Succeed)),
-        State::Delayed if !model.instances.is_empty() => Some(Operation::MakeDue(task.job.number)),
+        State::Delayed if model.is_served(task.job.number) => Some(Operation::MakeDue(task.job.number)),
         State::Failing if !model.instances.is_empty() => Some(Operation::RetryNow(task.job.kind)),
         _ => Some(Operation::Start(Version::New)),
     };
