@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 pub(crate) use self::campaign::CampaignOptions;
 pub(crate) use self::check::CheckOptions;
 pub(crate) use self::completions::CompletionsOptions;
+pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
 pub(crate) use self::group::{GroupOptions, RedisOptions};
 pub(crate) use self::lease::LeaseOptions;
 use self::queue::QueueCommand;
@@ -20,6 +21,7 @@ use crate::output::usage;
 mod campaign;
 mod check;
 mod completions;
+mod dashboard;
 pub(crate) mod errors;
 mod group;
 mod lease;
@@ -98,6 +100,10 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: QueueCommand,
     },
+
+    /// Serve a web dashboard for all groups on a server
+    #[command(after_long_help = dashboard::NOTES)]
+    Dashboard(DashboardOptions),
 
     /// Print a shell completion script
     #[command(after_long_help = completions::NOTES)]

@@ -6,6 +6,7 @@ mod args;
 mod campaign;
 mod check;
 mod completions;
+mod dashboard;
 mod demo;
 mod groups;
 mod history;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         CliCommand::Shards(options) => shards::run(options, &mut out),
         CliCommand::Resign(options) => resign::run(options, &mut out),
         CliCommand::Check(options) => check::run(options, &mut out),
+        CliCommand::Dashboard(options) => dashboard::run(options, &mut out),
         CliCommand::Completions(options) => completions::run(options, &mut out),
         CliCommand::Queue { command } => queue::run(command, &mut out),
     };

@@ -1,0 +1,152 @@
+//! Everything that changes Redis. A GET of an action's address asks for confirmation, and a POST performs it.
+
+mod confirmation;
+
+use taskrunner::election::{inspect, resign};
+use taskrunner::runner::{Cancellation, DeadLetterFilter, TaskState};
+
+pub(super) use self::confirmation::Confirmation;
+use super::error::PageError;
+use super::link::Link;
+use super::pages::Notice;
+use super::source::Source;
+use super::text::counted;
+use crate::record::instance_name;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Requeue,
+    Delete,
+    Retry,
+    RetryAll,
+    Cancel,
+    Purge,
+    Pause,
+    Resume,
+    RunSchedule,
+    PauseSchedule,
+    ResumeSchedule,
+    Resign,
+}
+
+impl Action {
+    pub(super) fn named(page: &str) -> Option<Self> {
+        Some(match page {
+            "requeue" => Self::Requeue,
+            "delete" => Self::Delete,
+            "retry" => Self::Retry,
+            "retry-all" => Self::RetryAll,
+            "cancel" => Self::Cancel,
+            "purge" => Self::Purge,
+            "pause" => Self::Pause,
+            "resume" => Self::Resume,
+            "run-schedule" => Self::RunSchedule,
+            "pause-schedule" => Self::PauseSchedule,
+            "resume-schedule" => Self::ResumeSchedule,
+            "resign" => Self::Resign,
+            _ => return None,
+        })
+    }
+
+    /// The page to return to.
+    pub(super) fn origin(self, link: &Link) -> Link {
+        match (self, link.get("state")) {
+            (Self::Resign, _) => link.to("election"),
+            (_, Some(state)) => link.to("tasks").with("state", state),
+            (Self::Requeue | Self::Delete, None) => link.to("dead"),
+            (_, None) => link.to("queue"),
+        }
+    }
+
+    pub(super) fn perform(self, source: &Source, link: &Link) -> Result<Notice, PageError> {
+        let client = || source.queue(link).map(|queue| queue.client);
+        Ok(match self {
+            Self::Requeue => {
+                let requeued = client()?.requeue(&dead_letter_filter(link)?)?;
+                let text = format!("Requeued {}.", counted(requeued.tasks, "dead letter"));
+                match requeued.duplicates.len() {
+                    0 => Notice::done(text),
+                    kept => {
+                        Notice::warning(format!("{text} Kept {kept} whose unique key another task holds."))
+                    }
+                }
+            }
+            Self::Delete => {
+                let deleted = client()?.delete_dead_letters(&dead_letter_filter(link)?)?;
+                Notice::done(format!("Deleted {}.", counted(deleted, "dead letter")))
+            }
+            Self::Retry => match client()?.retry_task(link.require("id")?)? {
+                true => Notice::done("Retrying 1 task."),
+                false => Notice::warning("The task is no longer waiting for a retry."),
+            },
+            Self::RetryAll => {
+                Notice::done(format!("Retrying {}.", counted(client()?.retry_now(link.get("task"))?, "task")))
+            }
+            Self::Cancel => match client()?.cancel(link.require("id")?)? {
+                Cancellation::Removed => Notice::done("Cancelled the task."),
+                Cancellation::Requested => {
+                    Notice::done("Asked the running task to stop. It will not be retried.")
+                }
+                _ => Notice::warning("The task had already ended."),
+            },
+            Self::Purge => {
+                let deleted =
+                    client()?.inspector().purge(link.require("queue")?, &[purged_state(link)?], drop)?;
+                Notice::done(format!("Deleted {}.", counted(deleted, "task")))
+            }
+            Self::Pause => {
+                client()?.inspector().pause(link.require("queue")?)?;
+                Notice::done("Paused the queue. Running tasks will finish.")
+            }
+            Self::Resume => {
+                client()?.inspector().resume(link.require("queue")?)?;
+                Notice::done("Resumed the queue.")
+            }
+            Self::RunSchedule => Notice::done(format!(
+                "Dispatched task {}.",
+                client()?.run_schedule(link.require("schedule")?)?
+            )),
+            Self::PauseSchedule => {
+                client()?.pause_schedule(link.require("schedule")?)?;
+                Notice::done("Paused the schedule.")
+            }
+            Self::ResumeSchedule => {
+                client()?.resume_schedule(link.require("schedule")?)?;
+                Notice::done("Resumed the schedule.")
+            }
+            Self::Resign => resign_confirmed_leader(source, link)?,
+        })
+    }
+}
+
+fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageError> {
+    let (group, confirmed) = (link.require("group")?, link.require("leader")?);
+    if inspect(source.store(), group)?.leader.is_some_and(|leader| leader.id == confirmed)
+        && let Some(leader) = resign(source.store(), group)?
+    {
+        return Ok(Notice::done(format!(
+            "Asked {} to resign at its next renewal.",
+            instance_name(&leader.id)
+        )));
+    }
+    Ok(Notice::warning("That instance no longer leads, so nothing was changed."))
+}
+
+/// Selects one dead letter, or the matching ones up to the newest that the confirmation counted.
+fn dead_letter_filter(link: &Link) -> Result<DeadLetterFilter, PageError> {
+    if let Some(id) = link.get("letter") {
+        return Ok(DeadLetterFilter::ids([id]));
+    }
+    let filter = DeadLetterFilter::all().up_to(link.require("up_to")?);
+    match (link.get("task"), link.get("pattern")) {
+        (Some(task), Some(pattern)) => Ok(filter.cause(task, pattern)),
+        (Some(task), None) => Ok(filter.task(task)),
+        (None, Some(_)) => Err(PageError::invalid("An error pattern needs a task name.")),
+        (None, None) => Ok(filter),
+    }
+}
+
+fn purged_state(link: &Link) -> Result<TaskState, PageError> {
+    let state = link.require("state")?.parse().ok().filter(|state| TaskState::QUEUED.contains(state));
+    state.ok_or_else(|| PageError::invalid("Only tasks that have yet to run can be purged."))
+}

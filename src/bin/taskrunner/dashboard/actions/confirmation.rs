@@ -1,0 +1,87 @@
+//! What an action would do, and to how many tasks. It changes nothing.
+
+use taskrunner::election::inspect;
+use taskrunner::runner::DeadLetterFilter;
+
+use super::{Action, dead_letter_filter, purged_state};
+use crate::dashboard::error::PageError;
+use crate::dashboard::link::Link;
+use crate::dashboard::problems::Tone;
+use crate::dashboard::source::Source;
+use crate::dashboard::text::counted;
+use crate::record::instance_name;
+
+pub(in crate::dashboard) struct Confirmation {
+    /// The question without its question mark, and the button's label.
+    pub(in crate::dashboard) summary: String,
+    pub(in crate::dashboard) consequence: &'static str,
+    pub(in crate::dashboard) tone: Tone,
+    /// Where the form posts.
+    pub(in crate::dashboard) target: Link,
+    pub(in crate::dashboard) back: Link,
+}
+
+impl Action {
+    pub(in crate::dashboard) fn describe(
+        self,
+        source: &Source,
+        link: &Link,
+    ) -> Result<Confirmation, PageError> {
+        let mut target = link.clone();
+        let (summary, consequence) = match self {
+            Self::Requeue => (
+                format!("Requeue {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
+                "Each task starts again with its first attempt. Later dead letters are not affected.",
+            ),
+            Self::Delete => (
+                format!("Delete {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
+                "This cannot be undone. Later dead letters are not affected.",
+            ),
+            Self::Purge => {
+                let state = purged_state(link)?;
+                // A purge has no filter, so the page must not show one.
+                target = link.to(&link.page).with("state", state);
+                (
+                    format!("Delete {}", counted(source.queue(link)?.count(state), &format!("{state} task"))),
+                    "This cannot be undone. It also deletes tasks that reach this state before you confirm.",
+                )
+            }
+            Self::Cancel => (
+                "Cancel 1 task".to_owned(),
+                "A queued task is deleted, and a running one is asked to stop. This cannot be undone.",
+            ),
+            Self::Resign => {
+                let leader = inspect(source.store(), link.require("group")?)?.leader;
+                let leader = leader
+                    .ok_or_else(|| PageError::not_found("No leader", "Nobody leads this group now."))?;
+                target = link.with("leader", &leader.id);
+                (
+                    format!("Ask {} to resign", instance_name(&leader.id)),
+                    "Its leader work or command is stopped, and another instance can take over.",
+                )
+            }
+            _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
+        };
+        let tone = if self == Self::Requeue { Tone::Active } else { Tone::Critical };
+        Ok(Confirmation { summary, consequence, tone, target, back: self.origin(link) })
+    }
+}
+
+/// Counts the dead letters that a link selects, and limits the link to them.
+fn select_dead_letters(source: &Source, link: &mut Link) -> Result<u64, PageError> {
+    let queue = source.queue(link)?;
+    let none = || PageError::not_found("No dead letters", "They have already been requeued or deleted.");
+    if link.get("letter").is_none() {
+        let dead = source.dead_letters(&queue)?;
+        if dead.is_complete
+            && let Some(count) = dead.count(link.get("task"), link.get("pattern"))
+        {
+            *link = link.with("up_to", dead.newest_id.filter(|_| count > 0).ok_or_else(none)?);
+            return Ok(count);
+        }
+        let newest = queue.client.dead_letters(&DeadLetterFilter::all(), 1)?.pop().ok_or_else(none)?;
+        *link = link.with("up_to", newest.id);
+    }
+    let count = queue.client.count_dead_letters(&dead_letter_filter(link)?)?.values().sum();
+    if count == 0 { Err(none()) } else { Ok(count) }
+}

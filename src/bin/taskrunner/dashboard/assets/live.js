@@ -1,0 +1,66 @@
+// Keeps the page current. Everything else works without JavaScript.
+
+const INTERVAL_MS = 5000;
+const TIMEOUT_MS = 35000;
+
+const toggle = document.getElementById("live");
+const offline = document.getElementById("offline");
+let isPaused = false;
+let isLoading = false;
+let updatedAt = new Date();
+
+// Changes only what differs, which preserves the focus, scroll positions and typed text.
+function patch(old, fresh) {
+  if (old.isEqualNode(fresh)) return;
+  // A form is replaced if its target changes, so that a focused button never starts to act on something else.
+  if (!(old instanceof Element) || old.nodeName !== fresh.nodeName
+      || old.getAttribute("action") !== fresh.getAttribute("action")) {
+    old.replaceWith(fresh);
+    return;
+  }
+  for (const name of old.getAttributeNames()) {
+    if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  }
+  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
+  after.forEach((node, index) => (before[index] ? patch(before[index], node) : old.append(node)));
+  before.slice(after.length).forEach((node) => node.remove());
+}
+
+async function refresh() {
+  if (isPaused || isLoading || document.hidden) return;
+  const isSelecting = !getSelection().isCollapsed;
+  toggle.textContent = isSelecting ? "Paused while text is selected" : "Live";
+  if (isSelecting) return;
+  isLoading = true;
+  try {
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (response.status === 401) return location.reload();
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    const content = page.getElementById("content");
+    if (!content) throw new Error(`unexpected response with status ${response.status}`);
+    patch(document.getElementById("content"), content);
+    document.title = page.title;
+    // Searching again for a task that has ended would only burden Redis.
+    if (response.status === 404) toggle.click();
+    updatedAt = new Date();
+    offline.hidden = true;
+  } catch {
+    offline.textContent = `The dashboard is not responding. This page is from ${updatedAt.toLocaleString()}. Retrying…`;
+    offline.hidden = false;
+  } finally {
+    isLoading = false;
+  }
+}
+
+toggle.hidden = false;
+toggle.addEventListener("click", () => {
+  isPaused = !isPaused;
+  toggle.textContent = isPaused ? "Updates paused" : "Live";
+  toggle.classList.toggle("on", !isPaused);
+  refresh();
+});
+document.addEventListener("visibilitychange", refresh);
+setInterval(refresh, INTERVAL_MS);

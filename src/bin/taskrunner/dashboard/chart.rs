@@ -1,0 +1,80 @@
+//! The geometry of a queue's charts. Each step of the history is one unit wide, and the peak is 100 units high.
+
+use taskrunner::runner::{HistoryPoint, QueueHistory};
+
+use super::problems::Tone;
+use super::text;
+
+pub(super) struct Chart {
+    pub(super) title: &'static str,
+    pub(super) tone: Tone,
+    pub(super) headline: String,
+    /// What the full height stands for.
+    pub(super) scale: String,
+    /// An SVG path with one bar for each measured step.
+    pub(super) path: String,
+    /// The tooltip of each step.
+    pub(super) labels: Vec<String>,
+}
+
+impl Chart {
+    pub(super) fn all(history: &QueueHistory, waiting: u64) -> [Self; 3] {
+        let runs = |title, tone, outcome, value: fn(&HistoryPoint) -> Option<u64>| {
+            let total = history.points.iter().filter_map(value).fold(0, u64::saturating_add);
+            let headline = format!("{} {outcome}", text::counted(total, "run"));
+            let unit = format!("per {}", humantime::format_duration(history.step));
+            Self::new(title, tone, headline, &unit, history, value)
+        };
+        let headline = format!("{} waiting now", text::number(waiting));
+        [
+            runs("Throughput", Tone::Good, "succeeded", |point| point.succeeded),
+            runs("Failures", Tone::Critical, "failed", |point| point.failed),
+            Self::new("Depth", Tone::Active, headline, "waiting", history, |point| point.depth),
+        ]
+    }
+
+    fn new(
+        title: &'static str,
+        tone: Tone,
+        headline: String,
+        unit: &str,
+        history: &QueueHistory,
+        value: fn(&HistoryPoint) -> Option<u64>,
+    ) -> Self {
+        let values: Vec<_> = history.points.iter().map(value).collect();
+        let amount = |value: Option<u64>| {
+            value.map_or("no data".to_owned(), |it| format!("{} {unit}", text::number(it)))
+        };
+        let label =
+            |point: &HistoryPoint| format!("{}: {}", text::timestamp(point.start), amount(value(point)));
+        let peak = values.iter().copied().flatten().max();
+        let scale = format!("Peak: {}", amount(peak));
+        Self {
+            title,
+            tone,
+            headline,
+            scale,
+            path: bars(&values),
+            labels: history.points.iter().map(label).collect(),
+        }
+    }
+}
+
+/// Zero is drawn as a thin line, to tell it from a step without data.
+fn bars(values: &[Option<u64>]) -> String {
+    let peak = values.iter().copied().flatten().fold(1, u64::max);
+    let bar = |(x, value): (usize, &Option<u64>)| {
+        let height = 1 + (u128::from((*value)?) * 99).div_ceil(peak.into());
+        Some(format!("M{x} 100v-{height}h1V100z"))
+    };
+    values.iter().enumerate().filter_map(bar).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_gap_a_zero_and_a_small_value_look_different() {
+        let path = super::bars(&[Some(0), None, Some(1), Some(u64::MAX)]);
+        assert_eq!(path, "M0 100v-1h1V100zM2 100v-2h1V100zM3 100v-100h1V100z");
+    }
+}

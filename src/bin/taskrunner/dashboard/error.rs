@@ -1,0 +1,58 @@
+//! Why a request failed, in words for the visitor.
+
+use taskrunner::{election, runner};
+
+pub(super) struct PageError {
+    pub(super) status: &'static str,
+    pub(super) title: &'static str,
+    pub(super) detail: String,
+}
+
+impl PageError {
+    pub(super) fn new(status: &'static str, title: &'static str, detail: impl ToString) -> Self {
+        Self { status, title, detail: detail.to_string() }
+    }
+
+    pub(super) fn invalid(detail: impl ToString) -> Self {
+        Self::new("400 Bad Request", "Invalid request", detail)
+    }
+
+    pub(super) fn not_found(title: &'static str, detail: impl ToString) -> Self {
+        Self::new("404 Not Found", title, detail)
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn is_server_error(&self) -> bool {
+        self.status.starts_with('5')
+    }
+
+    pub(super) fn is_outage(&self) -> bool {
+        self.status.starts_with("503")
+    }
+
+    fn unavailable(detail: impl ToString) -> Self {
+        Self::new("503 Service Unavailable", "Redis is unavailable", detail)
+    }
+
+    fn failed(detail: impl ToString) -> Self {
+        Self::new("500 Internal Server Error", "The request failed", detail)
+    }
+}
+
+impl From<election::Error> for PageError {
+    fn from(error: election::Error) -> Self {
+        match error.kind() {
+            election::ErrorKind::Permanent => Self::failed(error),
+            _ => Self::unavailable(error),
+        }
+    }
+}
+
+impl From<runner::Error> for PageError {
+    fn from(error: runner::Error) -> Self {
+        match error.kind() {
+            runner::ErrorKind::Transient | runner::ErrorKind::Unknown => Self::unavailable(error),
+            _ => Self::failed(error),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Signing in, confirmations and errors.
+
+use askama::Template;
+
+use super::{Frame, render};
+use crate::dashboard::actions::Confirmation;
+use crate::dashboard::error::PageError;
+use crate::http::Response;
+
+/// The parameters that a confirmation shows, with their labels.
+const SCOPE: [(&str, &str); 5] =
+    [("group", "Group"), ("queue", "Queue"), ("task", "Task"), ("pattern", "Error"), ("id", "Task id")];
+
+#[derive(Template)]
+#[template(path = "sign_in.html", config = "src/bin/askama.toml")]
+struct SignInPage<'a> {
+    frame: &'a Frame,
+    error: Option<&'a PageError>,
+}
+
+#[derive(Template)]
+#[template(path = "confirm.html", config = "src/bin/askama.toml")]
+struct ConfirmPage<'a> {
+    frame: &'a Frame,
+    confirmation: &'a Confirmation,
+    scope: Vec<(&'a str, &'a str)>,
+}
+
+#[derive(Template)]
+#[template(path = "error.html", config = "src/bin/askama.toml")]
+struct ErrorPage<'a> {
+    frame: &'a Frame,
+    error: &'a PageError,
+}
+
+pub(in crate::dashboard) fn sign_in(frame: &Frame, error: Option<&PageError>) -> Response {
+    render(error.map_or("401 Unauthorized", |error| error.status), &SignInPage { frame, error })
+}
+
+pub(in crate::dashboard) fn confirm(frame: &Frame, confirmation: &Confirmation) -> Response {
+    let scope = SCOPE.iter().filter_map(|(name, label)| Some((*label, confirmation.target.get(name)?)));
+    render("200 OK", &ConfirmPage { frame, confirmation, scope: scope.collect() })
+}
+
+pub(in crate::dashboard) fn error(frame: &Frame, error: &PageError) -> Response {
+    render(error.status, &ErrorPage { frame, error })
+}

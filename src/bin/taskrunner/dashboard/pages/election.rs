@@ -1,0 +1,113 @@
+//! One election: its leader, terms and runs.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use askama::Template;
+use taskrunner::election::{
+    GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, TermEnd, TermRecord, history,
+};
+
+use super::{Frame, PageResult, render};
+use crate::dashboard::error::PageError;
+use crate::dashboard::problems::{self, Problem, Tone};
+use crate::dashboard::source::Source;
+use crate::dashboard::text;
+use crate::http::Response;
+use crate::record::{self, instance_name, span};
+
+/// The narrowest bar, in percent of the timeline.
+const MIN_WIDTH: f64 = 0.6;
+
+#[derive(Template)]
+#[template(path = "election.html", config = "src/bin/askama.toml")]
+struct ElectionPage<'a> {
+    frame: &'a Frame,
+    name: &'a str,
+    status: &'a GroupStatus,
+    problems: Vec<Problem>,
+    terms: &'a [TermRow<'a>],
+    /// The terms of each instance.
+    lanes: BTreeMap<&'a str, Vec<&'a TermRow<'a>>>,
+    runs: Vec<RunRow<'a>>,
+}
+
+struct TermRow<'a> {
+    term: &'a TermRecord,
+    tone: Tone,
+    duration: String,
+    ending: String,
+    /// Its place on the timeline, in percent.
+    left: f64,
+    width: f64,
+}
+
+struct RunRow<'a> {
+    run: &'a RunRecord,
+    tone: Tone,
+    duration: String,
+}
+
+pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+    let name = frame.here.require("group")?;
+    let history = history(source.store(), name)?;
+    let status = &history.status;
+    if !status.exists {
+        return Err(PageError::not_found(
+            "No such group",
+            format!("No instance has ever led group “{name}”."),
+        ));
+    }
+    if status.kind == Some(GroupKind::Shards) {
+        return Ok(Response::redirect(&frame.here.to("shards").to_string()));
+    }
+    let terms = term_rows(&history.terms, status.now);
+    let mut lanes = BTreeMap::<_, Vec<_>>::new();
+    for row in &terms {
+        lanes.entry(instance_name(&row.term.instance)).or_default().push(row);
+    }
+    let problems = problems::of_election(name, status, history.terms.first());
+    let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
+    Ok(render("200 OK", &ElectionPage { frame, name, status, problems, terms: &terms, lanes, runs }))
+}
+
+/// The terms are newest first.
+fn term_rows(terms: &[TermRecord], now: SystemTime) -> Vec<TermRow<'_>> {
+    let origin = terms.last().map_or(now, |term| term.started_at);
+    let offset = |time: SystemTime| time.duration_since(origin).unwrap_or_default().as_secs_f64();
+    let percent = |time| (100.0 * offset(time) / offset(now).max(0.001)).min(100.0);
+    let next_starts = [now].into_iter().chain(terms.iter().map(|term| term.started_at));
+    let rows = terms.iter().zip(next_starts).map(|(term, next_start)| {
+        // An expiry has no recorded time, but it came before the next term.
+        let end = term.ended_at.unwrap_or(next_start);
+        let bound = if term.end.is_some() && term.ended_at.is_none() { "up to " } else { "" };
+        let left = percent(term.started_at).min(100.0 - MIN_WIDTH);
+        TermRow {
+            term,
+            tone: term.end.map_or(Tone::Good, tone_of_end),
+            duration: format!("{bound}{}", span(term.started_at, end)),
+            ending: term.end.map_or_else(|| "Still leading".to_owned(), text::capitalized),
+            left,
+            width: (percent(end) - left).max(MIN_WIDTH),
+        }
+    });
+    rows.collect()
+}
+
+fn tone_of_end(end: TermEnd) -> Tone {
+    match end {
+        TermEnd::Released(Reason::Stopped | Reason::SteppedDown | Reason::Resigned) => Tone::Neutral,
+        TermEnd::Released(_) | TermEnd::Abandoned => Tone::Critical,
+        _ => Tone::Neutral,
+    }
+}
+
+fn run_row(run: &RunRecord, now: SystemTime) -> RunRow<'_> {
+    let (tone, end) = match run.outcome {
+        RunOutcome::Running => (Tone::Active, Some(now)),
+        RunOutcome::Succeeded => (Tone::Good, run.ended_at),
+        RunOutcome::Interrupted => (Tone::Neutral, run.ended_at),
+        _ => (Tone::Critical, run.ended_at),
+    };
+    RunRow { run, tone, duration: end.map_or_else(|| "unknown".to_owned(), |end| span(run.started_at, end)) }
+}

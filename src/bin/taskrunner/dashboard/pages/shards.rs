@@ -1,0 +1,46 @@
+//! A sharded group: its shards by instance.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use taskrunner::election::inspect_shards;
+
+use super::{Frame, PageResult, render};
+use crate::dashboard::problems::{self, Problem, Tone};
+use crate::dashboard::source::Source;
+use crate::record;
+
+#[derive(Template)]
+#[template(path = "shards.html", config = "src/bin/askama.toml")]
+struct ShardsPage<'a> {
+    frame: &'a Frame,
+    name: &'a str,
+    problems: Vec<Problem>,
+    /// By instance id. The unheld shards are under `None`.
+    holders: BTreeMap<Option<&'a str>, HolderRow<'a>>,
+}
+
+struct HolderRow<'a> {
+    tone: Tone,
+    state: &'static str,
+    shards: Vec<&'a str>,
+}
+
+pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+    let name = frame.here.require("group")?;
+    let found = inspect_shards(source.store(), name)?;
+    let row = |tone, state| HolderRow { tone, state, shards: Vec::new() };
+    let mut holders = BTreeMap::new();
+    for member in &found.members {
+        let row =
+            if member.is_candidate { row(Tone::Good, "Candidate") } else { row(Tone::Neutral, "Drained") };
+        holders.insert(Some(member.id.as_str()), row);
+    }
+    for shard in &found.shards {
+        let holder = shard.leader.as_ref().map(|leader| leader.id.as_str());
+        // A lease can outlast its holder's membership.
+        let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
+        holders.entry(holder).or_insert(absent).shards.push(&shard.name);
+    }
+    Ok(render("200 OK", &ShardsPage { frame, name, problems: problems::of_shards(name, &found), holders }))
+}

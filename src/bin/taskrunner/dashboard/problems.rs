@@ -1,0 +1,80 @@
+//! What is wrong, since when, and why. The guide's page on the dashboard lists these rules.
+
+mod groups;
+mod queues;
+
+use std::fmt;
+
+use taskrunner::election::Finding;
+
+pub(super) use self::groups::{of_election, of_shards};
+pub(super) use self::queues::of_queue;
+use super::link::Link;
+use super::text;
+
+/// A colour with a meaning, most urgent first. It displays as a CSS class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tone {
+    Critical,
+    Warning,
+    Active,
+    Good,
+    Neutral,
+}
+
+pub(super) struct Problem {
+    pub(super) tone: Tone,
+    /// One or two words, for a badge.
+    pub(super) label: &'static str,
+    pub(super) title: String,
+    pub(super) detail: String,
+    /// An error message that follows the detail.
+    pub(super) quote: Option<String>,
+    pub(super) when: Option<String>,
+    pub(super) link: Option<Link>,
+}
+
+impl Problem {
+    fn new(tone: Tone, label: &'static str, title: String, detail: impl Into<String>) -> Self {
+        Self { tone, label, title, detail: detail.into(), quote: None, when: None, link: None }
+    }
+
+    fn when(self, when: Option<String>) -> Self {
+        Self { when, ..self }
+    }
+
+    fn quote(self, quote: Option<String>) -> Self {
+        Self { quote, ..self }
+    }
+
+    fn link(self, link: Link) -> Self {
+        Self { link: Some(link), ..self }
+    }
+
+    pub(super) fn unreadable(name: &str, error: String) -> Self {
+        Self::new(Tone::Critical, "Unreadable", format!("{name} cannot be read"), "").quote(Some(error))
+    }
+
+    pub(super) fn of_server(finding: &Finding) -> Option<Self> {
+        let (tone, title) = match finding.subject {
+            // These concern the dashboard's own Redis user, which does not need to lead.
+            "rights" | "info" => return None,
+            "writes" => (Tone::Critical, "Redis is refusing writes".to_owned()),
+            subject => (Tone::Warning, format!("Redis has an unsafe {subject} setting")),
+        };
+        let detail = format!("{}. Otherwise {}.", text::capitalized(finding.advice.as_ref()?), finding.text);
+        Some(Self::new(tone, "Server", title, detail))
+    }
+}
+
+impl fmt::Display for Tone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Active => "active",
+            Self::Good => "good",
+            Self::Neutral => "neutral",
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! Checks each request, and picks the page or action that handles it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use taskrunner::election::RedisStore;
+
+use super::access::{Access, Policy};
+use super::actions::Action;
+use super::error::PageError;
+use super::link::Link;
+use super::pages::{self, Frame, Notice, PageResult, dialogs};
+use super::recent::Recent;
+use super::source::Source;
+use crate::http::{Reply, Request, Response};
+
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
+    ("live.js", "text/javascript; charset=utf-8", include_str!("assets/live.js")),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+pub(super) struct Site {
+    prefix: String,
+    access: Access,
+    source: Source,
+    /// The results of actions. A URL carries only the key, so nobody can forge a result.
+    notices: Recent<Notice>,
+}
+
+impl Site {
+    pub(super) fn new(store: RedisStore, prefix: &str, policy: Policy) -> Self {
+        Self {
+            prefix: prefix.to_owned(),
+            access: Access::new(policy),
+            source: Source::new(store),
+            notices: Recent::new(100, Duration::from_secs(60)),
+        }
+    }
+
+    /// Never blocks. Only requests that pass every check get a worker and reach Redis.
+    pub(super) fn handle(self: &Arc<Self>, request: &Request) -> Reply {
+        match self.route(request) {
+            Reply::Now(response) => Reply::Now(secured(response)),
+            Reply::Later(work) => Reply::Later(Box::new(|| secured(work()))),
+        }
+    }
+
+    fn route(self: &Arc<Self>, request: &Request) -> Reply {
+        let page = match self.page_name(request) {
+            Ok(page) => page,
+            Err(response) => return Reply::Now(response),
+        };
+        if let Some((_, content_type, body)) = ASSETS.iter().find(|(name, ..)| *name == page) {
+            return Reply::Now(Response::new("200 OK", content_type, *body));
+        }
+        let link = Link::parse(page, request.query.as_bytes());
+        let notice = link.get("notice").and_then(|key| self.notices.get(key));
+        let frame = Frame { visitor: self.access.visitor(request), here: link.without("notice"), notice };
+        if !request.is_read() {
+            self.post(request, frame)
+        } else if page == "metrics" {
+            self.metrics(request, &frame)
+        } else if frame.visitor.may_read {
+            self.later(move |site| site.get(&frame).unwrap_or_else(|error| dialogs::error(&frame, &error)))
+        } else {
+            Reply::Now(dialogs::sign_in(&frame, None))
+        }
+    }
+
+    fn page_name<'a>(&self, request: &'a Request) -> Result<&'a str, Response> {
+        if !self.access.allows_host(request) {
+            let text = "this host name is not allowed; start the dashboard with --allow-host NAME";
+            return Err(Response::text("421 Misdirected Request", text));
+        }
+        if !request.is_read() && request.method != "POST" {
+            let response = Response::text("405 Method Not Allowed", "this method is not supported");
+            return Err(response.header("Allow", "GET, HEAD, POST"));
+        }
+        let root = format!("{}/", self.prefix);
+        match request.path.strip_prefix(&root) {
+            Some(page) if !page.contains('/') => Ok(page),
+            _ if request.path == self.prefix => Err(Response::redirect(&root)),
+            _ => {
+                Err(Response::text("404 Not Found", format!("the dashboard is at {root}; see --path-prefix")))
+            }
+        }
+    }
+
+    fn get(&self, frame: &Frame) -> PageResult {
+        match Action::named(&frame.here.page) {
+            Some(_) if !frame.visitor.may_change => Err(read_only()),
+            Some(action) => Ok(dialogs::confirm(frame, &action.describe(&self.source, &frame.here)?)),
+            None => pages::show(&self.source, frame),
+        }
+    }
+
+    fn post(self: &Arc<Self>, request: &Request, frame: Frame) -> Reply {
+        let form = Link::parse("", &request.body);
+        if let Err(error) = frame.visitor.check_form(request, form.get("csrf")) {
+            return Reply::Now(dialogs::error(&frame, &error));
+        }
+        // The sign-in form is shown in place of the requested page, and posts to the same address.
+        Reply::Now(match (form.get("password"), Action::named(&frame.here.page)) {
+            (Some(password), _) => match self.access.check_password(password) {
+                Ok(()) => Response::redirect(&frame.here.to_string())
+                    .header("Set-Cookie", &self.access.sign_in(request)),
+                Err(error) => dialogs::sign_in(&frame, Some(&error)),
+            },
+            _ if frame.here.page == "sign-out" => {
+                self.access.sign_out(request);
+                Response::redirect("./")
+            }
+            _ if !frame.visitor.may_read => dialogs::sign_in(&frame, None),
+            _ if !frame.visitor.may_change => dialogs::error(&frame, &read_only()),
+            (_, Some(action)) => return self.later(move |site| site.perform(action, &frame.here)),
+            (_, None) => dialogs::error(&frame, &PageError::invalid("This page has no action.")),
+        })
+    }
+
+    /// Redirects even after a failure, so that reloading the page never repeats the action.
+    fn perform(&self, action: Action, link: &Link) -> Response {
+        let notice = action.perform(&self.source, link).unwrap_or_else(|error| Notice::failure(&error));
+        log::info!("dashboard action {link}: {}", notice.text);
+        Response::redirect(&action.origin(link).with("notice", self.notices.add(notice)).to_string())
+    }
+
+    fn metrics(self: &Arc<Self>, request: &Request, frame: &Frame) -> Reply {
+        let credentials = request.header("Authorization").and_then(|value| value.split_once(' '));
+        let allowed = match credentials {
+            _ if frame.visitor.may_read => Ok(()),
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("Bearer") => {
+                self.access.check_password(token)
+            }
+            _ => Err(PageError::new("401 Unauthorized", "Send the password as a bearer token", "")),
+        };
+        if let Err(error) = allowed {
+            return Reply::Now(
+                Response::text(error.status, error.title).header("WWW-Authenticate", "Bearer"),
+            );
+        }
+        self.later(|site| match site.source.monitor.metrics() {
+            Ok(text) => Response::metrics(text),
+            Err(error) => Response::text("503 Service Unavailable", error.to_string()),
+        })
+    }
+
+    fn later(self: &Arc<Self>, work: impl FnOnce(&Self) -> Response + Send + 'static) -> Reply {
+        let site = Arc::clone(self);
+        Reply::Later(Box::new(move || work(&site)))
+    }
+}
+
+fn read_only() -> PageError {
+    PageError::new(
+        "403 Forbidden",
+        "This dashboard is read-only",
+        "Start it with --allow-changes to enable actions.",
+    )
+}
+
+fn secured(response: Response) -> Response {
+    response
+        .header("Content-Security-Policy", CONTENT_SECURITY_POLICY)
+        .header("Cross-Origin-Resource-Policy", "same-origin")
+        .header("Referrer-Policy", "same-origin")
+        .header("X-Content-Type-Options", "nosniff")
+}

@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Drives headless Chromium through the dashboard. Installs Debian's Chromium if there is no chromedriver on the PATH.
+#
+#   tests/browser.sh             all browser tests
+#   tests/browser.sh FILTER...   those whose path contains one of the filters
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+if ! type -P chromedriver >/dev/null; then
+    if ! type -P apt-get >/dev/null; then
+        echo "$0: install Chromium or Chrome, and put its chromedriver on the PATH" >&2
+        exit 1
+    fi
+    apt=(env DEBIAN_FRONTEND=noninteractive timeout 600 apt-get -q -y -o DPkg::Lock::Timeout=300)
+    [ "$(id -u)" = 0 ] || apt=(sudo --non-interactive "${apt[@]}")
+    # An old index may still be good enough.
+    "${apt[@]}" update || true
+    "${apt[@]}" install --no-install-recommends chromium chromium-driver
+fi
+REDIS_SERVER=$(tests/servers.sh)
+export REDIS_SERVER
+cargo test --test browser -- --test-threads=3 "$@"

@@ -1,0 +1,59 @@
+//! Signing in, and what other sites can do with a visitor's browser.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::thread;
+
+use crate::browser::{Browser, ENTER};
+use crate::marked;
+use crate::shop::Shop;
+
+/// Serves one page on another port. Browsers send the dashboard's cookie with its requests, as from a sibling domain.
+fn other_site(html: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}/", listener.local_addr().expect("an address"));
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            // The browser also opens connections that it never uses.
+            write!(stream, "HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{html}").ok();
+        }
+    });
+    url
+}
+
+#[test]
+fn under_a_prefix_a_wrong_password_and_a_cross_site_form_are_refused() {
+    let password = marked("hunter2");
+    let shop =
+        Shop::with(Some(&password), &["--allow-changes", "--path-prefix", "/ops/tasks"], |builder| builder);
+    let browser = Browser::start();
+    browser.open(&shop.queue_url()).fill("password", "hunter2").press(&[ENTER]).shows(&["Wrong password"]);
+    browser.fill("password", &password).press(&[ENTER]).shows(&[&marked("orders"), "Live"]);
+
+    let inline = "(document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'})), window.ran)";
+    assert!(browser.eval(inline).is_null(), "the content security policy allows inline scripts");
+
+    // Even with a leaked token.
+    let (action, token) =
+        (shop.queue_url().replace("/queue?", "/pause?"), browser.eval("document.forms[0].csrf.value"));
+    let form =
+        format!("<form method=post action='{action}'><button name=csrf value={token}>Win</button></form>");
+    browser.open(&other_site(form)).click("Win").shows(&["Request refused", "Sign out"]);
+    shop.wait_until(|stats| !stats.is_paused);
+
+    browser.click("Go to the overview").click(&marked("shop")).click("Pause queue").shows(&["is paused"]);
+    browser.click("Sign out").open(&shop.queue_url()).shows(&["Dashboard password"]);
+}
+
+#[test]
+fn a_read_only_dashboard_offers_no_actions() {
+    let (shop, browser) = (Shop::with(None, &[], |builder| builder), Browser::start());
+    shop.dispatch("mail", "bounced");
+    shop.wait_until(|stats| stats.dead_letters == 1);
+    browser.open(&shop.dashboard.url);
+    for link in ["shop", "Dead", "View latest"] {
+        browser.click(link).shows(&["Read-only"]);
+        assert_eq!(browser.eval("document.querySelectorAll('[method=post], .button.critical').length"), 0);
+    }
+}

@@ -1,0 +1,122 @@
+//! What a visitor does and sees.
+
+use serde_json::{Value, json};
+
+use crate::process::CAP;
+use crate::support::eventually;
+use crate::webdriver::Session;
+
+pub(crate) const TAB: &str = "\u{e004}";
+pub(crate) const ENTER: &str = "\u{e007}";
+
+pub(crate) struct Browser(Session);
+
+impl Browser {
+    pub(crate) fn start() -> Self {
+        Self(Session::start(true))
+    }
+
+    /// The pages' scripts are blocked. Those of the test still run.
+    pub(crate) fn without_javascript() -> Self {
+        Self(Session::start(false))
+    }
+
+    #[track_caller]
+    pub(crate) fn open(&self, url: &str) -> &Self {
+        self.0.command("url", json!({"url": url})).expect("the page loads");
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn eval(&self, expression: &str) -> Value {
+        // It fails if the page is replaced meanwhile.
+        eventually(CAP, || self.run(&format!("return {expression}"), &[]))
+    }
+
+    #[track_caller]
+    pub(crate) fn emulate(&self, command: &str, parameters: Value) {
+        let body = json!({"cmd": format!("Emulation.{command}"), "params": parameters});
+        self.0.command("goog/cdp/execute", body).expect("Chromium can emulate it");
+    }
+
+    /// Waits until all the texts are visible. Checks that no markup was injected, and that the page fits the window.
+    #[track_caller]
+    pub(crate) fn shows(&self, texts: &[&str]) -> &Self {
+        eventually(CAP, || self.find_texts(texts));
+        let checks = "[document.querySelectorAll('x-bad').length, \
+            document.documentElement.scrollWidth - document.documentElement.clientWidth]";
+        assert_eq!(
+            self.eval(checks),
+            json!([0, 0]),
+            "injected elements and overflow, on the page with {texts:?}"
+        );
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn reload_until(&self, texts: &[&str]) -> &Self {
+        eventually(CAP, || {
+            self.find_texts(texts).inspect_err(|_| drop(self.0.command("refresh", json!({}))))
+        });
+        self.shows(texts)
+    }
+
+    /// Clicks the first link or button whose label starts like this, and waits for the next page.
+    #[track_caller]
+    pub(crate) fn click(&self, label: &str) -> &Self {
+        self.click_in_row("", label)
+    }
+
+    /// Like `click`, in the table row that has this text.
+    #[track_caller]
+    pub(crate) fn click_in_row(&self, row: &str, label: &str) -> &Self {
+        let find = "const [row, label] = arguments; window.isOld = true; \
+            return [...document.querySelectorAll('a, button')].find((it) => it.innerText.trim().startsWith(label) \
+            && (!row || it.closest('tr')?.innerText.includes(row))) ?? document.body.innerText";
+        eventually(CAP, || {
+            let found = self.run(find, &[row, label])?;
+            let id = found.as_object().and_then(|element| element.values().next()?.as_str());
+            self.0
+                .command(&format!("element/{}/click", id.ok_or(format!("no {label} in {found}"))?), json!({}))
+        });
+        self.wait_until("!window.isOld && document.readyState == 'complete'")
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_until(&self, condition: &str) -> &Self {
+        eventually(CAP, || (self.eval(condition) == true).then_some(self).ok_or(condition))
+    }
+
+    #[track_caller]
+    pub(crate) fn fill(&self, field: &str, text: &str) -> &Self {
+        self.eval(&format!("document.querySelector('input[name={field}]').focus()"));
+        let body = json!({"cmd": "Input.insertText", "params": {"text": text}});
+        self.0.command("goog/cdp/execute", body).expect("it is typed");
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn press(&self, keys: &[&str]) -> &Self {
+        let strokes =
+            keys.iter().flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key})));
+        let keyboard = json!({"type": "key", "id": "keyboard", "actions": Value::from_iter(strokes)});
+        self.0.command("actions", json!({"actions": [keyboard]})).expect("the keys are pressed");
+        self
+    }
+
+    fn find_texts(&self, texts: &[&str]) -> Result<(), String> {
+        let page = self.run(
+            r"return document.readyState == 'complete' && document.body.innerText.replace(/\s+/g, ' ')",
+            &[],
+        )?;
+        let page = page.as_str().ok_or("the page is loading")?;
+        texts
+            .iter()
+            .find(|text| !page.contains(**text))
+            .map_or(Ok(()), |text| Err(format!("no {text} in: {page}")))
+    }
+
+    fn run(&self, script: &str, args: &[&str]) -> Result<Value, String> {
+        self.0.command("execute/sync", json!({"script": script, "args": args}))
+    }
+}

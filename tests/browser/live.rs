@@ -1,0 +1,38 @@
+//! An open page stays current, or says that it cannot.
+
+use taskrunner::election::Elector;
+
+use crate::browser::{Browser, ENTER, TAB};
+use crate::marked;
+use crate::process::Dashboard;
+use crate::support::Server;
+
+#[test]
+fn an_open_page_follows_changes_and_outages_and_keeps_the_keyboard_focus() {
+    let (mut server, browser) = (Server::with(&["--appendonly", "yes"]), Browser::start());
+    let mut dashboard = Dashboard::start(&server.url(), None, &[]);
+    let url = server.url();
+    let join = |group| Elector::builder(&url, marked(group)).start().expect("it starts");
+    let _billing = join("billing");
+    browser.open(&dashboard.url).reload_until(&["billing", "Live"]).press(&[TAB, ENTER, TAB]);
+    let _search = join("search");
+    browser.shows(&[&marked("search")]);
+    assert_eq!(browser.eval("document.activeElement.innerText"), marked("billing"));
+
+    server.kill();
+    browser.shows(&["Redis is unavailable"]);
+    server.restart();
+    browser.shows(&["billing"]);
+    dashboard.process.0.kill().expect("it runs");
+    browser.shows(&["The dashboard is not responding", "billing"]);
+}
+
+#[test]
+fn a_page_recovers_from_an_outage_without_javascript() {
+    let (mut server, browser) = (Server::start(), Browser::without_javascript());
+    server.kill();
+    let dashboard = Dashboard::start(&server.url(), None, &[]);
+    browser.open(&dashboard.url).shows(&["Redis is unavailable"]);
+    server.restart();
+    browser.shows(&["no groups yet"]);
+}

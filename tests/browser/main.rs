@@ -1,0 +1,20 @@
+//! The dashboard in headless Chromium. `tests/browser.sh` runs these tests.
+
+#[path = "../server/dashboard/process.rs"]
+mod process;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod access;
+mod browser;
+mod elections;
+mod live;
+mod queues;
+mod shop;
+mod webdriver;
+
+/// Adds markup that would break out of text, attributes, titles and URLs. [`browser::Browser::shows`] fails if the
+/// element `x-bad` appears.
+fn marked(name: &str) -> String {
+    format!("{name}\"'></title></pre><x-bad>&amp;#?=%2F+é")
+}

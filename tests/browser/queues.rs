@@ -1,0 +1,129 @@
+//! A queue's pages and actions. The actions are tested without JavaScript.
+
+use serde_json::json;
+
+use crate::browser::Browser;
+use crate::marked;
+use crate::shop::{Shop, YEAR};
+
+#[test]
+fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    let long = format!("refused {} end", "x".repeat(900));
+    for (task, payload) in [("mail", long.as_str()), ("sync", "timeout"), ("export", "all")] {
+        shop.dispatch(task, payload);
+    }
+    shop.runner.client().prepare(&marked("mail")).delay(YEAR).send(&marked("later")).expect("it is sent");
+    shop.wait_until(|stats| (stats.dead_letters, stats.failing, stats.running) == (1, 1, 1));
+    let name = format!("{} / {}", marked("shop"), marked("orders"));
+    let backgrounds = [(1280, "light"), (360, "dark")].map(|(width, scheme)| {
+        browser.emulate(
+            "setDeviceMetricsOverride",
+            json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}),
+        );
+        browser.emulate(
+            "setEmulatedMedia",
+            json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}),
+        );
+        browser
+            .open(&shop.dashboard.url)
+            .shows(&[&format!("Queue {name} has new dead letters"), &marked("mail")]);
+        browser.click(&name).shows(&[
+            &marked("host"),
+            &marked("export"),
+            &marked("yearly"),
+            "Throughput",
+            "1 hour ago",
+        ]);
+        browser.click("Running").shows(&[&marked("export"), &marked("host")]);
+        browser.click("Delayed").shows(&[&json!(marked("later")).to_string(), "in 36"]);
+        browser.click("Failing").shows(&[&marked("sync"), &marked("timeout")]);
+        browser.click("Unhandled").shows(&["No unhandled tasks"]);
+        browser.click("Dead").shows(&[&marked("mail"), "refused"]).click("View latest");
+        browser.shows(&[
+            &marked(&long),
+            &json!(marked(&long)).to_string(),
+            &marked("trace"),
+            &marked("span"),
+        ]);
+        browser.click("Delete").shows(&["Delete 1 dead letter?", &marked("orders")]);
+        browser.eval("getComputedStyle(document.body).backgroundColor")
+    });
+    assert_ne!(backgrounds[0], backgrounds[1]);
+    browser.open(&shop.queue_url()).click("Last day").shows(&["24 hours ago", "2 runs failed"]);
+    browser.wait_until("document.querySelector('figure.critical path').getBBox().height == 100");
+}
+
+#[test]
+fn dead_letters_are_requeued_or_deleted_exactly_as_confirmed() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    for error in ["bounced", "bounced", "bounced", "refused", "refused", "single", "spam", "other"] {
+        shop.dispatch("mail", error);
+    }
+    shop.wait_until(|stats| stats.dead_letters == 8);
+    browser.open(&shop.queue_url()).click("Dead").wait_until("document.getElementById('live').hidden");
+    browser.click("Delete all").shows(&["Delete 8 dead letters?"]).click("Go back");
+
+    browser.click_in_row("bounced", "Delete").shows(&["Delete 3 dead letters?", &marked("mail")]);
+    shop.dispatch("mail", "bounced");
+    shop.wait_until(|stats| stats.dead_letters == 9);
+    browser.click("Delete 3").shows(&["Deleted 3 dead letters.", "6 dead letters, grouped", "bounced"]);
+
+    shop.repair();
+    browser.click_in_row("refused", "Requeue").click("Requeue 2").shows(&["Requeued 2 dead letters."]);
+    (0..2).for_each(|_| shop.succeeds("refused"));
+    browser.click("List all").click_in_row("single", "Requeue").shows(&["Requeued 1 dead letter."]);
+    shop.succeeds("single");
+    browser.click_in_row("spam", "Delete").click("Delete 1").shows(&["Deleted 1 dead letter."]);
+    browser.fill("task", &marked("mail")).click("Filter").click("Delete all that match").click("Delete 2");
+    shop.wait_until(|stats| stats.dead_letters == 0);
+}
+
+#[test]
+fn tasks_are_retried_and_cancelled_and_schedules_are_run_and_paused() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    for (task, payload) in [("sync", "first"), ("sync", "rest"), ("sync", "rest"), ("export", "all")] {
+        shop.dispatch(task, payload);
+    }
+    shop.wait_until(|stats| (stats.failing, stats.running) == (3, 1));
+    shop.repair();
+    browser
+        .open(&shop.queue_url())
+        .click("Failing")
+        .click_in_row("first", "Retry now")
+        .shows(&["Retrying 1 task."]);
+    shop.succeeds("first");
+    browser.click("Retry all").shows(&["Retrying 2 tasks."]);
+    (0..2).for_each(|_| shop.succeeds("rest"));
+
+    browser.click("Summary").click(&marked("export")).click("Cancel").click("Cancel 1 task");
+    browser.shows(&["Asked the running task to stop"]);
+    shop.wait_until(|stats| stats.length == 0);
+
+    browser.click("Summary").click("Run now").shows(&["Dispatched task"]);
+    shop.succeeds("digest");
+    for (label, is_paused) in [("Pause", true), ("Resume", false)] {
+        browser.click_in_row("yearly", label);
+        assert_eq!(shop.runner.client().schedules().expect("schedules")[0].paused, is_paused);
+    }
+}
+
+#[test]
+fn a_paused_queue_is_paged_searched_purged_and_resumed() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    browser.open(&shop.queue_url()).click("Pause queue").shows(&["is paused"]);
+    let ids = Vec::from_iter((0..30).map(|number| shop.dispatch("mail", &format!("order-{number}"))));
+    shop.wait_until(|stats| stats.waiting == 30);
+    browser.click("Waiting").shows(&["order-24"]).click("Next page").shows(&["order-25", "order-29"]);
+    browser.fill("task", &marked("sync")).click("Filter").shows(&["No waiting tasks named", &marked("sync")]);
+    browser.fill("id", &ids[7]).click("Find").shows(&["order-7"]);
+    browser.click("Cancel").click("Cancel 1 task").shows(&["Cancelled the task."]);
+    browser.click("Delete all").click("Delete 29 waiting tasks").shows(&["Deleted 29 tasks."]);
+    browser.click("Resume queue");
+    shop.wait_until(|stats| !stats.is_paused && stats.length + stats.dead_letters == 0);
+    browser
+        .click("Waiting")
+        .fill("id", &marked("id"))
+        .click("Find")
+        .shows(&["not in the queue", &marked("id")]);
+}

@@ -1,0 +1,161 @@
+//! The dashboard is safe by default.
+
+use std::fs;
+use std::io::{Read, Write};
+
+use rustix::process::Signal;
+use taskrunner::runner::{Context, TaskRunner};
+
+use super::process::{Dashboard, PASSWORD_VARIABLE};
+use crate::support::Server;
+use crate::support::command_line::{refused, taskrunner};
+use crate::support::process::signal;
+
+const QUEUE: &str = "/queue?group=shop&queue=queue";
+const PAUSE: &str = "POST /pause?group=shop&queue=queue";
+
+fn shop(server: &Server) -> TaskRunner {
+    let builder = TaskRunner::builder(server.url(), "shop");
+    builder.task("mail", |_: &Context, (): ()| Ok::<_, String>(())).start().expect("it starts")
+}
+
+fn is_paused(runner: &TaskRunner) -> bool {
+    runner.client().stats().expect("stats").is_paused
+}
+
+/// Returns the session's `Cookie` header.
+fn sign_in(dashboard: &Dashboard) -> String {
+    let answer = dashboard.send("POST /", &[], &(dashboard.get("/").form() + "&password=hunter2"));
+    format!("Cookie: {}", answer.between("Set-Cookie: ", ';'))
+}
+
+#[test]
+fn unsafe_or_invalid_options_prevent_the_start() {
+    let server = Server::start();
+    let taken = server.address().to_string();
+    // The port is taken, so nothing listens even if the guard is broken.
+    let public = format!("0.0.0.0:{}", server.port());
+    for (listen, args, password, expected) in [
+        (&public, &[][..], None, "needs a password"),
+        (&taken, &[], None, "cannot listen"),
+        (&taken, &[], Some(" \n"), "is empty"),
+        (&taken, &[], Some("hunter2\nhunter2"), "single line"),
+        (&taken, &["--password-file", "hunter2"], None, "cannot read the file"),
+        (&taken, &["--path-prefix", "/a/../b"], None, "expected a path"),
+        (&taken, &["--allow-host", "*"], None, "expected one host name"),
+    ] {
+        let mut command = taskrunner(&["dashboard", "--redis", &server.url(), "--listen", listen]);
+        command.args(args).env_remove(PASSWORD_VARIABLE).envs(password.map(|it| (PASSWORD_VARIABLE, it)));
+        let message = refused(command);
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn a_change_needs_a_post_with_the_token_from_the_same_origin() {
+    let server = Server::start();
+    let (runner, dashboard) = (shop(&server), Dashboard::start(&server.url(), None, &["--allow-changes"]));
+    let form = dashboard.shows(QUEUE, &["Pause queue"]).form();
+    for body in ["", "csrf=", &format!("csrf={}", "0".repeat(32))] {
+        assert_eq!(dashboard.send(PAUSE, &[], body).status, 403, "{body}");
+    }
+    assert_eq!(dashboard.send(PAUSE, &["Sec-Fetch-Site: same-site"], &form).status, 403);
+    assert_eq!(dashboard.get(&format!("/pause?group=shop&queue=queue&{form}")).status, 400);
+    assert!(!is_paused(&runner));
+    assert_eq!(dashboard.send(PAUSE, &[], &form).status, 303);
+    assert!(is_paused(&runner));
+}
+
+#[test]
+fn without_allow_changes_even_a_valid_form_is_refused() {
+    let server = Server::start();
+    let (runner, dashboard) = (shop(&server), Dashboard::start(&server.url(), Some("hunter2"), &[]));
+    let cookie = sign_in(&dashboard);
+    let answer = dashboard.send(PAUSE, &[&cookie], &dashboard.send("GET /", &[&cookie], "").form());
+    assert!(answer.status == 403 && answer.text.contains("is read-only"), "{answer:?}");
+    assert!(!is_paused(&runner));
+}
+
+#[test]
+fn the_password_guards_pages_actions_and_metrics_and_guessing_is_throttled() {
+    let server = Server::start();
+    let file = server.dir().join("password");
+    fs::write(&file, "hunter2\n").expect("it is written");
+    let args = ["--allow-changes", "--password-file", file.to_str().expect("UTF-8")];
+    let (runner, dashboard) = (shop(&server), Dashboard::start(&server.url(), Some("overridden"), &args));
+    for path in ["/", QUEUE, "/metrics", "/resign?group=shop"] {
+        assert_eq!(dashboard.get(path).status, 401, "{path}");
+    }
+    let (public_form, cookie) = (dashboard.get("/").form(), sign_in(&dashboard));
+    assert_eq!(dashboard.send(PAUSE, &[], &public_form).status, 401);
+    assert_eq!(dashboard.send(PAUSE, &[&cookie], &public_form).status, 403);
+    assert!(!is_paused(&runner));
+    let over_tls =
+        dashboard.send("POST /", &["Origin: https://localhost"], &(public_form + "&password=hunter2"));
+    assert!(over_tls.text.contains("; HttpOnly; SameSite=Lax; Secure\r\n"), "{over_tls:?}");
+
+    let metrics =
+        |password| dashboard.send("GET /metrics", &[&format!("Authorization: Bearer {password}")], "").status;
+    assert_eq!(metrics("hunter2"), 200);
+    assert_eq!(["overridden"; 10].map(metrics), [401; 10]);
+    assert_eq!(metrics("hunter2"), 429);
+
+    let page = dashboard.send("GET /", &[&cookie], "");
+    assert_eq!(page.status, 200);
+    dashboard.send("POST /sign-out", &[&cookie], &page.form());
+    assert_eq!(dashboard.send("GET /", &[&cookie], "").status, 401);
+}
+
+#[test]
+fn only_known_host_names_and_paths_under_the_prefix_are_served() {
+    let server = Server::start();
+    let dashboard =
+        Dashboard::start(&server.url(), None, &["--allow-host", "ops.test", "--path-prefix", "a/b/"]);
+    let status = |host| dashboard.send("GET /a/b/", &[&format!("Host: {host}")], "").status;
+    assert_eq!(["OPS.test:443", "localhost:1", "127.0.0.1", "[::1]", "[::1]:80"].map(status), [200; 5]);
+    assert_eq!(["other.test", "localhost.test", "127.0.0.1.test", "a.ops.test", ""].map(status), [421; 5]);
+    assert_eq!(["/", "/metrics", "/a/bmetrics", "/a/b/c/"].map(|path| dashboard.get(path).status), [404; 4]);
+    assert_eq!(dashboard.get("/a/b").between("Location: ", '\r'), "/a/b/");
+}
+
+#[test]
+fn requests_are_bounded_in_size_and_time_and_bad_ones_get_an_error() {
+    let server = Server::start();
+    let mut dashboard = Dashboard::start(&server.url(), None, &[]);
+    let mut slow = [(); 10].map(|()| dashboard.connect());
+    for stream in &mut slow {
+        stream
+            .write_all(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nhalf")
+            .expect("it is sent");
+    }
+    for (line, header, status) in [
+        ("GET /", "A: b", 200),
+        ("GET /", &format!("A: {}", "b".repeat(30_000)), 431),
+        ("POST /", "Content-Length: 16385", 413),
+        ("POST /", "Content-Length: -1", 400),
+        ("POST /", "Transfer-Encoding: chunked", 411),
+        ("DELETE /", "A: b", 405),
+        ("GET /queue?group=", "A: b", 400),
+        ("GET /tasks?group=a&queue=b&state=%ff", "A: b", 400),
+        ("GET /queue?group=a&queue=b", "A: b", 404),
+        ("GET /election?group=a", "A: b", 404),
+    ] {
+        assert_eq!(dashboard.send(line, &[header], "").status, status, "{line} {header:.30}");
+    }
+    assert_eq!(slow[0].read(&mut [0]).expect("the server hangs up"), 0);
+    signal(dashboard.process.0.id(), Signal::TERM);
+    assert!(dashboard.process.wait().success());
+}
+
+#[test]
+fn a_redis_that_hangs_is_reported_without_its_password() {
+    let server = Server::start();
+    server.command(&["ACL", "SETUSER", "viewer", "on", ">hunter2", "~*", "+@all"]);
+    server.freeze();
+    let dashboard = Dashboard::start(&format!("redis://viewer:hunter2@{}", server.address()), None, &[]);
+    for answer in ["/", "/metrics"].map(|path| dashboard.get(path)) {
+        assert!(answer.status == 503 && !answer.text.contains("hunter2"), "{answer:?}");
+    }
+    server.thaw();
+    dashboard.shows("/", &["no groups yet"]);
+}
