@@ -37,21 +37,25 @@ pub struct HistoryPoint {
     pub succeeded: Option<u64>,
     /// The runs that failed, panicked or timed out, whether or not they were retried.
     pub failed: Option<u64>,
-    /// The most waiting tasks that the leader saw. It counts them once a minute.
+    /// The most waiting and limited tasks that the leader saw. It counts them once a minute.
     pub depth: Option<u64>,
 }
 
 impl QueueHistory {
-    /// The point since which the depth has risen at every step, if it has done so for at least the last five steps and
-    /// by at least ten tasks. A single burst does not count as growth.
+    /// The point since which the depth has kept rising, if it has done so for at least the last five steps and by at
+    /// least ten tasks. A single burst is not growth, and a small dip does not end it.
     #[must_use]
     pub fn growing_since(&self) -> Option<&HistoryPoint> {
         // The current step may have no sample yet.
         let (current, earlier) = self.points.split_last()?;
         let points = if current.depth.is_some() { &self.points } else { earlier };
-        let rising = points.chunk_by(|a, b| a.depth.is_some() && a.depth < b.depth).next_back()?;
+        let rises = |three: &&[HistoryPoint]| {
+            three.iter().all(|point| point.depth.is_some()) && three[0].depth < three[2].depth
+        };
+        let rising = points.rchunks(2 + points.windows(3).rev().take_while(rises).count()).next()?;
         let (first, last) = (rising.first()?, rising.last()?);
-        (rising.len() >= TREND_SAMPLES && last.depth? - first.depth? >= MIN_GROWTH).then_some(first)
+        (rising.len() >= TREND_SAMPLES && last.depth?.saturating_sub(first.depth?) >= MIN_GROWTH)
+            .then_some(first)
     }
 }
 
@@ -66,7 +70,8 @@ mod tests {
             ("- 5 10 20 30 40 50 -", Some(5)),
             ("5 10 20 30 40 50 - -", None),
             ("5 10 - 20 30 40 50 60", None),
-            ("5 10 20 30 40 50 45", None),
+            ("5 10 20 30 40 50 45", Some(5)),
+            ("5 10 20 30 40 50 35", None),
             ("0 0 0 0 900 900", None),
             ("1 2 3 4 5 6", None),
             ("-", None),

@@ -57,17 +57,17 @@ impl QueueStore {
 }
 
 impl FencedStore<'_> {
-    /// Records how many tasks are waiting. Returns the time until the server's next minute.
+    /// Records how many tasks are waiting or limited. Returns the time until the server's next minute.
     pub(crate) fn sample_depth(
         &self,
         connection: &mut BoundedConnection,
         delete_on_ack: bool,
     ) -> Result<Duration, ChoreError> {
         let (keys, key) = (self.keys(), self.keys().history());
-        let mut eval = self.eval(SAMPLE_DEPTH, &[&keys.stream, &key]);
+        let mut eval = self.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
         eval.arg(&backlog_arguments(keys, delete_on_ack));
         let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
-        let seconds = unsigned(&self.send(connection, &keys.stream, &eval, action)?);
+        let seconds = unsigned(&self.send(connection, &key, &eval, action)?);
         Ok(Duration::from_secs(seconds.ok_or_else(|| Error::call(action(), malformed()))?))
     }
 }

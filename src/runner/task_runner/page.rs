@@ -38,6 +38,7 @@ impl PageWriter<'_> {
         let depths = stats.iter().flat_map(|stats| {
             let states = [
                 (TaskState::Waiting, stats.waiting),
+                (TaskState::Limited, stats.limited),
                 (TaskState::Running, stats.running),
                 (TaskState::Unhandled, stats.unhandled),
                 (TaskState::Delayed, stats.delayed),
@@ -47,6 +48,15 @@ impl PageWriter<'_> {
             states.map(|(state, count)| ([("queue", &*stats.queue), ("state", state.as_str())], count as f64))
         });
         self.gauges("taskrunner_queue_tasks", "Tasks by state.", depths)?;
+        let limits = stats.iter().flat_map(|stats| {
+            stats.limits.iter().map(|limit| {
+                (
+                    [("queue", &*stats.queue), ("task", &*limit.task), ("limit", limit.kind())],
+                    limit.limited as f64,
+                )
+            })
+        });
+        self.gauges("taskrunner_queue_limited_tasks", "Tasks that each limit holds back.", limits)?;
         let mut gauge = |name, help, value: fn(&Stats) -> f64| {
             self.gauges(name, help, stats.iter().map(|stats| ([("queue", &*stats.queue)], value(stats))))
         };

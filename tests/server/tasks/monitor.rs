@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use taskrunner::election::{Elector, RedisStore, Shards, history, inspect_shards};
 use taskrunner::runner::{
-    Client, Context, DeadLetterFilter, DeadLetterSummary, ErrorKind, HistorySpan, Monitor, Retry, TaskLookup,
-    TaskRunner,
+    Client, Context, DeadLetterFilter, DeadLetterSummary, ErrorKind, HistorySpan, Monitor, Retry, Task,
+    TaskLookup, TaskRunner,
 };
 
 use super::CAP;
@@ -66,6 +66,8 @@ fn the_history_has_each_run_once_and_the_depth_of_an_unserved_queue() {
         for what in ["ok", "ok", "ok", "fail", "later"] {
             client.dispatch("job", what).and(unserved.dispatch("job", what)).expect("an id");
         }
+        let limited = Task::<()>::new("limited").concurrency(1);
+        (0..3).for_each(|_| _ = limited.dispatch(&unserved, &()).expect("an id"));
         let runners = [runner(&url, "shop"), runner(&url, "shop")];
         let points = |client: &Client, span| client.history(span).expect("a history").points;
         let runs = |span| {
@@ -74,7 +76,11 @@ fn the_history_has_each_run_once_and_the_depth_of_an_unserved_queue() {
             runs.fold((0, 0), |sum, runs| (sum.0 + runs.0, sum.1 + runs.1))
         };
         becomes((3, 2), || runs(HistorySpan::Hour));
-        becomes(Some(5), || points(&unserved, HistorySpan::Hour).iter().find_map(|point| point.depth));
+        becomes(Some(8), || points(&unserved, HistorySpan::Hour).iter().find_map(|point| point.depth));
+        let page = monitor(&url).metrics().expect("a page");
+        for series in [r#"state="limited"} 2"#, r#"task="limited",limit="concurrency"} 2"#] {
+            assert!(page.contains(series), "{series} is not in {page}");
+        }
         client.dispatch("job", "ok").expect("an id");
         becomes(0, || client.stats().expect("stats").length);
         runners.iter().for_each(|runner| runner.stop(CAP).expect("it stops"));
