@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::client::{Context, Hooks, Next, TaskResult, to_json};
+use super::client::{Context, Hooks, Next, TaskResult, TaskWithResult, storing_result, to_json};
 use super::error::Error;
 use super::leader::term::CapacityPolicy;
 use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task};
@@ -110,6 +110,20 @@ impl Builder {
     {
         self.handlers.push(Handler::new(task.into(), run));
         self
+    }
+
+    /// Like [`task`](Self::task), for a function that returns a [result](crate::guide::workflows#results).
+    pub fn task_with_result<P, R, E>(
+        self,
+        task: impl Into<TaskWithResult<P, R>>,
+        run: impl Fn(&Context, P) -> Result<R, E> + Send + Sync + 'static,
+    ) -> Self
+    where
+        P: DeserializeOwned,
+        R: Serialize,
+        E: Into<Box<dyn StdError + Send + Sync>>,
+    {
+        self.task(task.into(), move |context, payload| storing_result(&run)(context, payload))
     }
 
     /// Wraps every task in this function, which calls [`next.run()`](Next::run) to continue. What it returns is the

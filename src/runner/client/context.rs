@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Receiver;
 
 use super::handle::Client;
+use super::test_queue::TestRun;
 use crate::clock::Instant;
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::Effects;
 use crate::runner::shared::held::{HeldEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 
@@ -20,6 +22,15 @@ pub struct Context {
     pub(crate) scope: Arc<TaskScope>,
     /// Parsed on first use.
     pub(crate) headers: OnceLock<BTreeMap<String, String>>,
+    pub(crate) workflow: Mutex<RunWorkflow>,
+}
+
+/// What a run has added to its workflow.
+#[derive(Default)]
+pub(crate) struct RunWorkflow {
+    pub(crate) effects: Effects,
+    /// Takes the server's place in a test.
+    pub(super) test: Option<Box<TestRun>>,
 }
 
 /// What the contexts of one queue have in common.
@@ -63,10 +74,10 @@ impl Context {
         self.headers.get_or_init(|| self.entry.entry().headers())
     }
 
-    /// The runner's [client](crate::runner::TaskRunner::client), for dispatching follow-up tasks. They inherit neither
+    /// The runner's [client](crate::runner::TaskRunner::client), for dispatching other tasks. They inherit neither
     /// this task's queue nor its headers.
     ///
-    /// A dispatch takes effect at once, so a task that runs twice dispatches its follow-ups twice.
+    /// A dispatch takes effect at once, so a task that runs twice dispatches twice; [`then`](Self::then) does not.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.scope.client
@@ -143,6 +154,10 @@ impl Context {
             }
             self.cancelled().recv_timeout(end_or_deadline.saturating_duration_since(now)).ok();
         }
+    }
+
+    pub(crate) fn workflow(&self) -> MutexGuard<'_, RunWorkflow> {
+        self.workflow.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The error says why the task should end, if it should.

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 pub use self::builder::Dispatch;
 pub use self::receipt::{DelayedTask, Dispatched};
-use self::send::{Dispatcher, SendOptions, due_at, fail_all};
+pub(super) use self::send::{Dispatcher, SendOptions};
+use self::send::{due_at, fail_all};
 use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::test_queue::TestQueue;
+use super::workflow::listener::EndListener;
 use crate::clock::Instant;
 use crate::election::{self, RedisStore};
 use crate::runner::error::{Error, ErrorKind};
@@ -66,11 +67,18 @@ struct Destination {
     name: Arc<str>,
     /// When the queue was last registered.
     registered: Mutex<Option<Instant>>,
+    listener: Arc<EndListener>,
 }
 
 impl Destination {
     fn new(backend: Backend, queue: Queue, group: &str) -> Arc<Self> {
-        Arc::new(Self { backend, name: queue.name_in(group).into(), queue, registered: Mutex::default() })
+        Arc::new(Self {
+            backend,
+            name: queue.name_in(group).into(),
+            queue,
+            registered: Mutex::default(),
+            listener: Arc::default(),
+        })
     }
 }
 
@@ -257,6 +265,11 @@ impl Client {
             *registered() = Some(Instant::now());
         }
         Ok(Arc::clone(&known()))
+    }
+
+    /// This queue's listener, and the signal that ends it.
+    pub(super) fn end_listener(&self) -> (&Arc<EndListener>, &Arc<StopSignal>) {
+        (&self.1.listener, &self.0.stop)
     }
 
     pub(super) fn is_main_queue(&self) -> bool {

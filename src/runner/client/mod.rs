@@ -17,6 +17,7 @@ mod schedules;
 mod test_context;
 mod test_queue;
 mod testing;
+mod workflow;
 
 pub use context::Context;
 pub use dispatch::{DelayedTask, Dispatch, Dispatched};
@@ -25,7 +26,9 @@ pub use inspector::Inspector;
 pub use middleware::{Next, TaskResult};
 pub use monitor::Monitor;
 pub use testing::TestClient;
+pub use workflow::{Batch, TaskWithResult};
 
 pub(crate) use context::TaskScope;
 pub(crate) use middleware::Hooks;
 pub(crate) use payload::to_json;
+pub(crate) use workflow::storing_result;

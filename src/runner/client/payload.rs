@@ -18,6 +18,24 @@ pub(crate) fn to_json(task: &str, payload: &(impl Serialize + ?Sized)) -> Result
     RawValue::from_string(write_between(task, "", payload, "")?).map_err(|error| unwritable(task, error))
 }
 
+/// Writes a task's result or checkpoint, which `what` names, as at most `limit` bytes.
+pub(super) fn to_limited_json(
+    what: &str,
+    task: &str,
+    value: &(impl Serialize + ?Sized),
+    limit: usize,
+) -> Result<String, Error> {
+    let (mut json, failed) =
+        (LimitedBuffer(Vec::new()), || format!("could not store the {what} of task {task:?}"));
+    let written = value.serialize(&mut Serializer::with_formatter(&mut json, LimitedDepth(0)));
+    if json.0.len() > limit {
+        let why = format!("it is longer than {limit} bytes; keep the data elsewhere and store a reference");
+        return Err(Error::new(ErrorKind::Payload, format!("{}: {why}", failed())));
+    }
+    written.map_err(|error| Error::with(ErrorKind::Payload, failed(), error))?;
+    Ok(String::from_utf8(json.0).expect("JSON is text"))
+}
+
 /// Writes a payload between the two halves of its message.
 pub(super) fn write_between(
     task: &str,

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, LaneList, PreparedTask, UniqueLock, millis};
+use crate::runner::model::{AnyTask, LaneList, PreparedTask, Tag, UniqueLock, millis};
 use crate::runner::store::DelayedDraft;
 
 const MAX_HEADERS: usize = 32;
@@ -97,14 +97,15 @@ impl<'a> Preparer<'a> {
     }
 }
 
-/// Checks the headers and writes them as JSON. `None` if there are none.
+/// Checks the headers and writes them as JSON, with the tag. `None` if there are none.
 pub(super) fn encode_headers(
     task: &AnyTask,
     headers: &BTreeMap<String, String>,
+    tag: Tag<'_>,
 ) -> Result<Option<Arc<str>>, Error> {
     let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let problem = match headers.len() {
-        0 => return Ok(None),
+        0 if tag.is_empty() => return Ok(None),
         count if count > MAX_HEADERS => format!("{count} headers; the limit is {MAX_HEADERS}"),
         _ if bytes > MAX_HEADER_BYTES => {
             format!(
@@ -112,12 +113,19 @@ pub(super) fn encode_headers(
             )
         }
         _ if headers.contains_key("") => "a header with an empty name".to_owned(),
-        _ => return Ok(Some(json!(headers).to_string().into())),
+        _ => {
+            let tag = (!tag.is_empty()).then(|| tag.to_string());
+            let all = headers
+                .iter()
+                .map(|(name, value)| (&**name, value))
+                .chain(tag.iter().map(|tag| (Tag::HEADER, tag)));
+            return Ok(Some(json!(BTreeMap::from_iter(all)).to_string().into()));
+        }
     };
     Err(Error::new(ErrorKind::Payload, format!("task {:?} has {problem}", task.name())))
 }
 
-fn random_bytes() -> Result<[u8; 16], Error> {
+pub(super) fn random_bytes() -> Result<[u8; 16], Error> {
     let mut bytes = [0; 16];
     SysRng
         .try_fill_bytes(&mut bytes)

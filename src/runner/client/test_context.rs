@@ -4,10 +4,11 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::context::{Context, TaskScope};
+use super::context::{Context, RunWorkflow, TaskScope};
 use super::handle::Client;
+use super::test_queue::TestRun;
 use crate::clock::Instant;
-use crate::runner::model::{AnyTask, DUE_FIELD, Entry, millis};
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Tag, millis};
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
 
 /// For unit tests of the functions that run tasks.
@@ -36,7 +37,8 @@ impl Context {
         let client = Client::for_test(Arc::default());
         let queue = task.queue().unwrap_or(client.queue_name()).into();
         let scope = Arc::new(TaskScope { queue, client, elector: None, stopping: Arc::default() });
-        Self { entry, scope, headers: OnceLock::new() }
+        let workflow = RunWorkflow { test: Some(Box::default()), ..RunWorkflow::default() };
+        Self { entry, scope, headers: OnceLock::new(), workflow: workflow.into() }
     }
 
     /// Adds a [header](Self::header). For unit tests.
@@ -48,7 +50,7 @@ impl Context {
     }
 
     /// Sets the [client](Self::client), usually to a [`TestClient`](super::TestClient) that the test checks afterwards.
-    /// By default, follow-up tasks are accepted and never run.
+    /// By default, dispatched tasks are accepted and never run.
     #[must_use]
     pub fn with_client(mut self, client: &Client) -> Self {
         Arc::make_mut(&mut self.scope).client = client.clone();
@@ -80,6 +82,13 @@ impl Context {
     pub fn with_cancellation(self) -> Self {
         self.entry.batch.cancel(&HashSet::from([self.id().to_owned()]));
         self
+    }
+
+    /// Gives the run its task's workflow tag, and what earlier runs have saved.
+    pub(super) fn with_workflow(self, tag: &str, run: TestRun) -> Self {
+        self.workflow().test = Some(Box::new(run));
+        let headers = serde_json::json!({ Tag::HEADER: tag }).to_string();
+        self.with(|entry| entry.fields.push((Entry::HEADERS_FIELD.into(), headers.into())))
     }
 
     pub(super) fn with_id(self, id: &str) -> Self {

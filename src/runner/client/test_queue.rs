@@ -1,5 +1,7 @@
 //! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
 
+mod workflow;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -7,15 +9,20 @@ use std::time::{Duration, SystemTime};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use self::workflow::TestBatch;
+pub(super) use self::workflow::TestRun;
 use crate::clock::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, Cancellation, DelayedMessage, PreparedTask, TaskMessage};
+use crate::runner::model::{
+    AnyTask, Cancellation, Completion, DelayedMessage, PreparedTask, Tag, TaskMessage,
+};
 use crate::runner::shared::held::HeldEntry;
 use crate::runner::store::duplicate;
 
-/// Every task that was dispatched, in order. None is ever removed, so an index identifies a task.
+/// Every task that was dispatched, in order. None is ever removed, so an index identifies a task. Then every
+/// batch; lock those first.
 #[derive(Debug, Default)]
-pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>);
+pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>, Mutex<Vec<TestBatch>>);
 
 #[derive(Clone, Debug)]
 pub(super) struct DispatchedTask {
@@ -28,6 +35,11 @@ pub(super) struct DispatchedTask {
     pub(super) delay: Option<Duration>,
     /// How many attempts have begun.
     pub(super) attempts: u32,
+    /// See [`Tag`].
+    pub(super) tag: String,
+    pub(super) run: TestRun,
+    /// How its last attempt ended.
+    completion: Option<Completion<String>>,
     due: SystemTime,
     lock: Option<TestLock>,
     state: State,
@@ -66,6 +78,9 @@ impl DispatchedTask {
             payload: payload.to_owned(),
             delay: None,
             attempts: 0,
+            tag: String::new(),
+            run: TestRun::default(),
+            completion: None,
             due: SystemTime::now(),
             lock: None,
             state: State::Waiting,
@@ -116,10 +131,12 @@ impl TestQueue {
             return Err(duplicate(task, &lock.name));
         }
         let id = format!("{}-0", tasks.len() + 1);
-        let headers = serde_json::from_str(prepared.headers.as_deref().unwrap_or("{}"))
-            .expect("they were just written");
+        let mut headers: BTreeMap<String, String> =
+            serde_json::from_str(prepared.headers.as_deref().unwrap_or("{}"))
+                .expect("they were just written");
         tasks.push(DispatchedTask {
             lock,
+            tag: headers.remove(Tag::HEADER).unwrap_or_default(),
             headers,
             ..DispatchedTask::new(&prepared.queue, &id, task.name(), message.payload)
         });
@@ -127,9 +144,15 @@ impl TestQueue {
     }
 
     pub(super) fn add_delayed(&self, entry: &str, due: SystemTime) {
-        let message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
+        let mut message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
         let task = DispatchedTask::new(&message.queue, &message.id, &message.task, message.payload);
-        self.tasks().push(DispatchedTask { due, headers: message.headers, state: State::Delayed, ..task });
+        self.tasks().push(DispatchedTask {
+            due,
+            tag: message.headers.remove(Tag::HEADER).unwrap_or_default(),
+            headers: message.headers,
+            state: State::Delayed,
+            ..task
+        });
     }
 
     pub(super) fn set_delay(&self, id: &str, delay: Duration) {
@@ -137,10 +160,13 @@ impl TestQueue {
     }
 
     pub(super) fn cancel(&self, queue: &str, id: &str) -> Cancellation {
-        self.tasks()
+        let outcome = self
+            .tasks()
             .iter_mut()
             .find(|task| task.queue == queue && task.id == id)
-            .map_or(Cancellation::NotFound, DispatchedTask::cancel)
+            .map_or(Cancellation::NotFound, DispatchedTask::cancel);
+        self.update_batches();
+        outcome
     }
 
     /// Cancels a task if it is still delayed, and returns whether it was.

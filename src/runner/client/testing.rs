@@ -14,21 +14,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::context::Context;
+use super::context::{Context, RunWorkflow};
 use super::handle::Client;
 use super::middleware::{Hooks, Next, TaskResult};
 use super::payload::to_json;
 use super::test_queue::{DispatchedTask, TestQueue};
+use super::workflow::{TaskWithResult, storing_result};
 use crate::panics::message_of;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, FailedTask, NextAttempt, Task, TextError};
+use crate::runner::model::{AnyTask, Effects, FailedTask, NextAttempt, Progress, Task, TextError};
 use crate::runner::settings::Queue;
 
 /// A [`Client`] for unit tests, which needs no server: it keeps what is dispatched in memory, and runs it when the test
 /// says so, delayed tasks included.
 ///
-/// Give it to your code in place of a client. It dispatches and cancels tasks. Its other calls fail, since they are about
-/// a server.
+/// Give it to your code in place of a client. It dispatches and cancels tasks, and runs
+/// [workflows](crate::guide::workflows#testing). Its other calls fail, since they are about a server.
 ///
 /// Unique locks, timeouts and cancellation work as on a server, in real time. A delayed task takes its lock when
 /// [`run`](Self::run) reaches it. A task that is dispatched by its name needs no declaration, and has the default options.
@@ -234,6 +235,7 @@ impl TestClient {
             let context = Context::for_test(task.clone()).with_id(id).with_attempt(attempt).with_client(self);
             let context =
                 Context { headers: waiting.headers.clone().into(), ..context.with_queue(&waiting.queue) };
+            let context = context.with_workflow(&waiting.tag, waiting.run.clone());
             // It may be a delayed duplicate, or an earlier task may have cancelled it.
             if !self.queue.begin(index, &context.entry) {
                 continue;
@@ -241,13 +243,16 @@ impl TestClient {
             let call = || run(&context, payload).map_err(Into::into);
             let Err(error) = with_timeout(&context, || self.call(&context, waiting.payload.get(), call))
             else {
-                self.queue.end(index, &task, None);
+                self.end(index, &task, &context, None, None);
                 count += 1;
                 continue;
             };
             let backoff = match NextAttempt::of(&*error) {
                 NextAttempt::Postponed(delay) => {
-                    self.queue.postpone(index, &task, delay);
+                    let run = context.workflow().test.take().unwrap_or_default();
+                    self.queue.settle(index, (*run, Effects::default()), None, || {
+                        self.queue.postpone(index, &task, delay)
+                    });
                     postponed.extend(lane);
                     continue;
                 }
@@ -256,15 +261,53 @@ impl TestClient {
                 NextAttempt::After(delay) => Some(delay),
                 NextAttempt::ByBackoff => Some(task.delay_after(attempt, 0.5).unwrap_or_default()),
             };
-            self.queue.end(index, &task, backoff);
             let what = format!("{} failed", context.entry.describe(task.name(), context.queue()));
             let error = Error::with(ErrorKind::Failed, what, TextError::new(&*error));
+            self.end(index, &task, &context, Some(&error), backoff);
             if backoff.is_none() && context.entry.cancelled_at().is_none() {
                 self.report_dead_letter(&context, &waiting, &error);
             }
             return Err(error);
         }
         Ok(count)
+    }
+
+    /// Like [`run`](Self::run), for a function that returns a [result](TaskWithResult::wait).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`run`](Self::run).
+    pub fn run_with_result<P, R, E>(
+        &self,
+        task: impl Into<TaskWithResult<P, R>>,
+        run: impl Fn(&Context, P) -> Result<R, E>,
+    ) -> Result<usize, Error>
+    where
+        P: DeserializeOwned,
+        R: Serialize,
+        E: Into<Box<dyn StdError + Send + Sync>>,
+    {
+        self.run(task.into(), storing_result(run))
+    }
+
+    /// The progress that the task with this id had [reported](Context::report_progress) when its last run ended.
+    #[must_use]
+    pub fn progress(&self, id: &str) -> Option<Progress> {
+        self.queue.progress(id)
+    }
+
+    /// Ends an attempt, together with what follows from it.
+    fn end(
+        &self,
+        index: usize,
+        task: &AnyTask,
+        context: &Context,
+        error: Option<&Error>,
+        backoff: Option<Duration>,
+    ) {
+        let RunWorkflow { effects, test } = std::mem::take(&mut *context.workflow());
+        let left = (*test.unwrap_or_default(), Effects { result_ms: task.result_ms(), ..effects });
+        self.queue.settle(index, left, error.map(Error::to_string), || self.queue.end(index, task, backoff));
     }
 
     /// Calls a task inside the middleware. A panic continues once the middleware has seen it.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::counts::{COUNTS_FIELD, Counts};
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
+use super::workflow::Tag;
 
 /// An entry of the stream, as it was delivered.
 #[derive(Debug)]
@@ -24,7 +25,10 @@ impl Entry {
     /// Parses the headers. Anybody can write a field that has another form, which is ignored.
     pub(crate) fn headers(&self) -> BTreeMap<String, String> {
         let found = self.fields.iter().find(|(field, _)| field == Self::HEADERS_FIELD.as_bytes());
-        found.and_then(|(_, value)| serde_json::from_slice(value).ok()).unwrap_or_default()
+        let mut headers: BTreeMap<_, _> =
+            found.and_then(|(_, value)| serde_json::from_slice(value).ok()).unwrap_or_default();
+        headers.remove(Tag::HEADER);
+        headers
     }
 
     /// The task's message, which is not parsed. Its field has the name `payload`.

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use super::limit::LimitInfo;
 use super::stats::Stats;
+use super::workflow::Progress;
 use crate::runner::error::Error;
 
 /// The state of a stored task. A task that has succeeded or was cancelled is not stored.
@@ -109,6 +110,12 @@ pub struct TaskInfo {
     pub limit: Option<LimitInfo>,
     /// Its key under that limit, if the limit is per key. Beyond 100 characters, a hash stands for the rest.
     pub limit_key: Option<String>,
+    /// The id of the [batch](crate::runner::Batch) that it is a member or the final task of.
+    pub batch: Option<String>,
+    /// The progress that it has reported. Lists omit it.
+    pub progress: Option<Progress>,
+    /// Its [checkpoint](crate::runner::Context::save_checkpoint) as JSON. Lists omit it.
+    pub checkpoint: Option<String>,
 }
 
 /// The result of [`Inspector::task_within`](crate::runner::Inspector::task_within).

@@ -214,6 +214,7 @@ fn or_empty<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Cow<'a, str>, 
 }
 
 /// A task that can be added to the queue.
+#[derive(Debug)]
 pub(crate) struct PreparedTask {
     pub(crate) message: String,
     /// The unique lock that it needs, and for how long.

@@ -20,6 +20,7 @@ mod summary;
 mod task;
 mod time;
 mod turns;
+mod workflow;
 
 pub use history::{HistoryPoint, HistorySpan, QueueHistory};
 pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
@@ -32,6 +33,7 @@ pub use schedule::{Missed, Schedule, ScheduleInfo};
 pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use summary::{DeadLetterCause, DeadLetterSummary};
 pub use task::{AnyTask, FailedTask, Task};
+pub use workflow::{BatchInfo, Completion, Progress};
 
 pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
@@ -51,3 +53,4 @@ pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{due_time, millis};
 pub(crate) use turns::Turns;
+pub(crate) use workflow::{Effects, SavedRun, Tag, batch_id, queue_of_batch};

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::limit::Limits;
 use super::message::TaskMessage;
 use super::retry::LONGEST_BACKOFF;
+use super::time::millis;
 use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind};
 
@@ -23,6 +24,7 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(5);
 const LONGEST_DEFAULT_BACKOFF: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest time for which a task can be unique.
 const LONGEST_UNIQUE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const LONGEST_RESULT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(10);
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -67,6 +69,8 @@ pub struct AnyTask {
     name: Arc<str>,
     queue: Option<Arc<str>>,
     retries: u32,
+    /// For how long its result is kept, if it has one.
+    result_kept_for: Option<Duration>,
     /// How long to wait after a failed attempt. Without it, the default is used.
     backoff: Option<Arc<BackoffFunction>>,
     timeout: Option<Duration>,
@@ -199,6 +203,11 @@ impl<P> Task<P> {
     pub(super) fn limits_mut(&mut self) -> &mut Limits {
         &mut self.inner.limits
     }
+
+    pub(crate) fn keeping_result(mut self, kept_for: Duration) -> Self {
+        self.inner.result_kept_for = Some(kept_for);
+        self
+    }
 }
 
 impl AnyTask {
@@ -210,6 +219,14 @@ impl AnyTask {
         if self.name.contains(char::is_control) {
             return Err(Error::options(format!(
                 "the name of task {:?} has a control character; leave it out",
+                self.name,
+            )));
+        }
+        if let Some(kept_for) = self.result_kept_for
+            && !(Duration::from_secs(1)..=LONGEST_RESULT).contains(&kept_for)
+        {
+            return Err(Error::options(format!(
+                "the result of task {:?} is kept for {kept_for:?}; it must be from 1s to {LONGEST_RESULT:?}",
                 self.name,
             )));
         }
@@ -234,6 +251,11 @@ impl AnyTask {
 
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.name
+    }
+
+    /// For how many ms its result is kept, or 0 if it has none.
+    pub(crate) fn result_ms(&self) -> u64 {
+        self.result_kept_for.map_or(0, millis)
     }
 
     pub(crate) fn retries(&self) -> u32 {
@@ -336,6 +358,7 @@ impl From<String> for AnyTask {
             name: name.into(),
             queue: None,
             retries: DEFAULT_RETRIES,
+            result_kept_for: None,
             backoff: None,
             timeout: None,
             reservation_timeout: Duration::ZERO,

@@ -158,13 +158,16 @@ impl EntryBatch {
         self.entries[index].state.load(Ordering::Acquire) == RUNNING_LOST
     }
 
-    /// Somebody has cancelled the tasks with these ids.
+    /// Somebody has cancelled the tasks and batches with these ids.
     pub(crate) fn cancel(&self, task_ids: &HashSet<String>) {
         // Mostly there are none.
         if task_ids.is_empty() {
             return;
         }
-        for tracked in self.entries.iter().filter(|tracked| task_ids.contains(tracked.entry.task_id())) {
+        let is_named = |entry: &Entry| {
+            task_ids.contains(entry.task_id()) || entry.tag().batch.is_some_and(|id| task_ids.contains(id))
+        };
+        for tracked in self.entries.iter().filter(|tracked| is_named(&tracked.entry)) {
             tracked.cancelled_at.get_or_init(Instant::now);
             tracked.end_wait();
         }

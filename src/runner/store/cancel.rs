@@ -51,6 +51,7 @@ impl QueueStore {
                 "more" => from = more,
                 "removed" => {
                     release_lock(connection, &more);
+                    self.forward_for_client(connection);
                     return Ok(Cancellation::Removed);
                 }
                 "requested" => return Ok(Cancellation::Requested),
@@ -97,7 +98,7 @@ fn cancel_delayed(
         if let Some(Value::BulkString(entry)) = list(found).ok_or_else(malformed)?.first()
             && !store.is_for_other_queue(entry)
         {
-            let removed = connection.send(key, cmd("ZREM").arg(key).arg(entry))?;
+            let removed = connection.send(key, &store.cancel_delayed_command(key, entry))?;
             // Otherwise the leader has moved it to the queue just now.
             return Ok(removed == Value::Int(1));
         }

@@ -132,7 +132,7 @@ impl QueueStore {
         entry: &str,
     ) -> Result<bool, Error> {
         let mut remove = |key: &str| {
-            let reply = connection.send(key, cmd("ZREM").arg(key).arg(entry));
+            let reply = connection.send(key, &self.cancel_delayed_command(key, entry.as_bytes()));
             let removed = reply.and_then(|reply| int(&reply).ok_or_else(|| unexpected(&reply)));
             removed.map(|count| count > 0).map_err(|error| Error::call("cancel a delayed task", error))
         };

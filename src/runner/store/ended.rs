@@ -11,17 +11,20 @@ pub(super) const ENDED: &str = concat!(
     include_str!("scripts/append_task.lua"),
     include_str!("limits/records.lua"),
     include_str!("limits/rules.lua"),
+    include_str!("limits/opened.lua"),
+    include_str!("scripts/workflow/records.lua"),
+    include_str!("scripts/workflow/enqueue.lua"),
+    include_str!("scripts/workflow/batches.lua"),
+    include_str!("scripts/workflow/effects.lua"),
     include_str!("scripts/ended.lua"),
 );
 
 impl QueueKeys {
     /// The keys that [`ENDED`] uses, all in the stream's slot. Scripts count them from the end, so add new ones in front.
     pub(super) fn ended_keys(&self) -> Vec<String> {
-        let [records, expiries, outbox] =
-            ["records", "expiries", "outbox"].map(|name| self.beside_stream(name));
         self.limit_keys()
             .into_iter()
-            .chain([records, expiries, outbox, self.cancelled(), self.stream.clone()])
+            .chain([self.records(), self.expiries(), self.outbox(), self.cancelled(), self.stream.clone()])
             .collect()
     }
 

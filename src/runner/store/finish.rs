@@ -1,7 +1,9 @@
 //! Ending tracked tasks: those from whose end something follows. Unlike a plain acknowledgement, it takes effect only
 //! for the delivery that still holds the entry, and so once.
 
-use std::iter;
+use std::{iter, slice};
+
+use redis::Value;
 
 use super::acknowledge::{Confirmations, confirmations, release_command};
 use super::connection::BoundedConnection;
@@ -11,9 +13,12 @@ use super::queue::QueueStore;
 use super::reply::malformed;
 use super::scripts::Script;
 use crate::redis::CallError;
-use crate::runner::model::{Ending, Entry, UniqueLock};
+use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
 
 const FINISH: Script = Script(&[ENDED, include_str!("scripts/finish.lua")]);
+const MAX_TASKS: usize = 1000;
+/// Of follow-ups and results in one call. A single task can have more.
+const MAX_BYTES: usize = 1 << 20;
 
 /// A task that has ended on this instance.
 pub(crate) struct FinishRequest<'a> {
@@ -21,34 +26,65 @@ pub(crate) struct FinishRequest<'a> {
     pub(crate) consumer: &'a str,
     pub(crate) ending: Ending,
     pub(crate) lock: Option<&'a UniqueLock>,
+    pub(crate) effects: &'a Effects,
+}
+
+pub(crate) struct Finished {
+    /// One for each lock in order, or none if the locks must be released separately.
+    pub(crate) unlocked: Confirmations,
+    /// Whether a record or the outbox was written.
+    pub(crate) needs_upkeep: bool,
+}
+
+/// How many tasks with these effects fit into one call of [`QueueStore::finish`]: at least one.
+pub(crate) fn finished_per_call<'a>(effects: impl Iterator<Item = &'a Effects>) -> usize {
+    let mut bytes = 0;
+    let fits = |effects: &&Effects| {
+        bytes += effects.size();
+        bytes <= MAX_BYTES
+    };
+    effects.take(MAX_TASKS).take_while(fits).count().max(1)
 }
 
 impl QueueStore {
-    /// Ends up to 1000 tasks. It is safe to repeat. Returns a result for each lock in order, or none if the locks must
-    /// be released separately.
+    /// Ends tasks. It is safe to repeat.
     pub(crate) fn finish(
         &self,
         connection: &mut BoundedConnection,
         mut tasks: Vec<FinishRequest<'_>>,
-    ) -> Result<Confirmations, CallError> {
+    ) -> Result<Finished, CallError> {
         let keys = &self.keys;
         // The locks go first, so that whatever follows from a task finds its lock free.
         let locks = Vec::from_iter(tasks.iter().filter_map(|task| task.lock.filter(|_| !keys.is_cluster)));
+        let awaited = tasks.iter().filter(|task| keys.is_cluster && !task.effects.is_empty());
+        for lock in awaited.filter_map(|task| task.lock) {
+            // The caller releases them again, and reports a failure.
+            if self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err()) {
+                break;
+            }
+        }
         // The script reads the pending entries in ranges.
         tasks.sort_by_cached_key(|task| {
             (task.consumer, task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number)))
         });
         let mut values = Packer::default();
-        values.list(5 * tasks.len());
-        for FinishRequest { entry, consumer, ending, .. } in tasks {
+        values.list(8 * tasks.len());
+        for FinishRequest { entry, consumer, ending, effects, .. } in tasks {
             values.text(&*entry.id).text(consumer).number(entry.deliveries);
             values.text(entry.task_id()).text(ending.as_str());
+            let tag = entry.tag().with_result_ms(effects.result_ms);
+            values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
+            match effects.follow_ups.len() {
+                0 => values.number(0),
+                count => values.list(count),
+            };
+            effects.follow_ups.iter().for_each(|task| task.pack_follow_up(&self.name, &mut values));
         }
         let mut eval = keys.eval_ending(FINISH, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(values.0);
         let commands = locks.into_iter().map(release_command).chain(iter::once(eval));
         let mut replies = connection.send_all(&keys.stream, commands);
-        replies.pop().ok_or_else(malformed)??;
-        Ok(confirmations(replies))
+        let needs_upkeep = replies.pop().ok_or_else(malformed)?? == Value::Int(1);
+        Ok(Finished { unlocked: confirmations(replies), needs_upkeep })
     }
 }

@@ -12,12 +12,14 @@ use super::reply::{list, text, unsigned};
 use super::scripts::{self, fits_script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Ending, Entry, UniqueLock};
+use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
 
 /// A move to the dead letters, and how far it has got.
 pub(crate) struct PendingDeadLetter {
     pub(crate) error: String,
     pub(crate) lock: Option<UniqueLock>,
+    /// See [`Effects::result_ms`].
+    pub(crate) result_ms: u64,
     /// The id of the dead letter, if the entry was copied and has to be acknowledged.
     pub(crate) copied_to: Option<String>,
 }
@@ -52,7 +54,9 @@ impl QueueStore {
         if !self.keys.is_cluster && fits_script(entry) {
             let PendingDeadLetter { error, lock, .. } = &*dead_letter;
             let counts = (entry.deliveries, i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()));
-            let moved = self.move_on_server(connection, &entry.id, counts, consumer, error, lock.as_ref());
+            let tag = entry.tag().with_result_ms(dead_letter.result_ms).to_string();
+            let moved =
+                self.move_on_server(connection, &entry.id, counts, consumer, (error, &tag), lock.as_ref());
             let moved_to = match moved.map_err(failed)? {
                 Moved::To(id) => Some(Some(id)),
                 Moved::NotPending => Some(None),
@@ -81,7 +85,8 @@ impl QueueStore {
             }
         }
         let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
-        self.finish(connection, vec![FinishRequest { entry, consumer, ending, lock: None }])
+        let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
+        self.finish(connection, vec![FinishRequest { entry, consumer, ending, lock: None, effects }])
             .map(drop)
             .map_err(failed)?;
         Ok(dead_letter.copied_to.take())
@@ -100,7 +105,8 @@ impl QueueStore {
         if self.keys.is_cluster {
             return Ok(None);
         }
-        self.move_on_server(connection, id, (deliveries, deliveries.into()), consumer, error, None).map(Some)
+        self.move_on_server(connection, id, (deliveries, deliveries.into()), consumer, (error, ""), None)
+            .map(Some)
     }
 
     /// Copies an entry to the dead letters. Returns the new one's id.
@@ -113,8 +119,11 @@ impl QueueStore {
         let keys = &self.keys;
         let mut add = cmd("XADD");
         add.arg(&keys.dead_letters).arg("*");
-        let fields = entry.task_fields().iter();
-        fields.for_each(|(field, value)| _ = add.arg(field).arg(value));
+        let headers = entry.headers_without_batch();
+        for (field, value) in entry.task_fields() {
+            add.arg(field)
+                .arg(headers.as_ref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes()).unwrap_or(value));
+        }
         // Last, so that they replace fields of the same name.
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
         add.arg("group").arg(&keys.group).arg("error").arg(error);
@@ -147,7 +156,7 @@ impl QueueStore {
         id: &str,
         (deliveries, attempts): (u32, i64),
         consumer: &str,
-        error: &str,
+        (error, tag): (&str, &str),
         lock: Option<&UniqueLock>,
     ) -> Result<Moved, CallError> {
         let keys = &self.keys;
@@ -161,7 +170,7 @@ impl QueueStore {
         let mut eval = keys.eval_ending(scripts::MOVE_DEAD_LETTER, &all.collect::<Vec<_>>());
         let deletes = u8::from(self.options.delete_on_ack);
         eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error).arg(attempts);
-        eval.arg(lock.map_or("", |lock| &lock.value));
+        eval.arg(lock.map_or("", |lock| &lock.value)).arg(tag);
         let reply = connection.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {
             None => Moved::NotPending,

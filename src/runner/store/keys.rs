@@ -119,6 +119,21 @@ impl QueueKeys {
         self.beside_stream("history")
     }
 
+    /// The hash of the queue's results, batches and checkpoints. It is in the stream's slot.
+    pub(super) fn records(&self) -> String {
+        self.beside_stream("records")
+    }
+
+    /// The sorted set of when those expire, by Unix ms. It is in the stream's slot.
+    pub(super) fn expiries(&self) -> String {
+        self.beside_stream("expiries")
+    }
+
+    /// The sorted set of messages for other queues, by their numbers. It is in the stream's slot.
+    pub(super) fn outbox(&self) -> String {
+        self.beside_stream("outbox")
+    }
+
     /// The hash of the group's queues.
     pub(super) fn registry(&self) -> String {
         format!("taskrunner:{}:queues", self.group)
@@ -196,6 +211,16 @@ impl QueueKeys {
             DelayedSet::Shared => format!("{}:wake", self.delayed),
             DelayedSet::Own => format!("taskrunner:{}:delayed:wake", self.group),
         }
+    }
+
+    /// The channel that announces results and finished batches. The message is the record's name.
+    pub(super) fn ended_channel(&self) -> String {
+        format!("taskrunner:ended:{}", self.records())
+    }
+
+    /// The channel that announces the first record, and new messages in the outbox.
+    pub(super) fn upkeep_channel(&self) -> String {
+        format!("taskrunner:upkeep:{}", self.records())
     }
 
     /// The channel that announces new queues.

@@ -42,6 +42,7 @@ mod scripts;
 mod stats;
 mod summary;
 mod timings;
+mod workflow;
 
 pub use migration::survey::LegacyQueue;
 pub use migration::transfer::Migrated;
@@ -55,7 +56,7 @@ pub(crate) use delayed::{MoveResult, MoveTarget, PlannedMove, Postponed};
 pub(crate) use delayed_sets::{DelayedDraft, DueTime};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};
-pub(crate) use finish::FinishRequest;
+pub(crate) use finish::{FinishRequest, Finished, finished_per_call};
 pub(crate) use give_up::{Moved, PendingDeadLetter};
 pub(crate) use index::SweepCursor;
 pub(crate) use inspect::InspectedQueue;
@@ -74,6 +75,7 @@ pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use scripts::fits_script;
 pub(crate) use timings::{ReportedTimes, TimingCollection, TimingField};
+pub(crate) use workflow::{BatchChange, EndNotice, EndSubscriber, RecordName, RunUpdate};
 
 #[cfg(test)]
 pub(crate) use delayed::{ADD_TASKS, MAX_ENTRIES, MoveReport};

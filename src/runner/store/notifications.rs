@@ -27,10 +27,12 @@ pub(crate) enum Topic {
     PauseChanged,
     /// A rate limit will admit a task sooner than the instances expect.
     LimitTimerSet,
+    /// A queue has its first record, or messages in its outbox.
+    UpkeepNeeded,
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::DelayedAdded,
         Self::OwnDelayedAdded,
         Self::QueuesChanged,
@@ -41,9 +43,10 @@ impl Topic {
         Self::EntriesReturned,
         Self::PauseChanged,
         Self::LimitTimerSet,
+        Self::UpkeepNeeded,
     ];
     /// Those with a channel for each queue.
-    const PER_QUEUE: [Self; 2] = [Self::TaskCancelled, Self::LimitTimerSet];
+    const PER_QUEUE: [Self; 3] = [Self::TaskCancelled, Self::LimitTimerSet, Self::UpkeepNeeded];
 }
 
 /// What a subscriber has received.
@@ -80,11 +83,11 @@ impl QueueStore {
             Topic::EntriesReturned => self.keys.returned_channel(),
             Topic::PauseChanged => self.keys.pause_channel(),
             Topic::LimitTimerSet => self.keys.limits_channel(),
+            Topic::UpkeepNeeded => self.keys.upkeep_channel(),
         });
-        let others = queues
-            .iter()
-            .filter(|queue| queue.name != self.name)
-            .flat_map(|queue| [queue.keys.cancel_channel(), queue.keys.limits_channel()]);
+        let others = queues.iter().filter(|queue| queue.name != self.name).flat_map(|queue| {
+            [queue.keys.cancel_channel(), queue.keys.limits_channel(), queue.keys.upkeep_channel()]
+        });
         let channels = channels.into_iter().chain(others).collect();
         Ok(TopicSubscriber { subscription, channels })
     }

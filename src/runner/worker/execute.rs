@@ -1,7 +1,7 @@
 //! Running a task on a worker thread, and passing its outcome on to be settled.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::admission::{admit, is_limited};
@@ -16,8 +16,9 @@ use crate::panics::caught;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
-    AnyTask, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TaskMessage,
-    TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis, stored_error,
+    AnyTask, Effects, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance,
+    TaskMessage, TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis,
+    stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
@@ -76,24 +77,36 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let admitted = match (handler, &message) {
+        // Skipping the members of a cancelled batch must not use up their rate.
+        _ if held.cancelled_at().is_some() && entry.tag().batch.is_some() => Ok(true),
         (Some(handler), Ok(message)) => admit(instance, queue, handler, message.payload, &held),
         _ => Ok(true),
     };
     if matches!(admitted, Ok(false)) {
         return;
     }
+    let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
+    let cancelled = |held, lock| {
+        ended(queue, handler, held, lock, Ending::Cancelled, Effects::of_failure(result_ms, String::new()))
+    };
     if held.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
-        return instance.settle(queue, ended(handler, held, lock, Ending::Cancelled));
+        return instance.settle(queue, cancelled(held, lock));
     }
     let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &held));
     let message = message.as_ref().ok();
-    let Err((failure, error)) = result else {
-        return instance.settle(queue, ended(handler, held, lock, Ending::Succeeded));
+    let (failure, error) = match result {
+        Err(failed) => failed,
+        // It may have returned early, so nothing must follow from it.
+        Ok(_) if held.cancelled_at().is_some() => return instance.settle(queue, cancelled(held, lock)),
+        Ok(effects) => {
+            let effects = Effects { result_ms, ..effects };
+            return instance.settle(queue, ended(queue, handler, held, lock, Ending::Succeeded, effects));
+        }
     };
     if held.cancelled_at().is_some() {
         log::debug!("{error}; it was cancelled, and is not tried again");
-        return instance.settle(queue, ended(handler, held, lock, Ending::Cancelled));
+        return instance.settle(queue, cancelled(held, lock));
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
@@ -112,14 +125,20 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
 
 /// The settlement of a task that has ended without a dead letter.
 fn ended(
+    queue: &QueueState,
     handler: Option<&Handler>,
     entry: HeldEntry,
     lock: Option<UniqueLock>,
     ending: Ending,
+    effects: Effects,
 ) -> Settlement {
-    let is_tracked = ending != Ending::Succeeded || is_limited(handler, entry.entry());
+    // An earlier run may have left a checkpoint. Consumer 0 is the one that takes entries over.
+    let may_have_saved = queue.has_records.load(Ordering::Relaxed)
+        && (entry.batch.consumer.ends_with("_0") || entry.entry().retried().is_some());
+    let has_workflow = !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
+    let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
     match is_tracked {
-        true => Settlement::Finish(Box::new(FinishedTask { entry, ending, lock })),
+        true => Settlement::Finish(Box::new(FinishedTask { entry, ending, effects, lock })),
         false => Settlement::Acknowledge { entry, lock },
     }
 }
@@ -137,6 +156,7 @@ fn settle_failure(
     let (entry, before) = (held.entry(), held.entry().counts());
     let lock = message.and_then(TaskMessage::lock);
     let report = |error| instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
+    let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
     let uses_attempt = match &next {
         Transition::HandBack(_) => false,
         Transition::Retry(_, counts) if counts.attempts < before.attempts => false,
@@ -145,8 +165,9 @@ fn settle_failure(
     instance.counters.failed.fetch_add(uses_attempt.into(), Ordering::Relaxed);
     let settlement = match next {
         Transition::Acknowledge => {
+            let effects = Effects::of_failure(result_ms, stored_error(&error, MAX_ERROR_CHARS));
             report(error);
-            ended(handler, held, lock, Ending::Dead)
+            ended(queue, handler, held, lock, Ending::Dead, effects)
         }
         Transition::Retry(delay, counts) if fits_script(entry) => {
             let backoff = || Some(backoff_delay(instance, &handler?.task, counts.attempts));
@@ -175,7 +196,12 @@ fn settle_failure(
             call_dead_letter_callback(instance, &failed_task(queue, entry, message, &error));
             // It is logged later, with the id of the dead letter.
             instance.callbacks.send(CallbackEvent::Error(error.clone()));
-            Settlement::DeadLetter { entry: held, error: stored_error(&error, MAX_ERROR_CHARS), lock }
+            Settlement::DeadLetter {
+                entry: held,
+                error: stored_error(&error, MAX_ERROR_CHARS),
+                lock,
+                result_ms,
+            }
         }
         Transition::HandBack(to) => {
             match to {
@@ -206,7 +232,7 @@ fn run_task<'a>(
     handler: Option<&Handler>,
     message: Result<&'a TaskMessage<'_>, &String>,
     held: &HeldEntry,
-) -> Result<(), (FailureKind<'a>, Error)> {
+) -> Result<Effects, (FailureKind<'a>, Error)> {
     let (entry, counts) = (held.entry(), held.entry().counts());
     if let Some(given_up) = &counts.given_up {
         return Err((FailureKind::Permanent, given_up.error()));
@@ -244,15 +270,20 @@ fn run_task<'a>(
         entry: held.clone(),
         scope: Arc::clone(&instance.scopes[queue.index]),
         headers: OnceLock::new(),
+        workflow: Mutex::default(),
     };
     let result = handler.run(&instance.hooks, &context, message.payload);
     run.set_ended();
+    let effects = std::mem::take(&mut context.workflow().effects);
+    if effects.has_saved {
+        instance.note_records(queue);
+    }
     let took = run.began.elapsed();
     let record = |outcome| {
         handler.times.add(took);
         handler.metrics.of(queue.index).record(outcome, waited, took);
     };
-    result.map(|()| record(TaskOutcome::Succeeded)).map_err(|error| {
+    result.map(|()| record(TaskOutcome::Succeeded)).map(|()| effects).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.
         let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();

@@ -233,7 +233,12 @@ impl<'a> Fetcher<'a> {
         if let Some(last) = entries.last() {
             queue.cursors.advance(&self.consumer, &last.id);
             queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
-            self.instance.accept(queue, &self.consumer, entries, &HashSet::new());
+            // The members of a cancelled batch stay in the stream. If this read fails, the first heartbeat repeats it.
+            let cancelled = match entries.iter().any(|entry| entry.tag().batch.is_some()) {
+                true => queue.store.read_cancelled(&mut self.connection).unwrap_or_default(),
+                false => HashSet::new(),
+            };
+            self.instance.accept(queue, &self.consumer, entries, &cancelled);
             self.turns.fetched(index, count);
         } else {
             queue.wake_watcher.wake();

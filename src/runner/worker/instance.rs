@@ -126,6 +126,13 @@ impl Instance {
         self.queues.iter().for_each(|queue| queue.wakeups.wake(topic));
     }
 
+    /// This instance has written a record. The server's notification needs a permission, and takes a moment.
+    pub(crate) fn note_records(&self, queue: &QueueState) {
+        if !queue.has_records.swap(true, Ordering::Relaxed) {
+            self.wakeups.wake(Topic::UpkeepNeeded);
+        }
+    }
+
     /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks
     /// with the ids in `cancelled` are not run.
     pub(crate) fn accept(

@@ -13,6 +13,7 @@ use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
 use super::poll::PollState;
 use super::queue::all_of;
+use super::upkeep::keep_up;
 use crate::clock::Instant;
 use crate::election::{self, Event};
 use crate::log;
@@ -61,6 +62,7 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         }),
         chore(now, |keeper| Ok(Instant::now() + warn_of_go_leader(keeper.instance))),
         chore(now, |keeper| Ok(keeper.leader_check.run(keeper.instance, keeper.connection)?)),
+        chore(now, |keeper| Ok(keep_up(keeper.instance, keeper.connection)?)).woken_by(Topic::UpkeepNeeded),
         chore(now, |keeper| Ok(end_overdue_tasks(keeper.instance)?)),
     ];
     let Instance { wakeups, callbacks, ending, .. } = &**instance;

@@ -37,3 +37,4 @@ mod settlement;
 #[cfg(test)]
 mod tests;
 mod throughput;
+mod upkeep;

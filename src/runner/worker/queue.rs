@@ -45,6 +45,8 @@ pub(crate) struct QueueState {
     pub(crate) wake_watcher: Wakeup,
     /// Tells the heartbeat thread when to admit rate-limited tasks.
     pub(super) limit_timer: (Sender<Instant>, Receiver<Instant>),
+    /// The queue may have results, batches or checkpoints. It is assumed to until the first check.
+    pub(crate) has_records: AtomicBool,
     pause: AtomicU8,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
@@ -74,6 +76,7 @@ impl QueueState {
             wakeups: Wakeups::default(),
             wake_watcher: Wakeup::default(),
             limit_timer: bounded(16),
+            has_records: AtomicBool::new(true),
             pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),

@@ -13,13 +13,15 @@ use super::queue::QueueState;
 use super::retry_queue::{BATCH, RetryQueue};
 use super::returns::hand_back;
 use super::settlement::{FinishedTask, Reassignment, ScheduledRetry, Settlement};
+use super::upkeep::forward_at_stop;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, is_retry_of_other_group};
 use crate::runner::shared::held::HeldEntry;
 use crate::runner::store::{
-    Acknowledged, BoundedConnection, FinishRequest, PendingDeadLetter, RetryRequest, retries_per_call,
+    Acknowledged, BoundedConnection, FinishRequest, Finished, PendingDeadLetter, RetryRequest,
+    finished_per_call, retries_per_call,
 };
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
@@ -144,8 +146,8 @@ impl Settler<'_> {
                     oldest.entry.end_heartbeats();
                 }
             }
-            Settlement::DeadLetter { entry, error, lock } => {
-                let dead_letter = PendingDeadLetter { error, lock, copied_to: None };
+            Settlement::DeadLetter { entry, error, lock, result_ms } => {
+                let dead_letter = PendingDeadLetter { error, lock, result_ms, copied_to: None };
                 if let Some((oldest, _)) = self.dead_letters.push_bounded(BATCH, (entry, dead_letter)) {
                     oldest.end_heartbeats();
                 }
@@ -214,15 +216,20 @@ impl Settler<'_> {
         if !self.finished.is_ready(Instant::now()) {
             return;
         }
-        let (store, tasks) = (&self.queue.store, self.finished.take(BATCH));
+        let count = finished_per_call(self.finished.iter().map(|task| &task.effects));
+        let (store, tasks) = (&self.queue.store, self.finished.take(count));
         let requests = tasks.iter().map(|task| FinishRequest {
             entry: task.entry.entry(),
             consumer: &task.entry.batch.consumer,
             ending: task.ending,
+            effects: &task.effects,
             lock: task.lock.as_ref(),
         });
         match store.finish(self.connection, requests.collect()) {
-            Ok(unlocked) => {
+            Ok(Finished { unlocked, needs_upkeep }) => {
+                if needs_upkeep {
+                    self.instance.note_records(self.queue);
+                }
                 self.finished.succeeded();
                 tasks.iter().for_each(|task| task.entry.end_heartbeats());
                 self.check_locks(tasks.into_iter().filter_map(|task| task.lock).collect(), unlocked);
@@ -371,6 +378,9 @@ impl Settler<'_> {
             match store.move_dead_letter(self.connection, held.entry(), consumer, &mut dead_letter) {
                 Ok(moved_to) => {
                     self.dead_letters.succeeded();
+                    if held.entry().tag().batch.is_some() {
+                        self.instance.note_records(self.queue);
+                    }
                     held.end_heartbeats();
                     if let Some(id) = moved_to {
                         self.instance.report_dead_letter(self.queue, &id, &dead_letter.error);
@@ -452,6 +462,7 @@ impl Settler<'_> {
         if is_settled && !self.flushes.is_empty() {
             let left = self.deletions.take(usize::MAX).len() + self.deletions.take_dropped();
             self.report_left_in_stream(left);
+            forward_at_stop(self.instance, self.queue, self.connection);
             self.flushes.drain(..).for_each(|done| _ = done.try_send(()));
         }
     }

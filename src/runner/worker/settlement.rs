@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::runner::model::{Counts, Ending, NextInstance, UniqueLock};
+use crate::runner::model::{Counts, Effects, Ending, NextInstance, UniqueLock};
 use crate::runner::shared::held::HeldEntry;
 
 /// What the server has to know about an entry that has ended on this instance. The entry is held until then.
@@ -16,7 +16,7 @@ pub(crate) enum Settlement {
     /// The task has failed and is tried again later. Boxed, so that it makes no other settlement larger.
     Retry(Box<ScheduledRetry>),
     /// The task was given up: moves the entry to the dead letters and releases the lock.
-    DeadLetter { entry: HeldEntry, error: String, lock: Option<UniqueLock> },
+    DeadLetter { entry: HeldEntry, error: String, lock: Option<UniqueLock>, result_ms: u64 },
     /// The entry stays pending for another instance, and this delivery does not count.
     Reassign(Reassignment),
     /// Replies once all earlier settlements are done.
@@ -27,6 +27,7 @@ pub(crate) enum Settlement {
 pub(crate) struct FinishedTask {
     pub(crate) entry: HeldEntry,
     pub(crate) ending: Ending,
+    pub(crate) effects: Effects,
     pub(crate) lock: Option<UniqueLock>,
 }
 

@@ -29,10 +29,10 @@ use crate::runner::store::DueTime;
 /// ```
 #[must_use = "nothing is dispatched before send()"]
 pub struct Dispatch<'a, T> {
-    client: &'a Client,
-    task: Result<AnyTask, Error>,
-    options: SendOptions,
-    due: Option<DueTime>,
+    pub(in crate::runner::client) client: &'a Client,
+    pub(in crate::runner::client) task: Result<AnyTask, Error>,
+    pub(in crate::runner::client) options: SendOptions,
+    pub(in crate::runner::client) due: Option<DueTime>,
     kind: PhantomData<fn() -> T>,
 }
 

@@ -13,20 +13,22 @@ use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::{Preparer, encode_headers};
 use crate::runner::client::test_queue::TestQueue;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, PreparedTask};
+use crate::runner::model::{AnyTask, PreparedTask, Tag};
 use crate::runner::store::{DelayedDraft, DelayedSet, DueTime};
 
 /// The longest delay. Up to this time a score, and an integer in Lua, are exact to the microsecond.
 const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
 
 #[derive(Default)]
-pub(super) struct SendOptions {
-    pub(super) queue: Option<String>,
-    pub(super) headers: BTreeMap<String, String>,
+pub(in crate::runner::client) struct SendOptions {
+    pub(in crate::runner::client) queue: Option<String>,
+    pub(in crate::runner::client) headers: BTreeMap<String, String>,
+    /// The id of the batch that the tasks join.
+    pub(in crate::runner::client) batch: Option<String>,
 }
 
 /// Dispatches tasks of one name to one queue.
-pub(super) struct Dispatcher<'a> {
+pub(in crate::runner::client) struct Dispatcher<'a> {
     /// The client of that queue.
     client: Cow<'a, Client>,
     task: &'a AnyTask,
@@ -34,7 +36,11 @@ pub(super) struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    pub(super) fn new(client: &'a Client, task: &'a AnyTask, options: &SendOptions) -> Result<Self, Error> {
+    pub(in crate::runner::client) fn new(
+        client: &'a Client,
+        task: &'a AnyTask,
+        options: &SendOptions,
+    ) -> Result<Self, Error> {
         task.check()?;
         let client_for = |queue: Option<&str>| match queue {
             Some(name) => client.for_queue(name).map(Cow::Owned),
@@ -52,7 +58,8 @@ impl<'a> Dispatcher<'a> {
                 client.queue_name(),
             )));
         }
-        Ok(Self { client, task, headers: encode_headers(task, &options.headers)? })
+        let tag = Tag { result_ms: task.result_ms(), batch: options.batch.as_deref() };
+        Ok(Self { client, task, headers: encode_headers(task, &options.headers, tag)? })
     }
 
     pub(super) fn queue(&self) -> &Arc<str> {
@@ -60,7 +67,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Adds tasks to the stream, and returns their ids.
-    pub(super) fn now<B: Serialize + ?Sized>(
+    pub(in crate::runner::client) fn now<B: Serialize + ?Sized>(
         &self,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
     ) -> Vec<Result<String, Error>> {
@@ -126,7 +133,7 @@ impl<'a> Dispatcher<'a> {
         delayed
     }
 
-    fn preparer(&self) -> Preparer<'_> {
+    pub(in crate::runner::client) fn preparer(&self) -> Preparer<'_> {
         Preparer::new(&self.client, self.task, self.headers.clone())
     }
 }

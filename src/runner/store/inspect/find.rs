@@ -19,6 +19,20 @@ impl InspectedQueue {
         id: &str,
         deadline: Instant,
     ) -> Result<TaskLookup, Error> {
+        let mut lookup = self.locate(connection, id, deadline)?;
+        if let TaskLookup::Found(task) = &mut lookup {
+            let saved = self.store.read_run(connection, id)?;
+            (task.progress, task.checkpoint) = (saved.progress, saved.checkpoint);
+        }
+        Ok(lookup)
+    }
+
+    fn locate(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<TaskLookup, Error> {
         if id.is_empty() {
             return Ok(TaskLookup::NotFound);
         }

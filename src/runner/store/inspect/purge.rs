@@ -62,6 +62,7 @@ impl InspectedQueue {
                 })?;
             }
         }
+        store.forward_for_client(connection);
         Ok(deleted)
     }
 

@@ -7,7 +7,7 @@ use redis::{Cmd, Value};
 use super::queue::InspectedQueue;
 use crate::redis::CallError;
 use crate::runner::model::{
-    DeadLetter, DelayedMessage, Entry, LaneList, TaskInfo, TaskMessage, TaskState, due_time,
+    DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,
 };
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::{delayed, task_id, task_name, without_cut_payload};
@@ -114,6 +114,9 @@ impl InspectedQueue {
             dead_letter_id: None,
             limit: None,
             limit_key: None,
+            batch: entry.tag().batch.map(str::to_owned).or_else(|| Some(entry.finished_batch()?.id)),
+            progress: None,
+            checkpoint: None,
         };
         if matches!(state, TaskState::Delayed | TaskState::Dead)
             && let Some(member) = delayed(entry)
@@ -125,6 +128,7 @@ impl InspectedQueue {
             }
             task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
             (task.id, task.headers) = (message.id.into_owned(), message.headers);
+            task.headers.remove(Tag::HEADER);
         }
         task
     }

@@ -1,20 +1,11 @@
 -- What follows when a task ends. Every script that ends tasks includes this, and has `QueueKeys::ended_keys` last in KEYS.
 -- Loading it must run no command: a purge in another slot includes it without those keys, and ends no task.
 
-local LIMITS_AT, opened_limits = #KEYS - 10, nil
-
--- The queue's limits, or false if none is in use.
-local function used_limits()
-  if opened_limits == nil then
-    opened_limits = redis.call('EXISTS', KEYS[LIMITS_AT]) == 1 and open_limits(KEYS[#KEYS], LIMITS_AT)
-  end
-  return opened_limits
-end
-
 -- Call this for each task before removing it. It may fail, and writes nothing that a second call would repeat.
 -- `outcome` is 'succeeded', 'dead' or 'cancelled'. `fields` are the entry's names and values, or just its workflow tag.
 -- `detail` is the task's result or error, if it has one.
 local function task_ended(task_id, outcome, fields, detail)
+  workflow.ended(task_id, outcome, fields, detail)
   if used_limits() then opened_limits.task_ended(task_id) end
 end
 
@@ -29,6 +20,7 @@ end
 
 -- Call this once, after the last `task_ended`.
 local function finish_ended()
+  workflow.commit()
   if opened_limits then opened_limits.commit() end
 end
 

@@ -2,7 +2,8 @@
 -- KEYS: stream, dead letters, cancelled tasks, the indexes of the first two, the lock if the task is unique, and those of
 -- ended.lua.
 -- ARGV: group, id, whether to delete the entry from the stream (1 or 0), its number of deliveries and its consumer, which
--- show that nobody else has it, error, what to add to the attempts in its field `retry`, and the value of the lock.
+-- show that nobody else has it, error, what to add to the attempts in its field `retry`, the value of the lock, and
+-- the workflow tag if it is known.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it
 -- over or handled it, or if the task was cancelled, which ends it.
 local stream, group, id = KEYS[1], ARGV[1], ARGV[2]
@@ -24,6 +25,7 @@ if fields[#fields - 1] == 'retry' then
     if fields[#fields - 1] == 'counts' then fields[#fields], fields[#fields - 1] = nil, nil end
   end
 end
+local tag = ARGV[9] ~= '' and ARGV[9] or fields
 local function finish()
   finish_ended()
   redis.call('XACK', stream, group, id)
@@ -33,11 +35,12 @@ local function finish()
   if ARGV[8] ~= '' and redis.pcall('GET', KEYS[6]) == ARGV[8] then redis.pcall('DEL', KEYS[6]) end
 end
 if redis.call('ZREM', KEYS[3], first_id) == 1 then
-  task_ended(first_id, 'cancelled', fields)
+  task_ended(first_id, 'cancelled', tag)
   finish()
   return nil
 end
-task_ended(first_id, 'dead', fields, ARGV[6])
+task_ended(first_id, 'dead', tag, ARGV[6])
+workflow.leave_batch(fields)
 -- Ours come last, and so replace fields of the same name.
 for _, value in ipairs({'id', first_id, 'attempts', string.format('%.0f', attempts), 'group', group, 'error', ARGV[6]}) do
   fields[#fields + 1] = value

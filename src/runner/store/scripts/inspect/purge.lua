@@ -39,6 +39,11 @@ if state == 'delayed' or state == 'failing' then
     if state == 'delayed' and is_for_other_queue(member) then return end
     removed[#removed + 1] = member
     if state == 'failing' then note(unpack_failing(member)) else note('', {}) end
+    if state == 'delayed' and #KEYS > 1 then
+      local id, tag = string.match(member, '^{"id":"([^"]+)","task":".-","time":%d+,"queue":".-",()')
+      tag = tag and string.match(member, '^"headers":{"":"(%d+)"', tag)
+      if tag then task_ended(id, 'cancelled', tag) end
+    end
   end)
   remove('ZREM', key, removed)
   remove('ZREM', index, task_ids)
@@ -80,6 +85,6 @@ else
   drop_passed_mark(stream, index)
   cursor = at and to .. ' ' .. at
 end
-if cancelled then finish_ended() end
+if #KEYS > 2 then finish_ended() end
 remove('ZREM', cancelled, task_ids)
 return {cursor or false, #task_ids, messages}

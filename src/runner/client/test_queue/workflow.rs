@@ -1,0 +1,156 @@
+//! The follow-ups, batches and results of a test client. Results and finished batches never expire here.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use super::{DispatchedTask, State, TestQueue};
+use crate::runner::model::{
+    BatchInfo, Completion, Effects, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
+};
+use crate::runner::store::BatchChange;
+
+/// What a server would keep for a task between its runs.
+#[derive(Clone, Debug, Default)]
+pub(in crate::runner::client) struct TestRun {
+    pub(in crate::runner::client) saved: SavedRun,
+    pub(in crate::runner::client) finished_batch: Option<BatchInfo>,
+}
+
+#[derive(Debug)]
+pub(super) struct TestBatch {
+    /// Its counts have only the follow-ups that were dropped as duplicates.
+    info: BatchInfo,
+    final_task: Option<PreparedTask>,
+    is_sealed: bool,
+}
+
+impl DispatchedTask {
+    /// `None` until it has ended.
+    fn outcome(&self) -> Option<Completion<String>> {
+        let completion = self.completion.clone().filter(|_| !self.is_cancelled);
+        matches!(self.state, State::Ended).then(|| completion.unwrap_or(Completion::Cancelled))
+    }
+
+    fn is_in(&self, batch: &str) -> bool {
+        Tag::parse(&self.tag).batch == Some(batch)
+    }
+}
+
+impl TestQueue {
+    /// Stores what a run has left, around `end`, which ends the attempt. `error` is `None` if it succeeded.
+    pub(in crate::runner::client) fn settle(
+        &self,
+        index: usize,
+        (run, effects): (TestRun, Effects),
+        error: Option<String>,
+        end: impl FnOnce(),
+    ) {
+        // Held throughout, so that no batch finishes between a member and its follow-ups.
+        let mut batches = self.batches();
+        let (tag, has_succeeded) = {
+            let task = &mut self.tasks()[index];
+            let has_succeeded = error.is_none() && !task.is_cancelled;
+            task.tag = Tag::parse(&task.tag).with_result_ms(effects.result_ms).to_string();
+            task.completion =
+                Some(error.map_or_else(|| Completion::with_json(&effects.detail), Completion::Failed));
+            task.run = run;
+            (task.tag.clone(), has_succeeded)
+        };
+        end();
+        for follow_up in effects.follow_ups.iter().filter(|_| has_succeeded) {
+            if self.enqueue(follow_up).is_none()
+                && let Some(batch) =
+                    batches.iter_mut().find(|batch| Tag::parse(&tag).batch == Some(&batch.info.id))
+            {
+                batch.info.cancelled += 1;
+            }
+        }
+        drop(batches);
+        self.update_batches();
+    }
+
+    pub(in crate::runner::client) fn result(&self, queue: &str, id: &str) -> Option<Completion<String>> {
+        let is_it = |task: &&DispatchedTask| {
+            task.queue == queue && task.id == id && Tag::parse(&task.tag).result_ms > 0
+        };
+        self.tasks().iter().find(is_it)?.outcome()
+    }
+
+    pub(in crate::runner::client) fn progress(&self, id: &str) -> Option<Progress> {
+        self.tasks().iter().find(|task| task.id == id)?.run.saved.progress
+    }
+
+    pub(in crate::runner::client) fn batch_info(&self, id: &str) -> Option<BatchInfo> {
+        self.batches().iter().find(|batch| batch.info.id == id).map(|batch| self.count(batch))
+    }
+
+    /// Returns whether the batch was unfinished, or `None` if there is no such batch.
+    pub(in crate::runner::client) fn change_batch(&self, id: &str, change: BatchChange) -> Option<bool> {
+        let mut batches = self.batches();
+        match (change, batches.iter_mut().find(|batch| batch.info.id == id)) {
+            (BatchChange::Open(task), _) => {
+                let info =
+                    BatchInfo { id: id.to_owned(), queue: task.queue.to_string(), ..BatchInfo::default() };
+                batches.push(TestBatch { info, final_task: Some(task), is_sealed: false });
+            }
+            (_, None) => return None,
+            (_, Some(batch)) if batch.info.is_finished => return Some(false),
+            (BatchChange::Seal(_), Some(batch)) => batch.is_sealed = true,
+            (BatchChange::Cancel, Some(batch)) => batch.info.is_cancelled = true,
+            (BatchChange::Abandon(_), Some(batch)) => {
+                (batch.is_sealed, batch.info.is_cancelled, batch.final_task) = (true, true, None);
+            }
+        }
+        drop(batches);
+        self.update_batches();
+        Some(true)
+    }
+
+    /// Cancels the members of cancelled batches, and finishes the batches whose members have all ended.
+    pub(super) fn update_batches(&self) {
+        for batch in self.batches().iter_mut().filter(|batch| !batch.info.is_finished) {
+            if batch.info.is_cancelled {
+                self.tasks()
+                    .iter_mut()
+                    .filter(|task| task.is_in(&batch.info.id))
+                    .for_each(|task| _ = task.cancel());
+            }
+            let BatchInfo { total, succeeded, dead, cancelled, .. } = self.count(batch);
+            if total == Some(succeeded + dead + cancelled) {
+                batch.info.is_finished = true;
+                batch.info.final_task_id = batch.final_task.take().and_then(|task| self.enqueue(&task));
+                let info = self.count(batch);
+                if let Some(task) =
+                    self.tasks().iter_mut().find(|task| Some(&task.id) == info.final_task_id.as_ref())
+                {
+                    task.run.finished_batch = Some(info);
+                }
+            }
+        }
+    }
+
+    fn count(&self, batch: &TestBatch) -> BatchInfo {
+        let (mut info, mut open) = (batch.info.clone(), 0);
+        for task in self.tasks().iter().filter(|task| task.is_in(&batch.info.id)) {
+            match task.outcome() {
+                Some(Completion::Succeeded(_)) => info.succeeded += 1,
+                Some(Completion::Failed(_)) => info.dead += 1,
+                Some(Completion::Cancelled) => info.cancelled += 1,
+                None => open += 1,
+            }
+        }
+        BatchInfo {
+            total: batch.is_sealed.then_some(open + info.succeeded + info.dead + info.cancelled),
+            ..info
+        }
+    }
+
+    /// Returns `None` for a duplicate.
+    fn enqueue(&self, task: &PreparedTask) -> Option<String> {
+        let message = TaskMessage::parse(task.message.as_bytes()).expect("a client has written it");
+        self.add(&(*message.task_name).into(), task).ok()
+    }
+
+    fn batches(&self) -> MutexGuard<'_, Vec<TestBatch>> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

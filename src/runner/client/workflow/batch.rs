@@ -1,0 +1,258 @@
+//! Dispatching, cancelling and reading batches.
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::log;
+use crate::runner::client::dispatch::{Dispatch, Dispatcher, SendOptions};
+use crate::runner::client::handle::{Backend, Client};
+use crate::runner::client::prepare::random_bytes;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{AnyTask, BatchInfo, Task, batch_id, queue_of_batch};
+use crate::runner::store::{BatchChange, RecordName};
+
+/// Any number of tasks, and a final task that is enqueued once when they have all ended. See [`Client::batch`], and
+/// [Batches](crate::guide::workflows#batches) for an example.
+///
+/// Members start as soon as they are added, but the batch cannot finish before it is [sealed](Self::seal). Dropping it
+/// unsealed cancels its members, and its final task never runs.
+#[must_use = "a batch is cancelled unless you seal() it"]
+pub struct Batch {
+    client: Client,
+    id: String,
+    options: SendOptions,
+    members: u64,
+    stage: BatchStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BatchStage {
+    Open,
+    /// It may have more members than were counted, and so could finish early.
+    Uncounted,
+    /// The server may have sealed it.
+    Sealing,
+    Sealed,
+}
+
+impl Batch {
+    /// Its id, which has only letters, digits and hyphens.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Dispatches a member, like [`Task::dispatch`], and returns its id.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the batch is sealed. After
+    /// [`Unknown`](ErrorKind::Unknown) nobody knows how many members it has, so it can only be dropped. After any other
+    /// error you can go on without this task.
+    pub fn add<P, B>(&mut self, task: impl Into<Task<P>>, payload: &B) -> Result<String, Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        Ok(self.add_all::<B>(task.into().as_ref(), [payload])?.swap_remove(0))
+    }
+
+    /// Dispatches a member for each payload in bulk, like [`Task::dispatch_many`], and returns their ids.
+    ///
+    /// # Errors
+    ///
+    /// The first error, as for [`add`](Self::add). The tasks that were dispatched remain members.
+    pub fn add_many<P: Serialize>(
+        &mut self,
+        task: impl Into<Task<P>>,
+        payloads: impl IntoIterator<Item = impl Borrow<P>>,
+    ) -> Result<Vec<String>, Error> {
+        self.add_all::<P>(task.into().as_ref(), payloads)
+    }
+
+    /// Declares that all members have been added. If they have ended, or there are none, this enqueues the final task.
+    ///
+    /// # Errors
+    ///
+    /// - [`Transient`](ErrorKind::Transient) and [`Unknown`](ErrorKind::Unknown): it is safe to call it again.
+    /// - [`Permanent`](ErrorKind::Permanent) after an [`add`](Self::add) with an unknown outcome.
+    /// - [`Lost`](ErrorKind::Lost) if the server no longer has the batch.
+    pub fn seal(&mut self) -> Result<(), Error> {
+        match self.stage {
+            BatchStage::Sealed => return Ok(()),
+            BatchStage::Uncounted => return Err(self.closed()),
+            BatchStage::Open | BatchStage::Sealing => self.stage = BatchStage::Sealing,
+        }
+        if self.client.change_batch(&self.id, BatchChange::Seal(self.members))?.is_none() {
+            let what = format!(
+                "could not seal batch {}: it was idle for a day, or Redis has lost it; dispatch it again",
+                self.id
+            );
+            return Err(Error::new(ErrorKind::Lost, what));
+        }
+        self.stage = BatchStage::Sealed;
+        Ok(())
+    }
+
+    fn add_all<B: Serialize + ?Sized>(
+        &mut self,
+        task: &AnyTask,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+    ) -> Result<Vec<String>, Error> {
+        if self.stage != BatchStage::Open {
+            return Err(self.closed());
+        }
+        let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
+        // Set first, since the caller's iterator can panic.
+        self.stage = BatchStage::Uncounted;
+        let added = dispatcher.now(payloads);
+        self.members += added.iter().flatten().count() as u64;
+        if let Some(error) =
+            added.iter().filter_map(|id| id.as_ref().err()).find(|error| error.kind() == ErrorKind::Unknown)
+        {
+            return Err(error.clone());
+        }
+        self.stage = BatchStage::Open;
+        added.into_iter().collect()
+    }
+
+    fn closed(&self) -> Error {
+        let why = match self.stage {
+            BatchStage::Uncounted => {
+                "has an unknown number of members after a failed dispatch; drop it and open another"
+            }
+            _ => "is sealed; only its members can add tasks now, as follow-ups",
+        };
+        Error::options(format!("batch {} {why}", self.id))
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        let id = &self.id;
+        if self.stage == BatchStage::Sealed {
+            return;
+        }
+        match self.client.change_batch(id, BatchChange::Abandon(self.members)) {
+            Ok(_) if self.stage == BatchStage::Sealing => {
+                log::warn!("batch {id} is cancelled, unless its seal arrived")
+            }
+            Ok(_) => log::warn!("batch {id} was dropped without seal(), so it is cancelled"),
+            Err(error) => log::warn!("{error}; its members may run without their final task"),
+        }
+    }
+}
+
+impl fmt::Debug for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batch").field("id", &self.id).field("members", &self.members).finish_non_exhaustive()
+    }
+}
+
+impl<P> Dispatch<'_, Task<P>> {
+    /// Opens a batch with this as its final task, like [`Client::batch`]. The members get the same headers.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::batch`]; [`Permanent`](ErrorKind::Permanent) if a delay is set.
+    pub fn batch<B>(&self, payload: &B) -> Result<Batch, Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        let task = self.task.as_ref().map_err(Error::clone)?;
+        if task.is_unique() || self.due.is_some() {
+            let what = format!(
+                "task {:?} is the final task of a batch, so it cannot be unique or delayed",
+                task.name()
+            );
+            return Err(Error::options(what));
+        }
+        let final_task = Dispatcher::new(self.client, task, &self.options)?.preparer().prepare(payload)?;
+        let id = batch_id(&random_bytes()?, &final_task.queue);
+        self.client.change_batch(&id, BatchChange::Open(final_task))?;
+        let options = SendOptions {
+            headers: self.options.headers.clone(),
+            batch: Some(id.clone()),
+            ..SendOptions::default()
+        };
+        Ok(Batch { client: self.client.clone(), id, options, members: 0, stage: BatchStage::Open })
+    }
+}
+
+impl Client {
+    /// Opens a [`Batch`] with this final task, which learns how the members have ended from
+    /// [`Context::finished_batch`](crate::runner::Context::finished_batch). For headers, see [`Dispatch::batch`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique. It is safe to try
+    /// again.
+    pub fn batch<P, B>(&self, final_task: impl Into<Task<P>>, payload: &B) -> Result<Batch, Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        final_task.into().prepare(self).batch(payload)
+    }
+
+    /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the others are skipped when their
+    /// turn comes. The final task still runs. Returns false if the batch has finished or does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`batch_info`](Self::batch_info). It is safe to repeat.
+    pub fn cancel_batch(&self, id: &str) -> Result<bool, Error> {
+        Ok(self.change_batch(id, BatchChange::Cancel)? == Some(true))
+    }
+
+    /// Reads the state of a batch. Returns `None` if there is no such batch, or if it finished over a day ago.
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
+    pub fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
+        let Some(client) = self.for_batch(id) else { return Ok(None) };
+        match client.backend() {
+            Backend::Redis(_) => client.with_store(|store, connection| store.read_batch(connection, id)),
+            Backend::Test(queue) => Ok(queue.batch_info(id)),
+        }
+    }
+
+    /// Waits until a batch has finished, which is when its final task is enqueued. Returns `None` if it has not by the
+    /// timeout, or does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`batch_info`](Self::batch_info). An outage that ends before the timeout is waited out.
+    pub fn wait_for_batch(&self, id: &str, timeout: Duration) -> Result<Option<BatchInfo>, Error> {
+        let Some(client) = self.for_batch(id) else { return Ok(None) };
+        client.wait_until(RecordName::Batch(id), timeout, || {
+            Ok(client.batch_info(id)?.filter(|batch| batch.is_finished))
+        })
+    }
+
+    /// Returns whether the batch was unfinished, or `None` if there is no such batch.
+    fn change_batch(&self, id: &str, change: BatchChange) -> Result<Option<bool>, Error> {
+        let Some(client) = self.for_batch(id) else { return Ok(None) };
+        if let Backend::Test(queue) = client.backend() {
+            return Ok(queue.change_batch(id, change));
+        }
+        client.with_store(|store, connection| {
+            let was_unfinished = store.change_batch(connection, client.replicas(), id, &change)?;
+            if matches!(change, BatchChange::Open(_)) {
+                // If this fails, a runner that serves the queue registers it.
+                client.registry(store, connection, connection.call_limit()).ok();
+            }
+            Ok(was_unfinished)
+        })
+    }
+
+    /// The client of the queue that counts a batch. `None` for an invalid id.
+    fn for_batch(&self, id: &str) -> Option<Self> {
+        self.for_queue(&queue_of_batch(id)?).ok()
+    }
+}

@@ -1,0 +1,85 @@
+//! A running task's progress and checkpoint.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::runner::client::context::Context;
+use crate::runner::client::payload::to_limited_json;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::Progress;
+use crate::runner::store::RunUpdate;
+
+const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
+
+impl Context {
+    /// Reports how far the task has got, for [`Inspector::task`](crate::runner::Inspector::task), `queue show` and the
+    /// dashboard. A `total` of 0 means unknown. Each call is a round trip to the server.
+    ///
+    /// # Errors
+    ///
+    /// [`Cancelled`](ErrorKind::Cancelled) if another instance has taken the task over; nothing was written.
+    /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent) if
+    /// the call fails. It is safe to repeat.
+    pub fn report_progress(&self, done: u64, total: u64) -> Result<(), Error> {
+        self.save(RunUpdate::Progress(Progress { done, total }))
+    }
+
+    /// Saves a cursor, which the task's next run gets from [`checkpoint`](Self::checkpoint) after a deploy, a crash or
+    /// a retry. It is deleted when the task ends, or 30 days after the last write.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`report_progress`](Self::report_progress), and [`Payload`](ErrorKind::Payload) if the cursor cannot be
+    /// written as 64 KiB of JSON.
+    pub fn save_checkpoint(&self, cursor: &(impl Serialize + ?Sized)) -> Result<(), Error> {
+        self.save(RunUpdate::Checkpoint(to_limited_json(
+            "checkpoint",
+            self.task(),
+            cursor,
+            MAX_CHECKPOINT_BYTES,
+        )?))
+    }
+
+    /// Reads the cursor that this or an earlier run has [saved](Self::save_checkpoint) last.
+    ///
+    /// # Errors
+    ///
+    /// [`Payload`](ErrorKind::Payload) if it has another type. [`Transient`](ErrorKind::Transient),
+    /// [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent) if the call fails.
+    pub fn checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        let in_test = self.workflow().test.as_ref().map(|test| test.saved.clone());
+        let saved = match in_test {
+            Some(saved) => saved,
+            None => self
+                .client()
+                .for_queue(self.queue())?
+                .with_store(|store, connection| store.read_run(connection, self.id()))?,
+        };
+        let Some(json) = saved.checkpoint else { return Ok(None) };
+        self.workflow().effects.has_saved = true;
+        serde_json::from_str(&json).map(Some).map_err(|error| {
+            let what =
+                format!("could not read the checkpoint of task {:?} as the requested type", self.task());
+            Error::with(ErrorKind::Payload, what, error)
+        })
+    }
+
+    fn save(&self, update: RunUpdate) -> Result<(), Error> {
+        if let Some(test) = &mut self.workflow().test {
+            match update {
+                RunUpdate::Progress(progress) => test.saved.progress = Some(progress),
+                RunUpdate::Checkpoint(json) => test.saved.checkpoint = Some(json),
+            }
+            return Ok(());
+        }
+        self.workflow().effects.has_saved = true;
+        let (client, held) = (self.client().for_queue(self.queue())?, &self.entry);
+        if client.with_store(|store, connection| {
+            store.save_run(connection, held.entry(), &held.batch.consumer, update)
+        })? {
+            return Ok(());
+        }
+        held.batch.set_lost(held.id());
+        Err(Error::new(ErrorKind::Cancelled, "another instance has taken the task over"))
+    }
+}

@@ -1,0 +1,104 @@
+//! The thread that wakes the callers who wait for one queue's results and batches. They share its one connection.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::log;
+use crate::runner::backoff::Backoff;
+use crate::runner::error::Error;
+use crate::runner::shared::wakeups::Wakeup;
+use crate::runner::store::{EndNotice, EndSubscriber, QueueStore, RecordName};
+use crate::runner::threads::StopSignal;
+
+/// How long the thread stays after the last wait, so that the next one need not connect.
+const LINGER: Duration = Duration::from_secs(10);
+/// How often it checks whether it is still needed.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(in crate::runner::client) struct EndListener(Mutex<Waiters>);
+
+#[derive(Default)]
+struct Waiters {
+    /// By the record's name and a serial number.
+    wakeups: BTreeMap<(String, u64), Wakeup>,
+    serial: u64,
+    left_at: Option<Instant>,
+    has_thread: bool,
+}
+
+/// One caller's interest in a record, until it is dropped.
+pub(super) struct Waiter<'a> {
+    pub(super) wakeup: Wakeup,
+    listener: &'a EndListener,
+    key: (String, u64),
+}
+
+impl EndListener {
+    /// From now on, the waiter is woken whenever the record may have become ready.
+    pub(super) fn register<'a>(
+        self: &'a Arc<Self>,
+        store: &QueueStore,
+        stop: &Arc<StopSignal>,
+        name: RecordName<'_>,
+    ) -> Result<Waiter<'a>, Error> {
+        let mut waiters = self.waiters();
+        if !waiters.has_thread {
+            let (listener, subscriber, stop) = (Arc::clone(self), store.end_subscriber()?, Arc::clone(stop));
+            let thread = thread::Builder::new().name("tr-results".to_owned());
+            thread
+                .spawn(move || listener.listen(subscriber, &stop))
+                .map_err(|error| Error::system("a thread", error))?;
+            waiters.has_thread = true;
+        }
+        waiters.serial += 1;
+        let (key, wakeup) = ((name.to_string(), waiters.serial), Wakeup::default());
+        waiters.wakeups.insert(key.clone(), wakeup.clone());
+        Ok(Waiter { wakeup, listener: self, key })
+    }
+
+    fn listen(self: Arc<Self>, mut subscriber: EndSubscriber, stop: &StopSignal) {
+        let (mut backoff, mut has_warned) = (Backoff::default(), false);
+        // With no other reference left, the client has been dropped.
+        while !stop.is_set() && Arc::strong_count(&self) > 1 && self.keeps_thread() {
+            match subscriber.next(stop, CHECK_EVERY) {
+                Ok(Some(EndNotice::Subscribed)) => {
+                    backoff.reset();
+                    self.waiters().wakeups.values().for_each(Wakeup::wake);
+                }
+                Ok(Some(EndNotice::Ready(name))) => {
+                    let keys = (name.clone(), 0)..(name, u64::MAX);
+                    self.waiters().wakeups.range(keys).for_each(|(_, wakeup)| wakeup.wake());
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    if !stop.wait(backoff.next()) && !std::mem::replace(&mut has_warned, true) {
+                        log::warn!("could not listen for results, so they may arrive seconds late: {error}");
+                    }
+                }
+            }
+        }
+    }
+
+    fn keeps_thread(&self) -> bool {
+        let mut waiters = self.waiters();
+        waiters.has_thread =
+            !waiters.wakeups.is_empty() || waiters.left_at.is_some_and(|at| at.elapsed() < LINGER);
+        waiters.has_thread
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut waiters = self.listener.waiters();
+        waiters.wakeups.remove(&self.key);
+        waiters.left_at = Some(Instant::now());
+    }
+}

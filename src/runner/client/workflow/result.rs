@@ -1,0 +1,153 @@
+//! Tasks that return a value.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::runner::client::context::Context;
+use crate::runner::client::handle::{Backend, Client};
+use crate::runner::client::middleware::TaskResult;
+use crate::runner::client::payload::to_limited_json;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{AnyTask, Completion, Retry, Task};
+use crate::runner::store::RecordName;
+
+const MAX_RESULT_BYTES: usize = 1 << 20;
+
+/// A [`Task`] that returns an `R`, from [`Task::returning`]. Register it with
+/// [`Builder::task_with_result`](crate::runner::Builder::task_with_result), and dispatch it like any other.
+///
+/// See [Results](crate::guide::workflows#results) for an example.
+pub struct TaskWithResult<P, R> {
+    task: Task<P>,
+    result: PhantomData<fn() -> R>,
+}
+
+impl<P> Task<P> {
+    /// Makes this a task that returns an `R`. Its result is kept for this long after it has ended: from 1 s to a year.
+    /// Set the other options first.
+    ///
+    /// A task whose value cannot be written as 1 MiB of JSON is given up without a retry.
+    #[must_use]
+    pub fn returning<R>(self, kept_for: Duration) -> TaskWithResult<P, R> {
+        TaskWithResult { task: self.keeping_result(kept_for), result: PhantomData }
+    }
+}
+
+impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
+    /// Waits until the task with this id has ended, in [its queue](Task::queue) or else the client's. Returns `None` if
+    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired.
+    ///
+    /// A timeout of zero only checks. The last check can take a [call limit](crate::runner::ClientBuilder::call_limit)
+    /// beyond the timeout.
+    ///
+    /// # Errors
+    ///
+    /// - [`Payload`](ErrorKind::Payload) if the value is not an `R`.
+    /// - [`Transient`](ErrorKind::Transient) and [`Unknown`](ErrorKind::Unknown) if the server does not answer at the
+    ///   timeout. Shorter outages are waited out.
+    /// - [`Permanent`](ErrorKind::Permanent) for a missing permission.
+    pub fn wait(&self, client: &Client, id: &str, timeout: Duration) -> Result<Option<Completion<R>>, Error> {
+        let task = self.task.as_ref();
+        let client = client.for_queue(task.queue().unwrap_or(client.queue_name()))?;
+        Ok(match client.wait_until(RecordName::Result(id), timeout, || client.result_json(id))? {
+            Some(Completion::Succeeded(json)) => {
+                Some(Completion::Succeeded(serde_json::from_str(&json).map_err(|error| {
+                    let what =
+                        format!("could not read the result of task {:?} ({id}) as its type", task.name());
+                    Error::with(ErrorKind::Payload, what, error)
+                })?))
+            }
+            Some(Completion::Failed(error)) => Some(Completion::Failed(error)),
+            Some(Completion::Cancelled) => Some(Completion::Cancelled),
+            None => None,
+        })
+    }
+}
+
+impl Client {
+    /// Reads the result of a task in this client's queue, with its value as JSON. For a typed value, or to wait for
+    /// it, use [`TaskWithResult::wait`].
+    ///
+    /// # Errors
+    ///
+    /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
+    pub fn result_json(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
+        match self.backend() {
+            Backend::Redis(_) => self.with_store(|store, connection| store.read_result(connection, id)),
+            Backend::Test(queue) => Ok(queue.result(self.queue_name(), id)),
+        }
+    }
+}
+
+/// Turns a function that returns a value into an ordinary handler, which leaves the value in its context.
+pub(crate) fn storing_result<P, R, E>(
+    run: impl Fn(&Context, P) -> Result<R, E>,
+) -> impl Fn(&Context, P) -> TaskResult
+where
+    R: Serialize,
+    E: Into<Box<dyn StdError + Send + Sync>>,
+{
+    move |context, payload| {
+        let value = run(context, payload).map_err(Into::into)?;
+        let json =
+            to_limited_json("result", context.task(), &value, MAX_RESULT_BYTES).map_err(Retry::never)?;
+        context.workflow().effects.detail = json;
+        Ok(())
+    }
+}
+
+impl<P, R> Deref for TaskWithResult<P, R> {
+    type Target = Task<P>;
+
+    fn deref(&self) -> &Task<P> {
+        &self.task
+    }
+}
+
+impl<P, R> Clone for TaskWithResult<P, R> {
+    fn clone(&self) -> Self {
+        Self { task: self.task.clone(), result: PhantomData }
+    }
+}
+
+impl<P, R> fmt::Debug for TaskWithResult<P, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.task.fmt(f)
+    }
+}
+
+impl<P, R> From<&Self> for TaskWithResult<P, R> {
+    fn from(task: &Self) -> Self {
+        task.clone()
+    }
+}
+
+impl<P, R> From<TaskWithResult<P, R>> for Task<P> {
+    fn from(task: TaskWithResult<P, R>) -> Self {
+        task.task
+    }
+}
+
+impl<P, R> From<&TaskWithResult<P, R>> for Task<P> {
+    fn from(task: &TaskWithResult<P, R>) -> Self {
+        task.task.clone()
+    }
+}
+
+impl<P, R> From<TaskWithResult<P, R>> for AnyTask {
+    fn from(task: TaskWithResult<P, R>) -> Self {
+        task.task.into()
+    }
+}
+
+impl<P, R> From<&TaskWithResult<P, R>> for AnyTask {
+    fn from(task: &TaskWithResult<P, R>) -> Self {
+        (&task.task).into()
+    }
+}

@@ -1,0 +1,211 @@
+//! What links a task to its batch and its result, and what its run leaves behind.
+
+use std::fmt;
+
+use base32::Alphabet;
+use serde::Deserialize;
+
+use super::entry::Entry;
+use super::message::PreparedTask;
+
+const ID_ALPHABET: Alphabet = Alphabet::Rfc4648Lower { padding: false };
+
+/// How a [task with a result](crate::runner::TaskWithResult) has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Completion<R> {
+    /// It returned this value.
+    Succeeded(R),
+    /// It was given up, with this error from its last attempt.
+    Failed(String),
+    /// It was cancelled or purged.
+    Cancelled,
+}
+
+/// What a task has [reported](crate::runner::Context::report_progress), in units of its choice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// How much is done.
+    pub done: u64,
+    /// How much there is in all, or 0 if that is unknown.
+    pub total: u64,
+}
+
+/// The state of a [batch](crate::runner::Batch). All counts include the members' follow-ups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchInfo {
+    /// Its id.
+    pub id: String,
+    /// The queue of its final task.
+    pub queue: String,
+    /// How many tasks it has so far. `None` until it is sealed.
+    pub total: Option<u64>,
+    /// How many have succeeded.
+    pub succeeded: u64,
+    /// How many were given up.
+    pub dead: u64,
+    /// How many were cancelled or purged, or dropped as duplicate follow-ups.
+    pub cancelled: u64,
+    /// Whether the batch as a whole was cancelled.
+    pub is_cancelled: bool,
+    /// Whether it is sealed and all its tasks have ended.
+    pub is_finished: bool,
+    /// The id of its final task, once that is enqueued.
+    pub final_task_id: Option<String>,
+}
+
+impl Completion<String> {
+    /// The JSON is empty if the handler has no result, or middleware has skipped it.
+    pub(crate) fn with_json(json: &str) -> Self {
+        Self::Succeeded(if json.is_empty() { "null" } else { json }.to_owned())
+    }
+
+    /// Reads a record: the outcome, a space, and the value or error.
+    pub(crate) fn parse(record: &str) -> Option<Self> {
+        match record.split_once(' ')? {
+            ("succeeded", json) => Some(Self::with_json(json)),
+            ("dead", error) => Some(Self::Failed(error.to_owned())),
+            ("cancelled", _) => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
+
+impl BatchInfo {
+    /// Reads the JSON that `batches.lua` writes.
+    pub(crate) fn parse(json: &[u8]) -> Option<Self> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct StoredBatch {
+            id: String,
+            members: Option<u64>,
+            added: u64,
+            succeeded: u64,
+            dead: u64,
+            cancelled: u64,
+            is_cancelled: bool,
+            is_finished: bool,
+            final_task_id: Option<String>,
+        }
+        let stored: StoredBatch = serde_json::from_slice(json).ok()?;
+        let total = stored.members.map(|members| members.saturating_add(stored.added));
+        let StoredBatch { id, succeeded, dead, cancelled, is_cancelled, is_finished, final_task_id, .. } =
+            stored;
+        let queue = queue_of_batch(&id)?;
+        Some(Self { id, queue, total, succeeded, dead, cancelled, is_cancelled, is_finished, final_task_id })
+    }
+}
+
+/// A batch's id includes the queue that counts it, so that it can be found from the id alone.
+pub(crate) fn batch_id(nonce: &[u8], queue: &str) -> String {
+    format!("batch-{}-{}", base32::encode(ID_ALPHABET, nonce), base32::encode(ID_ALPHABET, queue.as_bytes()))
+}
+
+/// `None` if this is not the id of a batch.
+pub(crate) fn queue_of_batch(id: &str) -> Option<String> {
+    let (_, queue) = id.strip_prefix("batch-")?.split_once('-')?;
+    String::from_utf8(base32::decode(ID_ALPHABET, queue)?).ok()
+}
+
+/// Says what follows when a task ends: `<ms to keep its result>`, then ` <batch id>` for a member.
+///
+/// It is stored as the header with the empty name, which users can neither set nor see. So it survives delays, retries
+/// and requeues, and comes first in the JSON, where scripts find it without parsing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tag<'a> {
+    /// 0 if no result is kept.
+    pub(crate) result_ms: u64,
+    pub(crate) batch: Option<&'a str>,
+}
+
+impl<'a> Tag<'a> {
+    pub(crate) const HEADER: &'static str = "";
+
+    pub(crate) fn parse(text: &'a str) -> Self {
+        let (ms, batch) = text.split_once(' ').map_or((text, None), |(ms, batch)| (ms, Some(batch)));
+        ms.parse().map(|result_ms| Self { result_ms, batch }).unwrap_or_default()
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Applies the handler's own retention, if it has one: a producer may not know that the task has a result.
+    pub(crate) fn with_result_ms(self, result_ms: u64) -> Self {
+        if result_ms == 0 { self } else { Self { result_ms, ..self } }
+    }
+}
+
+impl fmt::Display for Tag<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.result_ms, self.batch) {
+            (0, None) => Ok(()),
+            (ms, None) => write!(f, "{ms}"),
+            (ms, Some(batch)) => write!(f, "{ms} {batch}"),
+        }
+    }
+}
+
+impl Entry {
+    pub(crate) fn tag(&self) -> Tag<'_> {
+        let text = || {
+            let rest = self.value_of(Self::HEADERS_FIELD)?.strip_prefix(br#"{"":""#)?;
+            std::str::from_utf8(rest.split(|byte| *byte == b'"').next()?).ok()
+        };
+        text().map(Tag::parse).unwrap_or_default()
+    }
+
+    /// A member's headers for its dead letter, which must not count again if it is requeued.
+    pub(crate) fn headers_without_batch(&self) -> Option<Vec<u8>> {
+        let (batch, headers) = (self.tag().batch?, self.value_of(Self::HEADERS_FIELD)?);
+        Some(String::from_utf8_lossy(headers).replacen(&format!(" {batch}"), "", 1).into())
+    }
+
+    /// The batch whose final task this is.
+    pub(crate) fn finished_batch(&self) -> Option<BatchInfo> {
+        let batch = BatchInfo::parse(self.value_of("finished_batch")?)?;
+        Some(BatchInfo { final_task_id: Some(self.task_id().to_owned()), ..batch })
+    }
+
+    fn value_of(&self, name: &str) -> Option<&[u8]> {
+        self.fields.iter().find(|(field, _)| field == name.as_bytes()).map(|(_, value)| &**value)
+    }
+}
+
+/// What is written together with a task's acknowledgement.
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub(crate) follow_ups: Vec<PreparedTask>,
+    /// The size of their messages and headers.
+    pub(crate) follow_up_bytes: usize,
+    /// The task's result as JSON, or its error.
+    pub(crate) detail: String,
+    /// For how long its handler keeps results, or 0.
+    pub(crate) result_ms: u64,
+    /// The run has used its progress or checkpoint, which have to be deleted.
+    pub(crate) has_saved: bool,
+}
+
+impl Effects {
+    /// For a task that did not succeed.
+    pub(crate) fn of_failure(result_ms: u64, error: String) -> Self {
+        Self { detail: error, result_ms, ..Self::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.follow_ups.is_empty() && self.result_ms == 0 && !self.has_saved
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.follow_up_bytes + self.detail.len()
+    }
+}
+
+/// What a task's runs have saved.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SavedRun {
+    pub(crate) progress: Option<Progress>,
+    /// As JSON.
+    pub(crate) checkpoint: Option<String>,
+}

@@ -1,0 +1,32 @@
+-- Applies messages from a queue's outbox, except those that it has applied before.
+-- KEYS: those of ended.lua.
+-- ARGV: that queue; the channel for cancellations; for a single unique task, the key of the lock that it has taken, or
+-- 'duplicate'; the messages.
+-- Returns whether any was new.
+workflow.check()
+local received, lock = 'received:' .. ARGV[1], ARGV[3]
+local before, last = tonumber(records.get(received)) or 0, nil
+for i = 4, #ARGV do
+  local head, body = cmsgpack.unpack(ARGV[i])
+  local number, kind, target = unpack(head)
+  if tonumber(number) > before then
+    last = number
+    if kind == 'count' then
+      batches.count(target, body)
+      -- At once, since a later message could fail.
+      records.put(received, 7 * records.DAY, last)
+    elseif kind == 'mark' then
+      batches.mark_cancelled(body, ARGV[2])
+    elseif kind == 'unmark' then
+      redis.call('ZREM', KEYS[#KEYS - 1], body)
+    elseif lock == 'duplicate' then
+      workflow.ended(nil, 'cancelled', body)
+    else
+      if lock ~= '' then body[2] = with_lock(body[2], lock) end
+      enqueue(body)
+    end
+  end
+end
+if last then records.put(received, 7 * records.DAY, last) end
+finish_ended()
+return last and 1 or 0

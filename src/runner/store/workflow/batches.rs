@@ -1,0 +1,70 @@
+//! Changing and reading a batch, in the queue of its final task.
+
+use super::records::RecordName;
+use crate::redis::Request;
+use crate::runner::error::Error;
+use crate::runner::model::{BatchInfo, PreparedTask};
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::ended::ENDED;
+use crate::runner::store::pack::Packer;
+use crate::runner::store::queue::QueueStore;
+use crate::runner::store::reply::{malformed, text};
+use crate::runner::store::scripts::Script;
+
+const CHANGE_BATCH: Script = Script(&[ENDED, include_str!("../scripts/workflow/change_batch.lua")]);
+
+pub(crate) enum BatchChange {
+    /// With its final task.
+    Open(PreparedTask),
+    /// With its number of members.
+    Seal(u64),
+    Cancel,
+    /// Unless it is sealed, cancels and seals it, and drops its final task.
+    Abandon(u64),
+}
+
+impl QueueStore {
+    /// Returns whether the batch was unfinished, or `None` if there is no such batch.
+    pub(crate) fn change_batch(
+        &self,
+        connection: &mut BoundedConnection,
+        replicas: u32,
+        id: &str,
+        change: &BatchChange,
+    ) -> Result<Option<bool>, Error> {
+        let (action, value) = match change {
+            BatchChange::Open(task) => {
+                let mut fields = Packer::default();
+                task.pack_fields(&mut fields);
+                ("open", fields.0)
+            }
+            BatchChange::Seal(members) => ("seal", members.to_string().into()),
+            BatchChange::Cancel => ("cancel", Vec::new()),
+            BatchChange::Abandon(members) => ("abandon", members.to_string().into()),
+        };
+        let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_));
+        let mut others = if cancels { self.queue_names(connection)? } else { Vec::new() };
+        others.retain(|name| *name != *self.name);
+        let mut eval = self.keys.eval_ending(CHANGE_BATCH, &[]);
+        eval.arg(action).arg(id).arg(value).arg(self.keys.cancel_channel()).arg(&others);
+        let request = Request::one(&self.keys.stream, &eval);
+        let reply = connection.send_durably(connection.call_limit(), &request, replicas).swap_remove(0);
+        let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
+        if !others.is_empty() {
+            self.forward_for_client(connection);
+        }
+        Ok(text(&reply).filter(|reply| *reply != "missing").map(|reply| reply == "done"))
+    }
+
+    pub(crate) fn read_batch(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+    ) -> Result<Option<BatchInfo>, Error> {
+        self.read_record(connection, RecordName::Batch(id))
+            .and_then(|json| {
+                json.map(|json| BatchInfo::parse(json.as_bytes()).ok_or_else(malformed)).transpose()
+            })
+            .map_err(|error| Error::call(format!("read batch {id}"), error))
+    }
+}

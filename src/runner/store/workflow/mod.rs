@@ -1,0 +1,13 @@
+//! Follow-ups, batches, results and checkpoints. Their scripts are in `scripts/workflow`.
+
+mod batches;
+mod follow_up;
+mod outbox;
+mod records;
+mod results;
+mod runs;
+
+pub(crate) use batches::BatchChange;
+pub(crate) use records::RecordName;
+pub(crate) use results::{EndNotice, EndSubscriber};
+pub(crate) use runs::RunUpdate;

@@ -1,0 +1,72 @@
+//! Reading and pruning a queue's records, which `records.lua` describes.
+
+use std::fmt;
+
+use redis::{Value, cmd};
+
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::queue::QueueStore;
+use crate::runner::store::reply::{bytes, lossy, texts};
+use crate::runner::store::scripts::Script;
+
+pub(super) const RECORDS: &str = include_str!("../scripts/workflow/records.lua");
+const READ: Script = Script(&[RECORDS, "return records.get(ARGV[1])"]);
+const PRUNE: Script = Script(&[RECORDS, include_str!("../scripts/workflow/prune.lua")]);
+const PRUNED_AT_ONCE: usize = 1000;
+
+/// The name of a record, from the id of its task or batch.
+#[derive(Clone, Copy)]
+pub(crate) enum RecordName<'a> {
+    Result(&'a str),
+    Batch(&'a str),
+    /// A task's progress and checkpoint.
+    Run(&'a str),
+}
+
+impl fmt::Display for RecordName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Result(id) => write!(f, "result:{id}"),
+            Self::Batch(id) => write!(f, "batch:{id}"),
+            Self::Run(id) => write!(f, "run:{id}"),
+        }
+    }
+}
+
+impl QueueStore {
+    /// Whether the queue has any records or messages in its outbox.
+    pub(crate) fn needs_upkeep(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let keys = [self.keys.expiries(), self.keys.outbox()];
+        // A cluster refuses a command with several missing keys while their slot migrates.
+        let commands =
+            keys.chunks(if self.keys.is_cluster { 1 } else { 2 }).map(|keys| cmd("EXISTS").arg(keys).take());
+        let counts: Result<Vec<_>, _> =
+            connection.send_all(&self.keys.stream, commands).into_iter().collect();
+        let counts = counts.map_err(|error| Error::call(format!("read {:?}", keys[0]), error))?;
+        Ok(counts.iter().any(|count| *count != Value::Int(0)))
+    }
+
+    /// Deletes some expired records. Returns the ids of the unfinished batches among them, and whether there are more.
+    pub(crate) fn prune_records(
+        &self,
+        connection: &mut BoundedConnection,
+    ) -> Result<(Vec<String>, bool), Error> {
+        let reply = connection.send(&self.keys.stream, self.keys.eval_ending(PRUNE, &[]).arg(PRUNED_AT_ONCE));
+        let action = || format!("delete the expired results of queue {:?}", self.name);
+        let names: Vec<_> = texts(reply.map_err(|error| Error::call(action(), error))?);
+        let batches = names.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
+        Ok((batches.collect(), names.len() == PRUNED_AT_ONCE))
+    }
+
+    pub(super) fn read_record(
+        &self,
+        connection: &mut BoundedConnection,
+        name: RecordName<'_>,
+    ) -> Result<Option<String>, CallError> {
+        let reply =
+            connection.send(&self.keys.stream, self.keys.eval_ending(READ, &[]).arg(name.to_string()))?;
+        Ok(bytes(reply).as_deref().map(lossy))
+    }
+}

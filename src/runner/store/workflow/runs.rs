@@ -1,0 +1,56 @@
+//! The progress and the checkpoint of a task that has not ended.
+
+use redis::{Value, cmd};
+
+use super::records::{RECORDS, RecordName};
+use crate::runner::error::Error;
+use crate::runner::model::{Entry, Progress, SavedRun};
+use crate::runner::store::connection::BoundedConnection;
+use crate::runner::store::queue::QueueStore;
+use crate::runner::store::reply::text;
+use crate::runner::store::scripts::Script;
+
+const SAVE_RUN: Script = Script(&[RECORDS, include_str!("../scripts/workflow/save_run.lua")]);
+
+pub(crate) enum RunUpdate {
+    Progress(Progress),
+    /// As JSON.
+    Checkpoint(String),
+}
+
+impl QueueStore {
+    /// Returns false, and stores nothing, if this delivery no longer holds the entry.
+    pub(crate) fn save_run(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &Entry,
+        consumer: &str,
+        update: RunUpdate,
+    ) -> Result<bool, Error> {
+        let (line, what, value) = match update {
+            RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
+            RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
+        };
+        let (id, mut eval) = (entry.task_id(), self.keys.eval_ending(SAVE_RUN, &[]));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
+        let reply = connection
+            .send(&self.keys.stream, eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value));
+        Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
+            == Value::Int(1))
+    }
+
+    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
+        let key = self.keys.records();
+        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Run(id).to_string()));
+        let reply = reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))?;
+        let (progress, checkpoint) =
+            text(&reply).and_then(|record| record.split_once('\n')).unwrap_or_default();
+        let parse = |(done, total): (&str, &str)| {
+            Some(Progress { done: done.parse().ok()?, total: total.parse().ok()? })
+        };
+        Ok(SavedRun {
+            progress: progress.split_once(' ').and_then(parse),
+            checkpoint: (!checkpoint.is_empty()).then(|| checkpoint.to_owned()),
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! The chore that forwards each queue's outbox and deletes its expired records.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::instance::Instance;
+use super::queue::{QueueState, all_of};
+use crate::clock::Instant;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::store::BoundedConnection;
+
+/// While a queue has records. It also bounds the wait after another instance died while forwarding.
+const UPKEEP_EVERY: Duration = Duration::from_secs(2);
+/// While no queue has any, in case a notification was lost.
+const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
+/// How long forwarding may keep the other chores waiting.
+const FORWARD_FOR: Duration = Duration::from_millis(50);
+
+/// Returns when to run again.
+pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -> Result<Instant, Error> {
+    let mut pause = IDLE_CHECK_EVERY;
+    all_of(&instance.queues, |queue| {
+        keep_up_queue(instance, queue, connection).map(|next| pause = pause.min(next))
+    })?;
+    Ok(Instant::now() + pause)
+}
+
+/// Forwards what the last tasks have left in the outbox, since this may be the queue's last instance.
+pub(super) fn forward_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    if queue.has_records.load(Ordering::Relaxed)
+        && let Err(error) = queue.store.forward(connection, &instance.id, connection.call_limit() / 4)
+    {
+        instance.report_unless(&instance.ending, error);
+    }
+}
+
+fn keep_up_queue(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<Duration, Error> {
+    let has_records = queue.store.needs_upkeep(connection)?;
+    queue.has_records.store(has_records, Ordering::Relaxed);
+    if !has_records {
+        return Ok(IDLE_CHECK_EVERY);
+    }
+    let (expired, has_more) = queue.store.prune_records(connection)?;
+    for id in expired {
+        let what = format!(
+            "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
+             was deleted, waited for 30 days, or ran on a Go or older instance"
+        );
+        instance.callbacks.report(Error::new(ErrorKind::Lost, what));
+    }
+    let has_messages = queue.store.forward(connection, &instance.id, FORWARD_FOR)?;
+    Ok(if has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
+}

@@ -1,0 +1,183 @@
+//! A batch's final task is enqueued once, when the batch is sealed and all its tasks have ended.
+
+use std::time::Duration;
+
+use crossbeam_channel::unbounded;
+use taskrunner::runner::{
+    BatchInfo, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskResult, TaskRunner, TaskState,
+    TestClient,
+};
+
+use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, step};
+use crate::support::{Proxy, eventually};
+
+fn last() -> Task<u32> {
+    Task::new("last")
+}
+
+fn counts(info: &BatchInfo) -> [u64; 3] {
+    [info.succeeded, info.dead, info.cancelled]
+}
+
+#[track_caller]
+fn wait_for_counts(client: &Client, id: &str, expected: [u64; 3]) -> BatchInfo {
+    eventually(CAP, || match client.batch_info(id) {
+        Ok(Some(info)) if counts(&info) == expected => Ok(info),
+        other => Err(other),
+    })
+}
+
+#[test]
+fn the_final_task_learns_how_members_and_follow_ups_in_any_queue_ended_and_a_requeue_counts_nothing()
+-> TaskResult {
+    for shop in [Shop::new(), Shop::on_cluster()] {
+        let (client, (note, notes)) = (&shop.client, unbounded());
+        let run_last =
+            move |context: &Context, _| note.send((context.finished_batch(), context.headers().len()));
+        let _runner =
+            shop.instance().add_queue("a").add_queue("b").task(step(), act).task(last(), run_last).start()?;
+        let mut batch = last().prepare(client).header("tenant", "7").batch(&0)?;
+        batch.add_many(step().queue("a"), ["ok", "b>a>a>ok", "queue>die"].map(String::from))?;
+        let failing = batch.add(step(), "fail")?;
+        batch.add(step().queue("unserved"), "ok")?;
+        batch.seal()?;
+        wait_for_counts(client, batch.id(), [6, 1, 0]);
+        assert_eq!(client.requeue(&DeadLetterFilter::all())?.tasks, 1);
+        shop.has("queue", TaskState::Dead, &[r#""die""#]);
+        shop.has("queue", TaskState::Failing, &[r#""fail""#]);
+        client.cancel(&failing)?;
+        assert!(!wait_for_counts(client, batch.id(), [6, 1, 1]).is_finished && notes.is_empty());
+        client.inspector().purge("unserved", TaskState::QUEUED, |_| ())?;
+        let info = shop.finished(batch.id());
+        assert_eq!((counts(&info), info.total, info.is_cancelled), ([6, 1, 2], Some(9), false));
+        assert_eq!(notes.recv_timeout(CAP)?, (Some(info), 1));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_batch_finishes_only_when_it_is_sealed_even_if_it_is_empty() -> TaskResult {
+    let shop = Shop::new();
+    let _runner = shop.instance().task(step(), act).on_failed_task(|_| Ok::<_, String>(())).start()?;
+    let (mut empty, mut ended) =
+        (shop.client.batch(last().queue("end"), &1)?, shop.client.batch(last().queue("end"), &2)?);
+    ended.add_many(step(), ["ok", "die"].map(String::from))?;
+    assert_eq!(wait_for_counts(&shop.client, ended.id(), [1, 1, 0]).total, None);
+    assert_eq!(shop.count("XLEN", "shop:end"), 0);
+    empty.seal().and(ended.seal()).and(ended.seal())?;
+    shop.has("end", TaskState::Waiting, &["1", "2"]);
+    assert!(ended.add(step(), "late").expect_err("it is closed").to_string().contains("is sealed"));
+    assert!(
+        shop.client.batch(last().unique(HOUR), &3).is_err()
+            && last().prepare(&shop.client).delay(HOUR).batch(&3).is_err()
+    );
+    Ok(())
+}
+
+#[test]
+fn cancelling_a_batch_stops_running_members_skips_waiting_ones_and_runs_the_final_task() -> TaskResult {
+    let shop = Shop::new();
+    let _runner = shop.instance().task(step(), act).start()?;
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(step(), "hang")?;
+    batch.add_many(step().queue("later"), vec!["die".to_owned(); 50])?;
+    batch.seal()?;
+    shop.has("queue", TaskState::Running, &[r#""hang""#]);
+    assert!(shop.client.cancel_batch(batch.id())?);
+    let _later = shop.instance().add_queue("later").task(step(), act).start()?;
+    let info = shop.finished(batch.id());
+    assert_eq!((counts(&info), info.is_cancelled, info.final_task_id.is_some()), ([0, 0, 51], true, true));
+    for id in [batch.id(), "", "batch-a-", "batch-é-é"] {
+        assert!(!shop.client.cancel_batch(id)?);
+    }
+    shop.reaches("EXISTS", "shop:queue:cancelled:shop", 0);
+    shop.reaches("EXISTS", "shop:later:cancelled:shop", 0);
+    Ok(())
+}
+
+#[test]
+fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() -> TaskResult {
+    let shop = Shop::new();
+    let proxy = Proxy::to(&shop.server);
+    let mut batch =
+        Client::builder(shop.url_by(&proxy), "shop").call_limit(CAP).connect()?.batch(last(), &0)?;
+    batch.add(step(), "die")?;
+    proxy.hold_replies();
+    let added = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            shop.reaches("XLEN", "shop:queue", 2);
+            proxy.reset_all();
+            proxy.pass();
+        });
+        batch.add(step(), "die")
+    });
+    assert_eq!(added.map_err(|error| error.kind()), Err(ErrorKind::Unknown));
+    assert!(
+        batch.seal().expect_err("it could finish early").to_string().contains("unknown number of members")
+    );
+    let id = batch.id().to_owned();
+    drop(batch);
+    let _runner = shop.instance().task(step(), act).start()?;
+    let info = shop.finished(&id);
+    assert_eq!((info.is_cancelled, info.dead, info.final_task_id), (true, 0, None));
+    Ok(())
+}
+
+#[test]
+fn a_batch_whose_dispatcher_died_expires_and_is_reported() -> TaskResult {
+    let (shop, (report, reports)) = (Shop::new(), unbounded());
+    let mut batch = shop.client.batch(last(), &0)?;
+    assert!((86_000..=86_410).contains(&shop.count("TTL", RECORDS)));
+    shop.server.command(&["ZUNIONSTORE", EXPIRIES, "1", EXPIRIES, "WEIGHTS", "0"]);
+    let _runner = shop.instance().on_error(move |error| _ = report.send(error.to_string())).start()?;
+    while !reports.recv_timeout(CAP)?.contains(&format!("batch {} has expired", batch.id())) {}
+    assert_eq!(batch.seal().map_err(|error| error.kind()), Err(ErrorKind::Lost));
+    assert_eq!(
+        [shop.count("EXISTS", RECORDS), shop.count("EXISTS", EXPIRIES), shop.count("XLEN", "shop:queue")],
+        [0; 3]
+    );
+    Ok(())
+}
+
+#[test]
+fn another_group_on_the_stream_does_not_count_towards_a_batch() -> TaskResult {
+    let (shop, (note, notes)) = (Shop::new(), unbounded());
+    let queue = || Queue::new("shop", "queue").delete_on_ack(false);
+    let audit = TaskRunner::builder(shop.server.url(), "audit").queue(queue());
+    let audit = audit.task(step(), move |_: &Context, _| note.send(())).start()?;
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(step(), "ok").and(batch.seal())?;
+    notes.recv_timeout(CAP)?;
+    audit.stop(CAP)?;
+    assert_eq!(shop.client.wait_for_batch(batch.id(), Duration::ZERO)?, None);
+    let _runner = shop.instance().queue(queue()).task(step(), act).start()?;
+    assert_eq!(counts(&shop.finished(batch.id())), [1, 0, 0]);
+    Ok(())
+}
+
+#[test]
+fn the_test_client_counts_cancels_and_abandons_batches_like_a_server() -> TaskResult {
+    let dispatch = |client: &Client| {
+        ["seal", "cancel", "drop"].map(|end| {
+            let mut batch = client.batch(last(), &0).expect("it opens");
+            let ids = batch
+                .add_many(step(), ["ok", "a>queue>ok", "a>die"].map(String::from))
+                .expect("they are added");
+            client.cancel(&ids[0]).expect("it is cancelled");
+            assert!(end == "drop" || batch.seal().is_ok());
+            assert!(end != "cancel" || client.cancel_batch(batch.id()).is_ok_and(|was_open| was_open));
+            batch.id().to_owned()
+        })
+    };
+    let (shop, fake, (note, notes)) = (Shop::new(), TestClient::new(), unbounded());
+    let (real_ids, fake_ids) = (dispatch(&shop.client), dispatch(&fake));
+    let _runner = shop.instance().add_queue("a").task(step(), act).start()?;
+    while !matches!(fake.run(step(), act), Ok(0)) {}
+    let faked = fake_ids.map(|id| fake.wait_for_batch(&id, CAP).expect("no I/O").expect("it has finished"));
+    let summary =
+        |info: BatchInfo| (counts(&info), info.total, info.is_cancelled, info.final_task_id.is_some());
+    assert_eq!(faked.clone().map(summary), real_ids.map(|id| summary(shop.finished(&id))));
+    fake.run(last(), |context, _| note.send(context.finished_batch()))?;
+    assert_eq!(Vec::from_iter(notes.try_iter().flatten()), [faked[1].clone(), faked[0].clone()]);
+    Ok(())
+}
