@@ -32,7 +32,6 @@ mod timeouts;
 mod unique;
 mod wire;
 mod work;
-mod workflows;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
