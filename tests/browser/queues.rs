@@ -1,6 +1,7 @@
 //! A queue's pages and actions. The actions are tested without JavaScript.
 
 use serde_json::json;
+use taskrunner::runner::{Context, Task};
 
 use crate::browser::Browser;
 use crate::marked;
@@ -126,4 +127,22 @@ fn a_paused_queue_is_paged_searched_purged_and_resumed() {
         .fill("id", &marked("id"))
         .click("Find")
         .shows(&["not in the queue", &marked("id")]);
+}
+
+#[test]
+fn a_limited_task_shows_what_holds_it_back() {
+    let import = Task::new(marked("import")).concurrency_by(1, String::clone);
+    let shop = Shop::with(None, &["--allow-changes"], |builder| {
+        builder.task(import, |context: &Context, _| context.sleep(YEAR))
+    });
+    for _ in 0..3 {
+        shop.dispatch("import", "tenant");
+    }
+    shop.wait_until(|stats| (stats.running, stats.limited) == (1, 2));
+    let (browser, reason) =
+        (Browser::start(), format!("1 at a time per key; its key is {}", marked("tenant")));
+    browser.open(&shop.queue_url()).shows(&[&format!("{} 1 at a time per key 1 2", marked("import"))]);
+    browser.click("Limited 2").shows(&[&reason]).click("import").shows(&[&reason]);
+    browser.click("Cancel").click("Cancel 1 task");
+    shop.wait_until(|stats| stats.limited == 1);
 }

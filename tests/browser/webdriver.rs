@@ -38,6 +38,8 @@ impl Session {
             "--disable-background-networking",
             "--disable-component-update",
             "--no-proxy-server",
+            // These only add work to every start and page load.
+            "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
         ];
         if geteuid().is_root() {

@@ -95,6 +95,11 @@ impl OpenQueue {
         format!("{} / {}", self.group, self.stats.queue)
     }
 
+    /// The tasks that wait for a worker or a limit.
+    pub(super) fn backlog(&self) -> u64 {
+        self.stats.waiting + self.stats.limited
+    }
+
     pub(super) fn count(&self, state: TaskState) -> u64 {
         match state {
             TaskState::Waiting => self.stats.waiting,
@@ -102,6 +107,7 @@ impl OpenQueue {
             TaskState::Unhandled => self.stats.unhandled,
             TaskState::Delayed => self.stats.delayed,
             TaskState::Failing => self.stats.failing,
+            TaskState::Limited => self.stats.limited,
             TaskState::Dead => self.stats.dead_letters,
             _ => 0,
         }
@@ -114,6 +120,7 @@ impl DeadLetters {
         let Some(task) = task else { return Some(self.total) };
         let matches =
             |cause: &&DeadLetterCause| cause.task == task && pattern.is_none_or(|it| it == cause.pattern);
-        (self.others == 0).then(|| self.causes.iter().filter(matches).map(|cause| cause.count).sum())
+        let count = self.causes.iter().filter(matches).map(|cause| cause.count).sum();
+        (self.others == 0 || pattern.is_some() && count > 0).then_some(count)
     }
 }

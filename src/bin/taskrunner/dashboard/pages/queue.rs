@@ -38,6 +38,6 @@ pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
     for instance in &mut instances {
         instance.running.sort_by_key(|task| (task.queue != queue.stats.queue, task.since));
     }
-    let (charts, schedules) = (Chart::all(&history, queue.stats.waiting), queue.client.schedules()?);
+    let (charts, schedules) = (Chart::all(&history, queue.backlog()), queue.client.schedules()?);
     Ok(render("200 OK", &QueuePage { frame, queue, problems, shows_day, charts, instances, schedules }))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use taskrunner::runner::{DeadLetterFilter, Error, HistorySpan, Stats, TaskState};
+use taskrunner::runner::{DeadLetterFilter, Error, HistorySpan, TaskState};
 
 use super::{Problem, Tone};
 use crate::dashboard::source::OpenQueue;
@@ -30,7 +30,7 @@ fn blocked(queue: &OpenQueue) -> Option<Problem> {
     let is_moving = stats.instances > 0 && stats.running > 0 && stats.longest_wait < Some(LONG_WAIT);
     let (tone, label, state, why) = if stats.is_paused {
         (Tone::Warning, "Paused", "is paused", "Nothing starts until it is resumed.".to_owned())
-    } else if stats.waiting == 0 {
+    } else if queue.backlog() == 0 {
         return None;
     } else if stats.queue_workers == 0 && !is_moving {
         (
@@ -40,12 +40,12 @@ fn blocked(queue: &OpenQueue) -> Option<Problem> {
             "Start an instance that serves this queue.".to_owned(),
         )
     } else {
-        let stalled = text::duration(stats.stalled.filter(|_| stats.is_stalled())?);
+        let stalled = text::duration(stats.stalled.filter(|_| stats.waiting > 0 && stats.is_stalled())?);
         let why = format!("Every worker is busy, and none has started a task for {stalled}.");
         (Tone::Critical, "Stalled", "is stalled", why)
     };
     let problem =
-        Problem::new(tone, label, format!("Queue {name} {state}"), format!("{}. {why}", waiting(stats)));
+        Problem::new(tone, label, format!("Queue {name} {state}"), format!("{}. {why}", waiting(queue)));
     let paused = stats.paused_since.map(|since| format!("for {}", span(since, queue.status.now)));
     Some(
         problem
@@ -54,16 +54,17 @@ fn blocked(queue: &OpenQueue) -> Option<Problem> {
 }
 
 fn growing(queue: &OpenQueue) -> Result<Option<Problem>, Error> {
-    if queue.stats.waiting == 0 {
+    if queue.backlog() == 0 {
         return Ok(None);
     }
     Ok(queue.client.history(HistorySpan::Hour)?.growing_since().map(|start| {
-        let detail = format!(
-            "{}, up from {}. Its {} cannot keep up.",
-            waiting(&queue.stats),
-            text::number(start.depth.unwrap_or(0)),
-            counted(queue.stats.queue_workers, "worker")
-        );
+        let why = match queue.stats.limits.iter().max_by_key(|limit| limit.limited) {
+            Some(limit) if limit.limited > queue.stats.waiting => {
+                format!("Task {} is limited to {limit}.", limit.task)
+            }
+            _ => format!("Its {} cannot keep up.", counted(queue.stats.queue_workers, "worker")),
+        };
+        let detail = format!("{}, up from {}. {why}", waiting(queue), text::number(start.depth.unwrap_or(0)));
         let problem =
             Problem::new(Tone::Warning, "Growing", format!("Queue {} is growing", queue.name()), detail);
         problem.when(Some(format!("for {}", span(start.start, queue.status.now))))
@@ -104,6 +105,10 @@ fn unhandled(queue: &OpenQueue) -> Option<Problem> {
     })
 }
 
-fn waiting(stats: &Stats) -> String {
-    format!("{} {} waiting", counted(stats.waiting, "task"), if stats.waiting == 1 { "is" } else { "are" })
+fn waiting(queue: &OpenQueue) -> String {
+    format!(
+        "{} {} waiting",
+        counted(queue.backlog(), "task"),
+        if queue.backlog() == 1 { "is" } else { "are" }
+    )
 }
