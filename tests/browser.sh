@@ -16,8 +16,10 @@ if ! type -P chromedriver >/dev/null; then
     [ "$(id -u)" = 0 ] || apt=(sudo --non-interactive "${apt[@]}")
     # An old index may still be good enough.
     "${apt[@]}" update || true
-    "${apt[@]}" install --no-install-recommends chromium chromium-driver
+    "${apt[@]}" install --no-install-recommends chromium-driver chromium-headless-shell
 fi
 REDIS_SERVER=$(tests/servers.sh)
-export REDIS_SERVER
+# The headless shell needs less CPU than the full browser, which chromedriver finds by itself.
+CHROMIUM=${CHROMIUM:-$(type -P chromium-headless-shell || true)}
+export REDIS_SERVER CHROMIUM
 cargo test --test browser -- --test-threads=3 "$@"

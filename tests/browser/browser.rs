@@ -13,12 +13,14 @@ pub(crate) struct Browser(Session);
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        Self(Session::start(true))
+        Self(Session::start())
     }
 
     /// The pages' scripts are blocked. Those of the test still run.
     pub(crate) fn without_javascript() -> Self {
-        Self(Session::start(false))
+        let browser = Self::start();
+        browser.emulate("setScriptExecutionDisabled", json!({"value": true}));
+        browser
     }
 
     #[track_caller]

@@ -1,5 +1,6 @@
 //! A session of ChromeDriver. The WebDriver crates need an async runtime, and these tests need only a few commands.
 
+use std::env;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
@@ -23,7 +24,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn start(has_javascript: bool) -> Self {
+    pub(crate) fn start() -> Self {
         let (port, profile) = (free_port(), TempDir::new().expect("a directory"));
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={port}")).env("TMPDIR", profile.path()).process_group(0);
@@ -39,14 +40,16 @@ impl Session {
             "--disable-component-update",
             "--no-proxy-server",
             // These only add work to every start and page load.
-            "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
+            "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
         ];
         if geteuid().is_root() {
             args.push("--no-sandbox");
         }
-        let prefs = json!({"profile.managed_default_content_settings.javascript": if has_javascript { 1 } else { 2 }});
-        let options = json!({"goog:chromeOptions": {"args": args, "prefs": prefs}});
+        let mut options = json!({"goog:chromeOptions": {"args": args}});
+        if let Some(binary) = env::var("CHROMIUM").ok().filter(|path| !path.is_empty()) {
+            options["goog:chromeOptions"]["binary"] = binary.into();
+        }
         let reply = session.post("", &json!({"capabilities": {"alwaysMatch": options}})).expect("a reply");
         session.id = reply["sessionId"].as_str().unwrap_or_else(|| panic!("no session: {reply}")).to_owned();
         session
