@@ -7,6 +7,7 @@ mod chaos;
 mod failover;
 mod fenced_writes;
 mod growth;
+mod limits;
 mod monitoring;
 mod run_command;
 mod shards;

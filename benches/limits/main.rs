@@ -1,0 +1,128 @@
+//! One task at a time per key: beside GroupMQ, with a large backlog, and next to a very large key.
+//!
+//! `cargo bench --bench limits` prints a table of src/guide/performance.md, and fails if a figure is out of bounds. It
+//! needs Node.js, and installs GroupMQ with npm. `-- --quick` uses a tenth of the tasks.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
+
+#[path = "../support/report.rs"]
+mod report;
+#[path = "../../tests/support/server.rs"]
+mod server;
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use report::{median, number, percentile};
+use server::Server;
+use taskrunner::runner::{Builder, Client, Context, Task, TaskRunner};
+
+const KEYS: u64 = 1000;
+const CAP: Duration = Duration::from_secs(300);
+
+fn per_key() -> Task<u64> {
+    Task::new("nop").concurrency_by(1, |number: &u64| (number % KEYS).to_string())
+}
+
+fn main() {
+    let (unit, server) = (if report::is_quick() { 1000 } else { 10_000 }, Server::start());
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("groupmq");
+    fs::create_dir_all(&folder).expect("a folder");
+    fs::write(folder.join("groupmq.mjs"), include_str!("groupmq.mjs")).expect("a file");
+    output(&folder, "npm install --prefix . --ignore-scripts groupmq@1.1.0 ioredis@5");
+    let groupmq = || {
+        server.command(&["FLUSHALL"]);
+        output(&folder, &format!("node groupmq.mjs {} {} {KEYS}", server.url(), 4 * unit))
+            .parse()
+            .expect("a number")
+    };
+    let rate = |backlog| drain(&server, &per_key(), backlog, 4 * unit);
+    report::setup(&server);
+    report::header(&["figure", "baseline", "measured", "ratio (lowest to highest)"]);
+    let beside_peer = compare("tasks/s over 1,000 keys, against GroupMQ", 7, [&groupmq, &|| rate(4 * unit)]);
+    let label = "tasks/s with 1 million held back, against 100,000";
+    let with_backlog = compare(label, 3, [&|| rate(10 * unit), &|| rate(100 * unit)]);
+    let label = "p99 wait in ms beside a key with 100,000 tasks, against none";
+    let waits = compare(label, 3, [&|| wait_beside(&server, 0), &|| wait_beside(&server, 10 * unit)]);
+    let metered = Task::new("nop").rate_limit(1_000_000, Duration::from_secs(1)).burst(1000);
+    let [serial, metered] =
+        [Task::new("nop").concurrency(1), metered].map(|task| number(drain(&server, &task, unit, unit)));
+    println!(
+        "\nA single key runs {serial} tasks a second, and a rate limit checks {metered} starts a second."
+    );
+
+    let of =
+        |pairs: &[[f64; 2]], figure: fn(&[f64; 2]) -> f64| median(&Vec::from_iter(pairs.iter().map(figure)));
+    assert!(of(&beside_peer, |[peer, ours]| ours / peer) >= 2.5, "less than 2.5 times GroupMQ");
+    assert!(
+        of(&with_backlog, |[small, large]| small / large) <= 2.0,
+        "a large backlog costs more than twice as much"
+    );
+    assert!(of(&waits, |[alone, beside]| beside - alone) < 20.0, "a large key adds 20 ms or more");
+}
+
+/// Runs two trials, each going first in turn, and prints a row.
+fn compare(label: &str, rounds: usize, trials: [&dyn Fn() -> f64; 2]) -> Vec<[f64; 2]> {
+    let pairs = Vec::from_iter((0..rounds).map(|round| {
+        let mut pair = [round % 2, 1 - round % 2].map(|index| trials[index]());
+        pair.rotate_left(round % 2);
+        pair
+    }));
+    let of = |side: usize| number(median(&Vec::from_iter(pairs.iter().map(|pair| pair[side]))));
+    let ratios = Vec::from_iter(pairs.iter().map(|[baseline, measured]| measured / baseline));
+    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(&ratios, percent));
+    report::row(label, [of(0), of(1), format!("{ratio:.2} ({lowest:.2} to {highest:.2})")]);
+    pairs
+}
+
+fn empty_group(server: &Server) -> (Client, Builder) {
+    server.command(&["FLUSHALL"]);
+    let client = Client::builder(server.url(), "bench").connect().expect("a client");
+    (client, TaskRunner::builder(server.url(), "bench").workers(10))
+}
+
+/// Tasks a second over the first `measured` of a backlog.
+fn drain(server: &Server, task: &Task<u64>, backlog: u64, measured: u64) -> f64 {
+    let (client, builder) = empty_group(server);
+    assert!(task.dispatch_many(&client, 0..backlog).iter().all(Result::is_ok));
+    let from = Instant::now();
+    let runner = builder.task(task, |_: &Context, _| Ok::<(), String>(())).start().expect("it starts");
+    while runner.activity().done < measured {
+        assert!(from.elapsed() < CAP, "{:?}", runner.activity());
+        thread::sleep(Duration::from_millis(2));
+    }
+    measured as f64 / from.elapsed().as_secs_f64()
+}
+
+/// The p99 from dispatch to start of the other keys, in ms, while this many tasks of key 0 are dispatched and run.
+fn wait_beside(server: &Server, large: u64) -> f64 {
+    let ((client, builder), (began, starts)) = (empty_group(server), crossbeam_channel::unbounded());
+    let note = move |_: &Context, key| if key == 0 { Ok(()) } else { began.send(Instant::now()) };
+    let _runner = builder.task(per_key(), note).start().expect("it starts");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(per_key().dispatch_many(&client, (0..large).map(|_| 0)).iter().all(Result::is_ok))
+        });
+        let waits = (1..KEYS).map(|key| {
+            thread::sleep(Duration::from_millis(2));
+            let from = Instant::now();
+            per_key().dispatch(&client, &key).expect("it is dispatched");
+            (starts.recv_timeout(CAP).expect("it starts") - from).as_secs_f64() * 1e3
+        });
+        percentile(&Vec::from_iter(waits), 99)
+    })
+}
+
+fn output(folder: &Path, line: &str) -> String {
+    let (program, arguments) = line.split_once(' ').expect("a command");
+    let output = Command::new(program)
+        .args(arguments.split(' '))
+        .current_dir(folder)
+        .stderr(Stdio::inherit())
+        .output();
+    let output = output.expect("Node.js and npm are installed");
+    assert!(output.status.success(), "`{line}` has failed");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
