@@ -43,6 +43,19 @@ fn send(context: &Context, mail: &Mail) -> Result<(), Retry> {
 }
 
 #[test]
+fn a_postponed_task_uses_no_attempt_and_keeps_its_turn() {
+    let (client, runs) = (TestClient::new(), RefCell::new(Vec::new()));
+    let task = Task::new("hook").retries(0).concurrency_by(1, |number: &u8| (number / 10).to_string());
+    assert!(task.dispatch_many(&client, [10, 11, 20]).iter().all(Result::is_ok));
+    let run = |context: &Context, number| {
+        runs.borrow_mut().push((number, context.attempt()));
+        if runs.borrow().len() == 1 { Err(Retry::postpone(HOUR)) } else { Ok(()) }
+    };
+    assert_eq!([(); 2].map(|()| client.run(&task, run).expect("none fails")), [1, 2]);
+    assert_eq!(runs.take(), [(10, 1), (20, 1), (10, 1), (11, 1)]);
+}
+
+#[test]
 fn what_was_dispatched_is_seen_and_runs_when_the_test_says_so_in_the_order_in_which_it_is_due() {
     let client = TestClient::new();
     sign_up(&client, "ada").expect("it is dispatched");

@@ -10,6 +10,7 @@ mod queues;
 mod retries;
 mod tasks;
 mod tasks_in_full;
+mod webhooks;
 
 use std::env;
 use std::error::Error;
@@ -98,6 +99,7 @@ fn run_one() -> Result<(), Box<dyn Error>> {
         Ok("retries") => retries::main(),
         Ok("tasks") => tasks::main(),
         Ok("tasks_in_full") => tasks_in_full::main(),
+        Ok("webhooks") => webhooks::main(),
         Ok(name) => panic!("there is no program {name:?}"),
         Err(_) => Ok(()),
     }
@@ -120,6 +122,14 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
             "the README or the guide differs from this program; copy it there: {about}"
         );
     }
+}
+
+#[test]
+fn the_webhook_program_delivers_each_customers_events_in_order() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
+    let printed = Program::start("webhooks", &server.url(), &dir, 0).end();
+    let at = |line| printed.find(line).unwrap_or_else(|| panic!("no {line:?} in {printed}"));
+    assert!(at("acme gets event 1") < at("acme gets event 2").min(at("globex gets event 1")), "{printed}");
 }
 
 #[test]

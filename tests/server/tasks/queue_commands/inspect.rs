@@ -35,6 +35,24 @@ fn a_broken_queue_is_reported_and_hides_no_other() {
 }
 
 #[test]
+fn held_back_tasks_are_shown_with_their_limit() {
+    let shop = Shop::new();
+    let client = crate::tasks::clients::connect(&shop.0.url(), "shop");
+    let task = taskrunner::runner::Task::new("hook").concurrency_by(1, String::clone);
+    let [_, id] = ["acme\n"; 2].map(|customer| task.dispatch(&client, customer).expect("dispatched"));
+    assert_has(&shop.text("stats"), &["hook: 1 at a time per key, 1 held back"]);
+    for command in ["list --state limited".to_owned(), format!("show {id}")] {
+        assert_has(&shop.text(&command), &[&id, r#"1 at a time per key ("acme\n")"#]);
+        let task = shop.json(&command).remove(0);
+        assert_eq!(
+            (&task["limit"], &task["limit_key"]),
+            (&shop.json("stats")[0]["limits"][0], &json!("acme\n"))
+        );
+    }
+    assert_eq!(shop.json("purge --queue queue --dry-run")[0]["count"], 2);
+}
+
+#[test]
 fn a_queue_name_with_a_colon_still_gets_the_prefix() {
     let shop = Shop::new();
     shop.0.command(&["XADD", "shop:a:b", "*", "payload", "{}"]);

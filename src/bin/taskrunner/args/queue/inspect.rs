@@ -9,10 +9,10 @@ use super::{ListOptions, QueueOptions};
 use crate::args::duration;
 
 pub(super) const LIST_NOTES: &str = "\
-A task is `unhandled` if no instance has a handler for it, and `failing` while
-it waits for a retry. A task that changes state during the listing may appear
-twice or not at all. Long payloads are truncated on a terminal, but not in a
-pipe.
+A task is `limited` while a rate or concurrency limit holds it back, `unhandled`
+if no instance has a handler for it, and `failing` while it waits for a retry. A
+task that changes state during the listing may appear twice or not at all. Long
+payloads are truncated on a terminal, but not in a pipe.
 
 Exit status:
   0  success, even if no task matched
