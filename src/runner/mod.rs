@@ -61,17 +61,17 @@ mod worker;
 
 pub use builder::Builder;
 pub use client::{
-    Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Monitor, Next, TaskResult,
-    TestClient,
+    Batch, Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Monitor, Next,
+    TaskResult, TaskWithResult, TestClient,
 };
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Error, ErrorKind};
 pub use model::{
-    AnyTask, Cancellation, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, DelayedTaskInfo,
-    FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Missed,
-    QueueHistory, QueueInfo, Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskInfo,
-    TaskLookup, TaskPage, TaskQuery, TaskState, TaskTiming,
+    AnyTask, BatchInfo, Cancellation, Completion, DeadLetter, DeadLetterCause, DeadLetterFilter,
+    DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo,
+    LimitInfo, Load, Measurement, Missed, Progress, QueueHistory, QueueInfo, Requeued, Retention, Retry,
+    Schedule, ScheduleInfo, Stats, Task, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};
