@@ -8,6 +8,7 @@ mod check;
 mod command_line;
 mod dashboard;
 mod deadlines;
+mod demo;
 mod examples;
 mod fencing;
 mod following;

@@ -8,6 +8,7 @@ pub(crate) use self::campaign::CampaignOptions;
 pub(crate) use self::check::CheckOptions;
 pub(crate) use self::completions::CompletionsOptions;
 pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
+pub(crate) use self::demo::DemoOptions;
 pub(crate) use self::group::{GroupOptions, RedisOptions};
 pub(crate) use self::lease::LeaseOptions;
 use self::queue::QueueCommand;
@@ -22,6 +23,7 @@ mod campaign;
 mod check;
 mod completions;
 mod dashboard;
+mod demo;
 pub(crate) mod errors;
 mod group;
 mod lease;
@@ -52,7 +54,7 @@ pub(crate) enum CliCommand {
     /// Watch three candidates go through a crash and a clean stop
     ///
     /// Takes about ten seconds and needs no server: the candidates share an in-memory store.
-    Demo,
+    Demo(DemoOptions),
 
     /// Join an election and print its events
     ///

@@ -1,4 +1,11 @@
-//! `taskrunner demo`: three candidates, a crash and a clean stop, without a server.
+//! `taskrunner demo`: three candidates, a crash and a clean stop, without a server. `--dashboard` runs
+//! the [`tour`] instead.
+
+mod charts;
+mod jobs;
+mod server;
+mod shop;
+mod tour;
 
 use std::io::Write;
 use std::time::{Duration, Instant as Timer};
@@ -7,6 +14,7 @@ use std::{env, fmt};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::election::{Elector, Error, Instant, MemoryStore, Reason, Switch, inspect};
 
+use crate::args::DemoOptions;
 use crate::output::{CliError, print};
 
 const GROUP: &str = "demo";
@@ -27,7 +35,10 @@ const NEXT: &str = "
 Now with a Redis server: run this in two terminals, and end one of the two.
   ";
 
-pub(crate) fn run(out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &DemoOptions, out: &mut impl Write) -> Result<(), CliError> {
+    if options.dashboard {
+        return tour::run(&options.listen, out);
+    }
     print(out, HEADING.to_owned())?;
     let mut demo = Demo::start(out).map_err(cli_error)?;
     demo.wait_for_leader()?;

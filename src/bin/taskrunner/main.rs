@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     };
     let mut out = io::stdout().lock();
     let result = match &args.command {
-        CliCommand::Demo => demo::run(&mut out),
+        CliCommand::Demo(options) => demo::run(options, &mut out),
         CliCommand::Campaign(options) => campaign::run(options, &mut out),
         CliCommand::Run(options) => {
             let status = run::run(options);
@@ -77,7 +77,7 @@ fn start(line: &[OsString]) -> Result<Args, clap::Error> {
     match &args.command {
         CliCommand::Keeper(_) | CliCommand::Exec(_) => return Ok(args),
         // The demo stages its failures and explains them itself.
-        CliCommand::Demo => start_log("off"),
+        CliCommand::Demo(_) => start_log("off"),
         // The JSON lines already report the election's errors and demotions.
         CliCommand::Campaign(options)
             if matches!(options.format, Format::Json) && env::var_os("RUST_LOG").is_none() =>

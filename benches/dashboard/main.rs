@@ -1,0 +1,169 @@
+//! The dashboard with a million waiting tasks, 100,000 dead letters and 100 groups.
+//!
+//! `cargo bench --features cli --bench dashboard` prints the tables of src/guide/performance.md. It fails if a page takes
+//! 200 ms, the process takes 50 MB, or an open page costs a busy queue 5 %. `-- --quick` uses less data and fewer pairs.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
+
+#[path = "../../tests/support/http.rs"]
+mod http;
+#[path = "../support/report.rs"]
+mod report;
+#[path = "../../tests/support/server.rs"]
+mod server;
+mod system;
+
+use std::convert::Infallible;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use report::{median, number, percentile};
+use server::Server;
+use system::{CAP, System};
+use taskrunner::runner::{Context, TaskRunner, TaskState};
+
+const PAGE_LIMIT_MS: f64 = 200.0;
+const MEMORY_LIMIT_MB: f64 = 50.0;
+const MIN_RATIO: f64 = 0.95;
+const ENDED_ID: &str = "0-1";
+/// The length of one trial, in which the overview is loaded once. An open page reloads only every 5 s.
+const TRIAL: Duration = Duration::from_secs(4);
+/// The busy queue's producer stays this many tasks ahead.
+const BACKLOG: usize = 20_000;
+
+fn main() {
+    let (waiting, dead, pairs) =
+        if report::is_quick() { (20_000, 2000, 2) } else { (1_000_000, 100_000, 15) };
+    let server = Server::start();
+    report::setup(&server);
+    let system = System::fill(&server, waiting, dead);
+    let dashboard = Dashboard::start(&server);
+
+    report::header(&["page (ms)", "median of 20", "first", "slowest"]);
+    let mut slowest = 0.0_f64;
+    for (label, path) in pages(&system) {
+        let times = [(); 20].map(|()| dashboard.load(&path));
+        report::row(&label, [median(&times), times[0], percentile(&times, 100)].map(number));
+        slowest = slowest.max(median(&times));
+    }
+
+    let rates = throughput(&server, &dashboard, pairs);
+    let ratios = Vec::from_iter(rates.iter().map(|[closed, open]| open / closed));
+    let [closed, open] =
+        [0, 1].map(|side| number(median(&Vec::from_iter(rates.iter().map(|pair| pair[side])))));
+    let (ratio, memory) = (median(&ratios), dashboard.peak_memory_mb());
+    let (low, high) = ratios.iter().fold((f64::MAX, 0.0), |(low, high), it| (it.min(low), it.max(high)));
+    report::header(&[&format!("{pairs} pairs"), "no page open", "overview open", "ratio"]);
+    report::row("no-op tasks/s", [closed, open, format!("{ratio:.2} ({low:.2} to {high:.2})")]);
+    println!("\nPeak resident memory: {} MB", number(memory));
+
+    assert!(slowest < PAGE_LIMIT_MS, "a median exceeds {PAGE_LIMIT_MS} ms");
+    assert!(memory < MEMORY_LIMIT_MB, "the process exceeds {MEMORY_LIMIT_MB} MB");
+    assert!(ratio > MIN_RATIO, "the ratio is below {MIN_RATIO}");
+}
+
+/// The label and the path of each page.
+fn pages(system: &System) -> Vec<(String, String)> {
+    let big = "group=big&queue=queue";
+    let pages = [
+        ("overview", "/".to_owned()),
+        ("metrics", "/metrics".to_owned()),
+        ("election with 50 runs", "/election?group=job-0".to_owned()),
+        ("shards", "/shards?group=shards-0".to_owned()),
+        ("queue", format!("/queue?{big}")),
+        ("dead letters by cause", format!("/dead?{big}")),
+        ("queue, last day", format!("/queue?{big}&span=day")),
+        ("confirm a requeue", format!("/requeue?{big}&task=job1&pattern=order+*:+HTTP+501")),
+        ("confirm a purge", format!("/purge?{big}&state=waiting")),
+        ("search without a match", format!("/tasks?{big}&state=waiting&task=none")),
+        ("a waiting task", format!("/task?{big}&id={}", system.waiting_id)),
+        ("a dead task", format!("/task?{big}&id=1-999")),
+        ("an ended task", format!("/task?{big}&id={ENDED_ID}")),
+    ];
+    let lists =
+        TaskState::ALL.iter().map(|state| (format!("{state} tasks"), format!("/tasks?{big}&state={state}")));
+    pages.into_iter().map(|(label, path)| (label.to_owned(), path)).chain(lists).collect()
+}
+
+/// For each pair, the tasks per second without and with an open page. The order within a pair alternates.
+fn throughput(server: &Server, dashboard: &Dashboard, pairs: usize) -> Vec<[f64; 2]> {
+    static DONE: AtomicUsize = AtomicUsize::new(0);
+    let count = |_: &Context, _: u32| {
+        DONE.fetch_add(1, Ordering::Relaxed);
+        Ok::<_, Infallible>(())
+    };
+    let runner = TaskRunner::builder(server.url(), "busy").task("job", count).start().expect("it starts");
+    let (client, done, mut sent) = (system::client(server, "busy"), || DONE.load(Ordering::Relaxed), 0);
+    let mut trial = |is_open: bool| {
+        let (began, before) = (Instant::now(), done());
+        thread::scope(|scope| {
+            let page = is_open.then(|| scope.spawn(|| dashboard.load("/")));
+            while began.elapsed() < TRIAL || page.as_ref().is_some_and(|page| !page.is_finished()) {
+                if sent < done() + BACKLOG {
+                    system::dispatch(&client, 500);
+                    sent += 500;
+                } else {
+                    thread::sleep(Duration::from_millis(1));
+                }
+            }
+        });
+        (done() - before) as f64 / began.elapsed().as_secs_f64()
+    };
+    // Warms up.
+    trial(false);
+    let rates = Vec::from_iter((0..pairs).map(|pair| {
+        let is_open_first = pair % 2 == 1;
+        let (first, second) = (trial(is_open_first), trial(!is_open_first));
+        if is_open_first { [second, first] } else { [first, second] }
+    }));
+    runner.stop(CAP).expect("it stops");
+    rates
+}
+
+struct Dashboard {
+    process: Child,
+    port: u16,
+}
+
+impl Dashboard {
+    fn start(server: &Server) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+        command.args(["dashboard", "--allow-changes", "--listen", "127.0.0.1:0", "--redis", &server.url()]);
+        let mut dashboard =
+            Self { process: command.stdout(Stdio::piped()).spawn().expect("it starts"), port: 0 };
+        let mut line = String::new();
+        BufReader::new(dashboard.process.stdout.as_mut().expect("a pipe"))
+            .read_line(&mut line)
+            .expect("a line");
+        let port = line.trim_end_matches(['\n', '/']).rsplit(':').next();
+        dashboard.port = port.and_then(|port| port.parse().ok()).expect("the line ends with the URL");
+        dashboard
+    }
+
+    /// Returns the time in milliseconds.
+    fn load(&self, path: &str) -> f64 {
+        let began = Instant::now();
+        let (status, page) = http::get(self.port, path).expect("a response");
+        assert!(status == 200 || status == 404 && path.ends_with(ENDED_ID), "{path}: {status} {page}");
+        began.elapsed().as_secs_f64() * 1000.0
+    }
+
+    fn peak_memory_mb(&self) -> f64 {
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", self.process.id())).expect("it is running");
+        let kb = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse::<f64>().ok());
+        kb.expect("a size") * 1024.0 / 1e6
+    }
+}
+
+impl Drop for Dashboard {
+    fn drop(&mut self) {
+        // This fails only if it has exited already.
+        self.process.kill().and_then(|()| self.process.wait()).ok();
+    }
+}

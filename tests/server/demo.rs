@@ -1,0 +1,72 @@
+//! `taskrunner demo --dashboard` and its private server.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{env, fs, iter, thread};
+
+use taskrunner::election::RedisStore;
+use taskrunner::runner::{HistorySpan, Monitor};
+
+use crate::support::command_line::{Process, fails, taskrunner};
+use crate::support::server::Admin;
+use crate::support::{eventually, http};
+use crate::tasks::CAP;
+
+/// The demo, with this directory for temporary files and first on the PATH.
+fn demo(directory: &Path) -> Command {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let path = env::join_paths(iter::once(directory.to_owned()).chain(env::split_paths(&path)));
+    let mut command = taskrunner(&["demo", "--dashboard"]);
+    command.env("TMPDIR", directory).env("PATH", path.expect("a valid PATH"));
+    command
+}
+
+#[test]
+fn the_demo_shows_a_system_with_problems_and_leaves_nothing_behind_when_it_is_killed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    if let Some(server) = env::var_os("REDIS_SERVER").and_then(|server| fs::canonicalize(server).ok()) {
+        symlink(server, directory.path().join("redis-server")).expect("a link");
+    }
+    let mut demo = Process(demo(directory.path()).stdout(Stdio::piped()).spawn().expect("it starts"));
+    let (output, (sender, urls)) =
+        (BufReader::new(demo.0.stdout.take().expect("a pipe")), crossbeam_channel::unbounded());
+    thread::spawn(move || {
+        output
+            .lines()
+            .map_while(Result::ok)
+            .filter_map(|line| Some(line.split_once("://")?.1.to_owned()))
+            .try_for_each(|url| sender.send(url))
+    });
+    let [address, socket] = [(); 2].map(|()| urls.recv_timeout(CAP).expect("it prints two URLs"));
+    let port =
+        address.trim_start_matches("127.0.0.1:").trim_end_matches('/').parse().expect("a loopback port");
+    eventually(CAP, || {
+        let (_, page) = http::get(port, "/").expect("a page");
+        let expected = ["price-feeds", "search-indexer", "exit status 1", "paused", "dead letter"];
+        expected.into_iter().find(|text| !page.contains(text)).map_or(Ok(()), Err)
+    });
+    let monitor = Monitor::new(RedisStore::open(&format!("unix://{socket}")).expect("a valid URL"));
+    let images = monitor.client("shop").and_then(|shop| shop.for_queue("images")).expect("a client");
+    eventually(CAP, || {
+        images.history(HistorySpan::Hour).expect("a history").growing_since().map(drop).ok_or("no growth")
+    });
+
+    let mut server = Admin::unix(socket.as_ref(), CAP).expect("a connection");
+    assert_eq!(server.command(&["CONFIG", "GET", "port"]).list()[1].text(), "0");
+    drop(demo);
+    eventually(CAP, || server.try_command(&["PING"]).err().ok_or("the server is still running"));
+    assert!(!Path::new(&socket).parent().expect("a directory").exists());
+}
+
+#[test]
+fn the_demo_explains_a_missing_or_broken_server() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut without_server = demo(directory.path());
+    without_server.env("PATH", directory.path());
+    assert!(fails(without_server, 1).contains("apt install redis-server"));
+    fs::write(directory.path().join("valkey-server"), "").expect("a file that cannot be run");
+    assert!(fails(demo(directory.path()), 1).contains("valkey-server: Permission denied"));
+    assert_eq!(fs::read_dir(&directory).expect("a listing").count(), 1);
+}
