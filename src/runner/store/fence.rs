@@ -84,7 +84,7 @@ impl<'a> FencedStore<'a> {
     /// The command that runs a script on these keys, with the fence in front. The first key decides on the cluster
     /// slot.
     pub(crate) fn eval(&self, script: Script, keys: &[&str]) -> Cmd {
-        let highest_token = beside(keys[0], "token");
+        let highest_token = self.token_key(keys[0]);
         let (fence, fence_keys) = match self.keys().is_cluster {
             true => (FENCE_BY_TOKEN, [highest_token.as_str(), highest_token.as_str()]),
             false => (FENCE_BY_LEASE, [self.group.lease(), self.group.term()]),
@@ -115,6 +115,17 @@ impl<'a> FencedStore<'a> {
         }
     }
 
+    /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead
+    /// letters, but their tokens are unrelated, so each group has its own key there.
+    fn token_key(&self, key: &str) -> String {
+        let QueueKeys { stream, dead_letters, group, .. } = self.keys();
+        if key == stream || key == dead_letters {
+            beside(key, format!("token:{group}"))
+        } else {
+            beside(key, "token")
+        }
+    }
+
     /// Whether the term was renewed after the fence had refused it. Then there is no later leader, and the key with the
     /// highest token is wrong.
     fn is_refused_wrongly(&self) -> bool {
@@ -128,7 +139,7 @@ impl<'a> FencedStore<'a> {
         let what = format!(
             "could not {action}: the token in the key {:?} is greater than the leader's token {}, perhaps because a clock was \
              wrong; delete that key",
-            beside(key, "token"),
+            self.token_key(key),
             self.token,
         );
         Error::new(ErrorKind::Permanent, what)

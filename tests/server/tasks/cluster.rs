@@ -13,7 +13,7 @@ use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner,
 };
 
-use super::{QUIET, RECLAIM};
+use super::{QUIET, RECLAIM, noting};
 use crate::support::cluster::join;
 use crate::support::{Cluster, Flow, Proxy, Reply, Server, eventually, unique_group};
 
@@ -521,4 +521,26 @@ fn on_one_server_a_lost_reply_of_a_dispatch_leaves_no_lock_without_its_task() {
     let error = it.dispatch_losing(|| it.is_locked(), || ()).expect_err("no answer");
     assert_eq!(error.kind(), ErrorKind::Unknown, "{error}");
     assert_eq!((it.length(), it.is_locked()), (2, true));
+}
+
+#[test]
+fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
+    let cluster = Cluster::start();
+    let mut groups = ["older", "newer"].map(|group| {
+        let (work, runs) = noting::<String>();
+        let queue = Queue::new("shared", "queue").delete_on_ack(false);
+        let runner = TaskRunner::builder(cluster.url(), group)
+            .queue(queue)
+            .task("note", work)
+            .start()
+            .expect("it starts");
+        eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
+        (group, runner, runs)
+    });
+    // The leader with the higher token writes first.
+    groups.reverse();
+    for (group, runner, runs) in &groups {
+        runner.dispatch_after("note", group, Duration::from_millis(1)).expect("it is dispatched");
+        while runs.recv_timeout(CAP).expect("its leader moves the delayed task").0 != *group {}
+    }
 }

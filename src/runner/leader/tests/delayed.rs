@@ -12,7 +12,7 @@ fn in_a_cluster_entries_are_added_and_then_removed_and_a_lock_is_kept_only_with_
     add(&server, "3", &member(3, "unique", "\"a\""));
     let members = |server: &Server| server.command(&["ZCARD", DELAYED]).int();
     // The stream's slot has been written by a later leader.
-    let mark = format!("{{{STREAM}}}:token");
+    let mark = format!("{{{STREAM}}}:token:group");
     server.command(&["SET", &mark, "9007199254740990"]);
     assert_eq!(leader.move_due(true, || ()), None);
     assert_eq!((members(&server), entries(&server, STREAM).len()), (3, 0));

@@ -56,7 +56,7 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
     let token = leader.leadership.token();
-    let mark = format!("{{{STREAM}}}:token");
+    let mark = format!("{{{STREAM}}}:token:group");
     let mut add = |number: u32| {
         leader.with_term(true, |term, connection| {
             let mut add = term.fenced.eval(ADD_TASKS, &[STREAM]);
@@ -80,7 +80,7 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
 fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
-    server.command(&["SET", &format!("{{{STREAM}}}:token"), "9007199254740990"]);
+    server.command(&["SET", &format!("{{{STREAM}}}:token:group"), "9007199254740990"]);
     // It is known once the lease is renewed.
     let error = leader.with_term(true, |term, connection| {
         let from = Instant::now();
@@ -95,5 +95,5 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
         panic!("nothing is reported");
     });
     assert_eq!(error.kind(), ErrorKind::Permanent);
-    assert!(error.to_string().contains(&format!("{{{STREAM}}}:token")), "{error}");
+    assert!(error.to_string().contains(&format!("{{{STREAM}}}:token:group")), "{error}");
 }
