@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::counts::{COUNTS_FIELD, Counts};
+use super::lanes::LaneList;
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
 use super::workflow::Tag;
 
@@ -77,6 +78,19 @@ impl Entry {
         let last = self.fields.iter().skip(1).rev().zip([RETRY_FIELD, COUNTS_FIELD]);
         &self.fields
             [..self.fields.len() - last.take_while(|((field, _), name)| field == name.as_bytes()).count()]
+    }
+
+    /// The field of an admitted task: a line with its entry's id, and its [`LaneList`]. The id makes the field worthless in
+    /// a copy, such as a retry or a requeued dead letter, whichever version has made it.
+    pub(crate) fn permit(&self) -> Option<&[u8]> {
+        self.fields.iter().skip(1).find(|(field, _)| field == b"permit").map(|(_, value)| &**value)
+    }
+
+    /// Whether this very entry was admitted under exactly these limits.
+    pub(crate) fn is_admitted(&self, lanes: &LaneList) -> bool {
+        let admitted =
+            self.permit().and_then(|permit| permit.strip_prefix(self.id.as_bytes())?.strip_prefix(b"\n"));
+        admitted == Some(lanes.as_str().as_bytes())
     }
 
     /// The entry as it is handed back unused: this delivery does not count.

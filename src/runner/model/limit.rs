@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use sha1::{Digest, Sha1};
 
-use super::entry::Entry;
+use super::lanes::LaneList;
 use super::task::{KeyFunction, Task, call_key_function, key_function};
 use crate::runner::error::Error;
 
@@ -245,47 +245,5 @@ impl Limits {
 
     fn in_order(&self) -> impl Iterator<Item = &Limit> {
         (1..=KINDS.len()).filter_map(|position| self.all.iter().find(|limit| limit.position() == position))
-    }
-}
-
-/// The lanes that a task must pass, in order. A *lane* is one key under one limit.
-///
-/// Each is a line: `<count> <period in µs, or 0> <burst> <task><tab><position><key as JSON>`. From `<task>` on, that is the
-/// lane's name, and without the key, the limit's name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LaneList(String);
-
-impl LaneList {
-    pub(crate) fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The lane within which tasks keep their order: the first one, if it runs one at a time.
-    pub(crate) fn ordered_lane(&self) -> Option<String> {
-        Some(self.0.lines().next()?.strip_prefix("1 0 1 ")?.to_owned())
-    }
-
-    /// The key in a lane's name.
-    pub(crate) fn key_of(lane: &str) -> Option<String> {
-        serde_json::from_str(lane.split_once('\t')?.1.get(1..)?).ok()
-    }
-
-    /// Whether this very entry was admitted under exactly these limits.
-    pub(crate) fn has_admitted(&self, entry: &Entry) -> bool {
-        let lanes =
-            entry.permit().and_then(|permit| permit.strip_prefix(entry.id.as_bytes())?.strip_prefix(b"\n"));
-        lanes == Some(self.0.as_bytes())
-    }
-}
-
-impl Entry {
-    /// The field of an admitted task: a line with its entry's id, and its [`LaneList`]. The id makes the field worthless in
-    /// a copy, such as a retry or a requeued dead letter, whichever version has made it.
-    pub(crate) fn permit(&self) -> Option<&[u8]> {
-        self.fields.iter().skip(1).find(|(field, _)| field == b"permit").map(|(_, value)| &**value)
     }
 }

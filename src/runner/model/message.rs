@@ -222,7 +222,7 @@ pub(crate) struct PreparedTask {
     pub(crate) queue: Arc<str>,
     /// As a JSON object.
     pub(crate) headers: Option<Arc<str>>,
-    pub(crate) lanes: super::limit::LaneList,
+    pub(crate) lanes: super::lanes::LaneList,
 }
 
 #[cfg(test)]

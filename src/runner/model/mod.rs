@@ -8,6 +8,7 @@ mod entry;
 mod error_pattern;
 mod history;
 mod inspection;
+mod lanes;
 mod lifecycle;
 mod limit;
 mod listing;
@@ -39,10 +40,10 @@ pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use error_pattern::error_pattern;
+pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
 };
-pub(crate) use limit::LaneList;
 pub(crate) use message::{
     DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,
 };

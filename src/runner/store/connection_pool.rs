@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use super::digests::ScriptDigests;
 use crate::clock::Instant;
 use crate::redis::{CallError, Connection, Endpoint, Usage};
 use crate::runner::threads::StopSignal;
@@ -27,6 +28,7 @@ pub(super) struct ConnectionPool {
     endpoint: Endpoint,
     usage: &'static Usage,
     state: Mutex<Connections>,
+    pub(super) digests: ScriptDigests,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
 
 impl ConnectionPool {
     pub(super) fn new(endpoint: &Endpoint, usage: &'static Usage) -> Self {
-        Self { endpoint: endpoint.clone(), usage, state: Mutex::default() }
+        Self { endpoint: endpoint.clone(), usage, state: Mutex::default(), digests: ScriptDigests::default() }
     }
 
     /// Borrows a connection. If this kind of borrower already has `limit` of them, waits for most of the time until `end`.

@@ -1,7 +1,7 @@
 //! Ending tracked tasks: those from whose end something follows. Unlike a plain acknowledgement, it takes effect only
 //! for the delivery that still holds the entry, and so once.
 
-use std::{iter, slice};
+use std::slice;
 
 use redis::Value;
 
@@ -82,8 +82,8 @@ impl QueueStore {
         }
         let mut eval = keys.eval_ending(FINISH, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(values.0);
-        let commands = locks.into_iter().map(release_command).chain(iter::once(eval));
-        let mut replies = connection.send_all(&keys.stream, commands);
+        let releases = Vec::from_iter(locks.into_iter().map(release_command));
+        let mut replies = connection.send_after(&keys.stream, &releases, &eval);
         let needs_upkeep = replies.pop().ok_or_else(malformed)?? == Value::Int(1);
         Ok(Finished { unlocked: confirmations(replies), needs_upkeep })
     }

@@ -15,6 +15,7 @@ mod dead_letters;
 mod declarations;
 mod delayed;
 mod delayed_sets;
+mod digests;
 mod dispatch;
 mod ended;
 mod fence;

@@ -1,4 +1,5 @@
-//! The Lua scripts of the task queue, and the commands that run them. They are sent with EVAL, like those of the lease.
+//! The Lua scripts of the task queue, and the commands that run them. They are sent with EVAL, like those of the lease,
+//! unless they are [large and frequent](super::digests).
 
 use redis::{Cmd, ToRedisArgs, cmd};
 

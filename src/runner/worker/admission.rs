@@ -45,7 +45,7 @@ pub(super) fn admit(
     })?;
     handler.check_queue(&store.name);
     // In a stream that keeps its entries, the permit may be another group's.
-    if !task.limits().has_rate() && store.options.delete_on_ack && lanes.has_admitted(entry) {
+    if !task.limits().has_rate() && store.options.delete_on_ack && entry.is_admitted(&lanes) {
         return Ok(true);
     }
     if !fits_script(entry) {

@@ -2,7 +2,7 @@
 
 use std::iter;
 
-use redis::Cmd;
+use redis::{Cmd, Value};
 
 use super::RULES;
 use crate::redis::Request;
@@ -34,13 +34,15 @@ impl QueueStore {
         let (mut tasks, mut results) = (tasks.fuse(), Vec::new());
         while let Some(part) = next_part(&mut tasks) {
             let valid = Vec::from_iter(part.iter().flatten().map(|task| (task, &*task.message)));
-            let mut request = Request::about(&self.keys.stream);
-            if !valid.is_empty() {
-                request.add(&self.keys.add_limited(&valid));
-            }
-            let reply =
-                connection.send_durably(connection.call_limit(), &request, replicas).pop().transpose();
-            let mut ids = reply.map(|ids| ids.and_then(list).unwrap_or_default().into_iter());
+            let (stream, eval) = (&self.keys.stream, self.keys.add_limited(&valid));
+            let reply = match replicas {
+                _ if valid.is_empty() => Ok(Value::Nil),
+                0 => connection.send(stream, &eval),
+                _ => connection
+                    .send_durably(connection.call_limit(), &Request::one(stream, &eval), replicas)
+                    .swap_remove(0),
+            };
+            let mut ids = reply.map(|ids| list(ids).unwrap_or_default().into_iter());
             let first = results.len();
             results.extend(part.into_iter().map(|prepared| {
                 let lock = prepared?.lock.map(|(lock, _)| lock.name);

@@ -78,7 +78,7 @@ fn check_commands(server: &Server, url: &str) {
         let (client, command) = line.split_once("] \"").expect("a command");
         let command: Vec<_> = command[..command.len() - 1].split("\" \"").collect();
         assert!(command.len() < 3000, "{} arguments: {:?}", command.len(), &command[..2]);
-        if command[0] == "EVAL" {
+        if command[0].starts_with("EVAL") {
             script = command[1];
             scripts.insert(script);
             declared = command[3..][..command[2].parse().expect("a number")].iter().copied().collect();

@@ -104,6 +104,28 @@ fn a_worker_that_was_taken_over_admits_no_successor() {
 }
 
 #[test]
+fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permission() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let run = |count| (0..count).for_each(|_| assert_eq!(fleet.send(&task, "a1")[0], fleet.next().id));
+    let command = |line: &str| fleet.bench.server.command(&Vec::from_iter(line.split(' ')));
+    let runner = fleet.start(&task);
+    run(30);
+    let stats = command("INFO commandstats");
+    let calls =
+        stats.text().split("evalsha:calls=").nth(1).and_then(|rest| rest.split(',').next()?.parse().ok());
+    assert!(calls > Some(30_u32), "{stats:?}");
+    for loss in ["SCRIPT FLUSH", "ACL SETUSER default -evalsha"] {
+        command(loss);
+        run(3);
+    }
+    fleet.leaves_nothing();
+    runner.stop(CAP).expect("stopped");
+    let _never_allowed = fleet.start(&task);
+    run(15);
+    assert_eq!(format!("{:?}", fleet.bench.errors.lock().expect("no panic")), "[]");
+}
+
+#[test]
 fn limits_need_only_the_documented_permissions() {
     let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
     let (bench, guide) = (&fleet.bench, include_str!("../../../../src/guide/redis.md"));
