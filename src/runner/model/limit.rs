@@ -20,8 +20,8 @@ const DEFAULT_BURST_TIME: Duration = Duration::from_millis(100);
 const MAX_KEY_CHARS: usize = 100;
 
 impl<P> Task<P> {
-    /// Runs at most `count` of these tasks at once, across all instances. With 1, they run in dispatch order, retries
-    /// included. See [Rate and concurrency limits](crate::guide::rate_limits).
+    /// Runs at most `count` of these tasks at once, across all instances. With 1 and no limit per key, they run in dispatch
+    /// order, retries included. See [Rate and concurrency limits](crate::guide::rate_limits).
     ///
     /// Defaults to no limit.
     #[must_use]
@@ -29,8 +29,8 @@ impl<P> Task<P> {
         self.with_limit(Limit { count, period: None, burst: None, key: None })
     }
 
-    /// Like [`concurrency`](Self::concurrency), but counted for each key. Producers and workers both call `key`, so it
-    /// must depend only on the payload.
+    /// Like [`concurrency`](Self::concurrency), but counted for each key. With 1, each key's tasks run in dispatch order.
+    /// Producers and workers both call `key`, so it must depend only on the payload.
     ///
     /// # Examples
     ///

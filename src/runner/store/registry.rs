@@ -198,7 +198,7 @@ impl QueueStore {
     /// Whether the queue has no task in any state, no schedule and no pause.
     pub(crate) fn is_unused(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let keys = &self.keys;
-        let beside = [keys.retries(), keys.own_delayed(), keys.schedules(), keys.paused()];
+        let beside = [keys.retries(), keys.own_delayed(), keys.limit_held(), keys.schedules(), keys.paused()];
         let mut any = |command, keys: &[String]| self.is_nonzero(connection, command, keys);
         Ok(!any("EXISTS", &beside)?
             && !any("XLEN", std::slice::from_ref(&keys.stream))?

@@ -74,7 +74,13 @@ impl Fleet {
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
             }
         };
-        builder.workers(4).task(task, work).start().expect("it starts")
+        // A stalled machine must not repeat a run.
+        builder
+            .queue(self.bench.queue().reclaim_delay(HOUR))
+            .workers(4)
+            .task(task, work)
+            .start()
+            .expect("it starts")
     }
 
     fn send(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
@@ -180,9 +186,17 @@ fn a_failing_key_keeps_its_order_but_frees_the_limit_of_the_whole_task() {
     fleet.client.retry_now(None).expect("retried");
     fleet.holds_back(3);
     drop(c1);
+    fleet.starts(["d1"]);
     assert_eq!(fleet.starts(["a1"])[0].attempt, 2);
     fleet.starts(["a2"]);
-    fleet.starts(["d1"]);
+}
+
+#[test]
+fn keys_take_turns_at_a_limit_of_the_whole_task() {
+    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(1));
+    fleet.send(&task, "a1 a2 a3 b1 b2 c1");
+    let _runner = fleet.start(&task);
+    assert_eq!([(); 6].map(|()| fleet.next().payload), ["a1", "b1", "c1", "a2", "b2", "a3"]);
 }
 
 #[test]

@@ -9,11 +9,13 @@ local function push_pair(list, first, second)
   list[count + 1], list[count + 2] = first, second
 end
 
--- The name of a lane's limit, and its position. Rates have even positions.
+-- The name of a lane's limit, and its position.
 local function limit_of_lane(name)
   local at = string.find(name, '\t', 1, true) + 1
   return string.sub(name, 1, at), string.byte(name, at) - 48
 end
+
+local function is_rate(lane) return lane.position % 2 == 0 end
 
 -- Returns the µs between two starts (0 for concurrency) and the burst. A removed limit has no numbers.
 local function read_numbers(numbers)
@@ -30,7 +32,7 @@ local function limit_records(keys)
   function self.limit(name)
     if limits[name] then return limits[name] end
     local stored = redis.call('HGET', keys.limits, name)
-    local limit = stored and cjson.decode(stored) or {numbers = '', confirmed = 0, users = 0, waiting = 0, admitted = 0}
+    local limit = stored and cjson.decode(stored) or {numbers = '', declared = 0, users = 0, waiting = 0, admitted = 0}
     limit.interval, limit.burst = read_numbers(limit.numbers)
     limits[name] = limit
     return limit
@@ -60,9 +62,9 @@ local function limit_records(keys)
     if task ~= nil then return task end
     local stored = redis.call('HGET', keys.tasks, id)
     if not stored then return false end
-    local entry, first_entry, names, passed, has_started, fields, last = cmsgpack.unpack(stored)
+    local entry, first_entry, names, passed, has_started, fields, last, arrival = cmsgpack.unpack(stored)
     task = {id = id, entry = entry, first_entry = first_entry, lanes = names, passed = passed,
-      has_started = has_started, fields = fields, last = last}
+      has_started = has_started, fields = fields, last = last, arrival = arrival}
     tasks[id] = task
     return task
   end
@@ -79,7 +81,8 @@ local function limit_records(keys)
 
   function self.save()
     save(keys.tasks, tasks, function(task)
-      return cmsgpack.pack(task.entry, task.first_entry, task.lanes, task.passed, task.has_started, task.fields, task.last)
+      return cmsgpack.pack(task.entry, task.first_entry, task.lanes, task.passed, task.has_started, task.fields,
+        task.last, task.arrival)
     end)
     save(keys.lanes, lanes, function(lane)
       if lane.admitted > 0 or lane.waiting > 0 or lane.spent > 0 then

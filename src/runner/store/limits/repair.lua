@@ -1,5 +1,5 @@
 -- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
--- without releasing its permits, and retry it without recording where it is.
+-- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
 -- KEYS: stream, retries, the limits' keys.
 -- ARGV: group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now.
@@ -46,6 +46,7 @@ local function scan_retries()
     local is_ours, _, id = pcall(cmsgpack.unpack_one, member)
     if is_ours and missing[id] then
       missing[id] = nil
+      limits.start(limits.task(id))
       limits.task_failed(id, math.max(due, now / 1000))
     end
     search.rank, bytes_left = search.rank - 1, bytes_left - #member
@@ -71,8 +72,13 @@ end
 local passes = {scan_retries, scan_stream, scan_retries, scan_stream}
 while next(missing) and passes[search.pass] and passes[search.pass]() do search.pass = search.pass + 1 end
 for id in pairs(missing) do
-  -- Postponing the check keeps other instances from starting the same search.
-  if passes[search.pass] then limits.check_after(limits.task(id), now) else limits.task_ended(id) end
+  if passes[search.pass] then
+    -- This keeps other instances from starting the same search.
+    limits.check_after(limits.task(id), now)
+  else
+    limits.start(limits.task(id))
+    limits.task_ended(id)
+  end
 end
 limits.commit(true)
 if not next(missing) then return false end

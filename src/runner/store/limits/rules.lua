@@ -1,7 +1,8 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
 
--- How long a limit stays in force after it was last declared (ms), and when a new permit is first checked (µs).
-local DECLARATION_LASTS, FIRST_CHECK = 3000, 1000000
+-- For how many seconds only looser declarations must arrive before they apply, and when a permit is first checked (µs).
+local LOOSEN_AFTER, FIRST_CHECK = 3, 1000000
+local ONE_AT_A_TIME = '1 0 1'
 
 -- The limits' keys start at KEYS[at].
 local function open_limits(stream, at)
@@ -25,26 +26,39 @@ local function open_limits(stream, at)
   end
   local function room(lane) return self.allowance(lane) - lane.admitted end
 
+  -- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
+  local arrivals = 0
+  local function next_arrival()
+    arrivals = arrivals + 1
+    return string.format('%d-%d', now / 1000, now % 1000 * 1000000 + arrivals)
+  end
+
   local function held_member(task)
-    local ms, number = string.match(task.first_entry, '(%d+)-(%d+)')
+    local ms, number = string.match(task.arrival or task.first_entry, '(%d+)-(%d+)')
     return task.lanes[task.passed + 1] .. string.format('%015d%010d ', ms, number) .. task.id
   end
 
-  -- The strictest declaration of a live instance wins. A producer's counts only if there is none.
-  function self.declare(name, numbers, is_producer)
-    local limit, interval, burst = self.limit(name), read_numbers(numbers)
-    if is_producer and limit.confirmed > 0 then return end
+  -- The strictest declaration of a live instance wins. A producer's counts until an instance has made one. A looser one
+  -- has to be repeated, since an expiry would let it win after every outage.
+  function self.declare(name, numbers, source)
+    local limit, ms, interval, burst = self.limit(name), math.floor(now / 1000), read_numbers(numbers)
+    if source == 'producer' and limit.source then return end
     local is_looser = interval < limit.interval or interval == limit.interval and burst > limit.burst
-    if is_looser and math.abs(now / 1000 - limit.confirmed) < DECLARATION_LASTS then return end
-    if numbers ~= limit.numbers and limit.waiting > 0 then limit.revisit_from = name end
-    limit.numbers, limit.interval, limit.burst, limit.confirmed = numbers, interval, burst, math.floor(now / 1000)
+    if is_looser and (limit.source == 'worker' or numbers == '') then
+      if math.abs(ms - limit.declared) >= 900 then limit.declared, limit.disputed = ms, limit.disputed + 1 end
+      if limit.disputed < LOOSEN_AFTER then return end
+    end
+    -- The timers are also wrong after the clock was set back.
+    if limit.waiting > 0 and (numbers ~= limit.numbers or ms < limit.declared) then limit.revisit_from = name end
+    limit.numbers, limit.interval, limit.burst = numbers, interval, burst
+    limit.source, limit.declared, limit.disputed = source, ms, 0
   end
 
   -- Declares the limits of a lane list, and returns the lanes' names.
-  function self.declare_all(list, is_producer)
+  function self.declare_all(list, source)
     local names = {}
     for numbers, name in string.gmatch(list, '(%d+ %d+ %d+) ([^\n]+)') do
-      self.declare(limit_of_lane(name), numbers, is_producer)
+      self.declare(limit_of_lane(name), numbers, source)
       names[#names + 1] = name
     end
     return names
@@ -72,7 +86,7 @@ local function open_limits(stream, at)
   function self.rewind(task, kept)
     for i = kept + 1, task.passed do
       local lane = self.lane(task.lanes[i])
-      if lane.position % 2 == 1 or not task.has_started then count(lane, 'admitted', -1) end
+      if not (is_rate(lane) and task.has_started) then count(lane, 'admitted', -1) end
     end
     task.passed, task.has_started = kept, false
   end
@@ -83,6 +97,7 @@ local function open_limits(stream, at)
       local lane = self.lane(task.lanes[i])
       if lane.waiting > 0 or room(lane) < 1 then
         count(lane, 'waiting', 1)
+        task.arrival = i > 1 and next_arrival()
         push_pair(joined, '0', held_member(task))
         return false
       end
@@ -94,13 +109,13 @@ local function open_limits(stream, at)
 
   -- A rate is charged at the start. Until then its permits reserve the burst, so admitted tasks cannot pile up.
   function self.start(task)
+    if task.has_started or task.passed < #task.lanes then return end
     for _, name in ipairs(task.lanes) do
       local lane = self.lane(name)
-      if lane.position % 2 == 0 then count(lane, 'admitted', -1) end
+      if is_rate(lane) then count(lane, 'admitted', -1) end
       if lane.limit.interval > 0 then lane.spent = lane.spent + 1 end
     end
     task.has_started = true
-    push_pair(checks, first_check, task.id)
   end
 
   function self.check_after(task, micros) push_pair(checks, score(micros + FIRST_CHECK), task.id) end
@@ -125,7 +140,7 @@ local function open_limits(stream, at)
   function self.task_failed(id, due_ms, entry)
     local task = self.task(id)
     if not task or task.fields then return end
-    if self.lane(task.lanes[1]).limit.numbers ~= '1 0 1' then return self.remove(task) end
+    if self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
     self.rewind(task, 1)
     task.entry = entry or task.entry
     self.check_after(task, due_ms * 1000)
@@ -143,7 +158,7 @@ local function open_limits(stream, at)
     local entry = new_id()
     local task = self.new_task(id or entry, entry)
     task.fields = fields
-    self.set_lanes(task, self.declare_all(list, true))
+    self.set_lanes(task, self.declare_all(list, 'producer'))
     if self.advance(task) then admitted[#admitted + 1] = task end
     return task.id
   end
@@ -222,7 +237,7 @@ local function open_limits(stream, at)
     redis.call('ZADD', keys.held, 'XX', '0', '')
   end
 
-  -- A caller that waits for the next timer itself passes `is_quiet`.
+  -- A caller that waits for the next timer itself passes `is_quiet`. Its changes are saved even if it has read no lane.
   function self.commit(is_quiet)
     if not next(self.lanes) and not is_quiet then return end
     self.check_access()

@@ -21,7 +21,7 @@ task.entry = entry
 
 -- This instance's keys replace the stored ones. Limits that it does not know still apply.
 local by_position, names = {}, {}
-for _, list in ipairs({task.lanes, limits.declare_all(ARGV[7])}) do
+for _, list in ipairs({task.lanes, limits.declare_all(ARGV[7], 'worker')}) do
   for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = name end
 end
 for position = 1, 4 do names[#names + 1] = by_position[position] end
@@ -31,7 +31,7 @@ if #names == 0 then return {'run', false} end
 local function is_valid(i)
   if i > task.passed or names[i] ~= task.lanes[i] then return false end
   local lane = limits.lane(names[i])
-  if lane.position % 2 == 1 then return lane.admitted <= lane.limit.burst end
+  if not is_rate(lane) then return lane.admitted <= lane.limit.burst end
   return not task.has_started and limits.allowance(lane) >= 1
 end
 local valid = 0
@@ -40,6 +40,7 @@ limits.rewind(task, valid)
 limits.set_lanes(task, names)
 if limits.advance(task) then
   limits.start(task)
+  limits.check_after(task, limits.now)
   limits.commit(true)
   return {'run', limits.next_timer()}
 end

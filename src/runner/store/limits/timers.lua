@@ -8,7 +8,8 @@ local stored, visited, has_more = redis.call('HGETALL', keys.limits), 0, false
 for i = 1, #stored, 2 do
   local name = stored[i]
   local list, limit = declared[string.sub(name, 1, -3)], limits.limit(name)
-  if list then limits.declare(name, string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2)) or '') end
+  local numbers = list and string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2))
+  if list then limits.declare(name, numbers or '', 'worker') end
   while limit.revisit_from and visited < MOST do
     local member = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
     limit.revisit_from = member and limits.lane(string.match(member, '^(.*")%d+ %S+$')).name .. '~'

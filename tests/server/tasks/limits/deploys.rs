@@ -86,17 +86,40 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 }
 
 #[test]
+fn what_an_older_worker_has_run_is_charged_to_the_rate() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(1, HOUR));
+    fleet.send(&task, "a1 a2");
+    fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    let _runner = fleet.start(&task);
+    eventually(CAP, || {
+        (fleet.client.stats().expect("stats").limits[0].admitted == 0).then_some(()).ok_or("admitted")
+    });
+    fleet.holds_back(1);
+}
+
+#[test]
+fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
+    let fleet = Fleet::new();
+    fleet.send(&per_key(1), "a1 a2 a3");
+    let _runner = fleet.start(&per_key(2));
+    let _running = fleet.next();
+    assert_eq!(fleet.client.stats().expect("stats").limited, 1);
+}
+
+#[test]
 fn a_worker_that_was_taken_over_admits_no_successor() {
     let (fleet, task) = (Fleet::new(), per_key(1));
     let bench = &fleet.bench;
-    let runner = fleet.start_with(bench.builder().queue(bench.queue().reclaim_delay(HOUR)), &task);
+    let runner = fleet.start(&task);
     fleet.send(&task, "a1 a2");
     let run = fleet.next();
-    bench.server.command(&["XAUTOCLAIM", STREAM, &bench.group, "another", "0", "0"]);
+    let claimed = bench.server.command(&["XAUTOCLAIM", STREAM, &bench.group, "another", "0", "0", "JUSTID"]);
     drop(run);
     eventually(CAP, || (runner.activity().busy == 0).then_some(()).ok_or("it runs"));
     runner.stop(CAP).expect("stopped");
     fleet.holds_back(1);
+    let entry = claimed.list()[1].list()[0].text();
+    bench.server.command(&["XCLAIM", STREAM, &bench.group, "another", "0", entry, "IDLE", "3700000"]);
     let _runner = fleet.start(&task);
     fleet.starts(["a1"]);
     fleet.starts(["a2"]);
@@ -146,7 +169,7 @@ fn limits_need_only_the_documented_permissions() {
     // The repair is needed, too.
     bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let worker = TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*bench.group);
-    let _runner = fleet.start_with(worker.queue(bench.queue()), &task);
+    let _runner = fleet.start_with(worker, &task);
     fleet.next().fail(Retry::postpone(Duration::from_millis(1)));
     fleet.starts(["a2"]);
     fleet.leaves_nothing();
