@@ -5,6 +5,7 @@ use taskrunner::runner::{Context, Task};
 
 use crate::browser::Browser;
 use crate::marked;
+use crate::process::CAP;
 use crate::shop::{Shop, YEAR};
 
 #[test]
@@ -145,4 +146,25 @@ fn a_limited_task_shows_what_holds_it_back() {
     browser.click("Limited 2").shows(&[&reason]).click("import").shows(&[&reason]);
     browser.click("Cancel").click("Cancel 1 task");
     shop.wait_until(|stats| stats.limited == 1);
+}
+
+#[test]
+fn a_task_shows_its_progress_checkpoint_and_batch_and_then_its_result() {
+    let (finish, finished) = crossbeam_channel::unbounded();
+    let run = move |context: &Context, (): ()| -> anyhow::Result<String> {
+        context.save_checkpoint(&marked("row"))?;
+        context.report_progress(1200, 5000)?;
+        Ok(finished.recv_timeout(4 * CAP)?)
+    };
+    let report = || Task::<()>::new("report");
+    let shop = Shop::with(None, &[], |builder| builder.task_with_result(report().returning(4 * CAP), run));
+    let mut batch =
+        shop.runner.client().batch(Task::<String>::new(marked("mail")), "done").expect("it opens");
+    batch.add(report(), &()).and_then(|_| batch.seal()).expect("it is sent");
+    shop.wait_until(|stats| stats.running == 1);
+    let browser = Browser::start();
+    browser.open(&shop.queue_url()).click("report").reload_until(&["1,200 of 5,000"]);
+    browser.shows(&[&json!(marked("row")).to_string(), batch.id(), "In progress Tasks 1 Succeeded 0"]);
+    finish.send(marked("sum")).expect("it runs");
+    browser.reload_until(&["This task succeeded", &json!(marked("sum")).to_string()]);
 }

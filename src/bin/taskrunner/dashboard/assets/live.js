@@ -43,8 +43,8 @@ async function refresh() {
     if (!content) throw new Error(`unexpected response with status ${response.status}`);
     patch(document.getElementById("content"), content);
     document.title = page.title;
-    // Searching again for a task that has ended would only burden Redis.
-    if (response.status === 404) toggle.click();
+    // A page that has become final, such as that of a task that has ended, no longer loads this script.
+    if (response.status < 500 && !page.scripts.length) isPaused = toggle.hidden = true;
     updatedAt = new Date();
     offline.hidden = true;
   } catch {

@@ -1,9 +1,9 @@
-//! One task in full.
+//! One task in full, or its result once it has ended.
 
 use std::time::Duration;
 
 use askama::Template;
-use taskrunner::runner::{TaskInfo, TaskLookup, TaskState};
+use taskrunner::runner::{BatchInfo, Completion, TaskInfo, TaskLookup, TaskState};
 
 use super::{Frame, PageResult, render, tasks};
 use crate::dashboard::error::PageError;
@@ -21,6 +21,16 @@ struct TaskDetailPage<'a> {
     frame: &'a Frame,
     queue: OpenQueue,
     task: TaskInfo,
+    batch: Option<BatchInfo>,
+}
+
+#[derive(Template)]
+#[template(path = "result.html", config = "src/bin/askama.toml")]
+struct ResultPage<'a> {
+    frame: &'a Frame,
+    queue: OpenQueue,
+    id: &'a str,
+    result: Completion<String>,
 }
 
 pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
@@ -28,11 +38,15 @@ pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queue = source.queue(&frame.here)?;
     let detail = match queue.client.inspector().task_within(&queue.stats.queue, id, LOOKUP_LIMIT)? {
         TaskLookup::Found(task) => {
-            return Ok(render("200 OK", &TaskDetailPage { frame, queue, task: *task }));
+            let batch = task.batch.as_ref().map_or(Ok(None), |id| queue.client.batch_info(id))?;
+            return Ok(render("200 OK", &TaskDetailPage { frame, queue, task: *task, batch }));
         }
         TaskLookup::NotFound => "has succeeded, was cancelled or deleted, or never existed.",
         _ => "has probably ended. Reload this page to search more of the queue.",
     };
+    if let Some(result) = queue.client.result_json(id)? {
+        return Ok(render("200 OK", &ResultPage { frame, queue, id, result }));
+    }
     Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))
 }
 
