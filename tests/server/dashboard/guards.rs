@@ -4,7 +4,8 @@ use std::fs;
 use std::io::{Read, Write};
 
 use rustix::process::Signal;
-use taskrunner::runner::{Context, TaskRunner};
+use taskrunner::election::Shards;
+use taskrunner::runner::{Context, Task, TaskRunner, TaskState};
 
 use super::process::{Dashboard, PASSWORD_VARIABLE};
 use crate::support::Server;
@@ -16,7 +17,10 @@ const PAUSE: &str = "POST /pause?group=shop&queue=queue";
 
 fn shop(server: &Server) -> TaskRunner {
     let builder = TaskRunner::builder(server.url(), "shop");
-    builder.task("mail", |_: &Context, (): ()| Ok::<_, String>(())).start().expect("it starts")
+    builder
+        .task(Task::new("mail").retries(0), |_: &Context, (): ()| Err("bounced"))
+        .start()
+        .expect("it starts")
 }
 
 fn is_paused(runner: &TaskRunner) -> bool {
@@ -158,4 +162,25 @@ fn a_redis_that_hangs_is_reported_without_its_password() {
     }
     server.thaw();
     dashboard.shows("/", &["no groups yet"]);
+}
+
+#[test]
+fn every_page_works_for_the_guides_redis_user_who_cannot_write() {
+    let server = Server::start();
+    let acl =
+        include_str!("../../../src/guide/dashboard.md").lines().find(|line| line.starts_with("ACL SETUSER"));
+    assert_eq!(server.command(&Vec::from_iter(acl.expect("the guide has it").split(' '))).text(), "OK");
+    let _shards = Shards::builder(server.url(), "feeds", ["news"]).start().expect("it starts");
+    let runner = shop(&server);
+    let sent = runner.client().prepare("mail").send(&()).expect("it is sent");
+    let dashboard = Dashboard::start(&format!("redis://dashboard:password@{}", server.address()), None, &[]);
+    dashboard.shows("/", &["bounced", "1 shard on 1 instance", "unsafe persistence"]);
+    let lists = TaskState::ALL.iter().map(|state| format!("tasks?state={state}&"));
+    let others =
+        ["queue?", "dead?", "election?", "metrics?", &format!("task?id={}&", sent.id())].map(String::from);
+    for page in lists.chain(others) {
+        let answer = dashboard.get(&format!("/{page}group=shop&queue=queue"));
+        assert_eq!(answer.status, 200, "{page}: {}", answer.text);
+    }
+    assert_eq!(dashboard.get("/task?group=shop&queue=queue&id=1-0").status, 404);
 }

@@ -45,7 +45,7 @@ fn a_stopped_group_has_no_leader_until_it_counts_as_retired() {
     dashboard.shows("/", &["No problems", "web-1"]);
     eventually(CAP, || elector.leadership().ok_or("it follows"));
     elector.stop().expect("it stops");
-    dashboard.shows("/", &["billing has no leader", "web-1 was stopped"]);
+    dashboard.shows("/", &["billing has no leader", "web-1, was stopped"]);
 
     let lease = inspect(&RedisStore::open(&server.url()).expect("a URL"), "billing").expect("a lease").key;
     let backdate = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do \
@@ -113,4 +113,24 @@ fn a_queue_is_a_problem_when_paused_growing_unserved_or_losing_tasks() {
 
     server.command(&["SET", "shop:bulk", "not a stream"]);
     dashboard.shows("/", &["200 OK", "Queue shop / bulk cannot be read", "has new dead letters"]);
+}
+
+#[test]
+fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
+    let (server, dashboard) = safe_server();
+    // Their ids make these tasks decades old.
+    for (id, task) in (1..).zip(["sync"; 10].into_iter().chain(["hang"; 2])) {
+        let message = format!(r#"{{"task_name":"{task}","payload":null}}"#);
+        server.command(&["XADD", "shop:queue", &format!("{id}-0"), "payload", &message]);
+    }
+    let _runner = TaskRunner::builder(server.url(), "shop")
+        .workers(1)
+        .batch(1)
+        .task(Task::new("sync").retries(1).backoff(|_| 10 * CAP), |_: &Context, (): ()| Err("no route"))
+        .task("hang", |context: &Context, (): ()| context.sleep(10 * CAP))
+        .interrupt_after(Duration::from_millis(1))
+        .start()
+        .expect("it starts");
+    dashboard.shows("/", &["is backed up", "See queues"]);
+    dashboard.shows("/", &["10 of 10 runs failed", "<code>no route</code>", "Queue shop / queue is stalled"]);
 }

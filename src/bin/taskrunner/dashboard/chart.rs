@@ -22,7 +22,10 @@ impl Chart {
         let runs = |title, tone, outcome, value: fn(&HistoryPoint) -> Option<u64>| {
             let total = history.points.iter().filter_map(value).fold(0, u64::saturating_add);
             let headline = format!("{} {outcome}", text::counted(total, "run"));
-            let unit = format!("per {}", humantime::format_duration(history.step));
+            let unit = match history.step.as_secs() / 60 {
+                1 => "per minute".to_owned(),
+                minutes => format!("per {minutes} minutes"),
+            };
             Self::new(title, tone, headline, &unit, history, value)
         };
         let headline = format!("{} waiting now", text::number(waiting));

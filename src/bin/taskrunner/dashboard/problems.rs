@@ -56,14 +56,11 @@ impl Problem {
     }
 
     pub(super) fn of_server(finding: &Finding) -> Option<Self> {
-        let (tone, title) = match finding.subject {
-            // These concern the dashboard's own Redis user, which does not need to lead.
-            "rights" | "info" => return None,
-            "writes" => (Tone::Critical, "Redis is refusing writes".to_owned()),
-            subject => (Tone::Warning, format!("Redis has an unsafe {subject} setting")),
-        };
-        let detail = format!("{}. Otherwise {}.", text::capitalized(finding.advice.as_ref()?), finding.text);
-        Some(Self::new(tone, "Server", title, detail))
+        // A missing permission to read the settings is no fault of the server.
+        let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
+        let title = format!("Redis has an unsafe {} setting", finding.subject);
+        let detail = format!("{}. {}.", text::capitalized(&finding.text), text::capitalized(advice));
+        Some(Self::new(Tone::Warning, "Server", title, detail))
     }
 }
 

@@ -31,9 +31,11 @@ function patch(old, fresh) {
 
 async function refresh() {
   if (isPaused || isLoading || document.hidden) return;
-  const isSelecting = !getSelection().isCollapsed;
-  toggle.textContent = isSelecting ? "Paused while text is selected" : "Live";
-  if (isSelecting) return;
+  // Rows must not move under a selection, or under a mouse that is about to press one of their buttons.
+  const isAiming = matchMedia("(hover: hover)").matches && document.querySelector(".actions button:hover");
+  const isHeld = isAiming || !getSelection().isCollapsed;
+  toggle.textContent = isHeld ? "Updates on hold" : "Live";
+  if (isHeld) return;
   isLoading = true;
   try {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });

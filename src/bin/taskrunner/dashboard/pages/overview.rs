@@ -104,7 +104,7 @@ impl OverviewPage<'_> {
         } else {
             problems::of_election(name, &row.status, None)
         };
-        row.badge = self.report(found).unwrap_or(row.badge);
+        let (own, before_queues) = (self.report(found), self.problems.len());
         for (queue, stats) in source.monitor.queues(&row.status)? {
             let read = stats.map_err(PageError::from).and_then(|stats| {
                 let client = source.client(name, &queue)?;
@@ -116,9 +116,12 @@ impl OverviewPage<'_> {
                 })
             });
             if let Err(error) = read {
-                row.badge = self.report_unreadable(source, &format!("Queue {name} / {queue}"), error)?;
+                self.report_unreadable(source, &format!("Queue {name} / {queue}"), error)?;
             }
         }
+        let of_queues =
+            self.problems[before_queues..].iter().map(|problem| (problem.tone, "See queues")).min();
+        row.badge = own.or(of_queues).unwrap_or(row.badge);
         Ok(())
     }
 

@@ -36,11 +36,11 @@ pub(in crate::dashboard) fn of_shards(name: &str, found: &ShardsInspection) -> V
     let free: Vec<_> =
         found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()).collect();
     let (title, detail) = match found.members.len() {
-        0 => (format!("{name} has no instances"), "Nobody is working on its shards.".to_owned()),
+        0 => (format!("Group {name} has no instances"), "Nobody is working on its shards.".to_owned()),
         _ if free.is_empty() => return Vec::new(),
         members => (
             format!(
-                "{name} has no holder for {} of {}",
+                "Group {name} has no holder for {} of {}",
                 free.len(),
                 text::counted(found.shards.len(), "shard")
             ),
@@ -98,10 +98,10 @@ fn leaderless(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) 
     let mut detail = match last_term.and_then(|term| Some((instance_name(&term.instance), term.end?))) {
         _ if status.lease.remaining.is_some() => "Strict mode is holding the lease back for now.".to_owned(),
         Some((leader, TermEnd::Abandoned)) => {
-            format!("{leader} crashed, hung or was cut off, and nobody took over.")
+            format!("Its last leader, {leader}, crashed, hung or was cut off, and nobody took over.")
         }
         Some((leader, TermEnd::Released(Reason::Stopped))) => {
-            format!("{leader} was stopped, and nobody took over.")
+            format!("Its last leader, {leader}, was stopped, and nobody took over.")
         }
         Some((leader, end)) => format!("The term of {leader} ended ({end}), and nobody took over."),
         None => "No instance holds the lease.".to_owned(),
@@ -114,7 +114,7 @@ fn leaderless(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) 
         Some(end) => format!("for {}", span(end, status.now)),
         None => format!("last elected {}", text::relative(term.started_at, status.now)),
     });
-    Some(Problem::new(Tone::Critical, "No leader", format!("{name} has no leader"), detail).when(when))
+    Some(Problem::new(Tone::Critical, "No leader", format!("Group {name} has no leader"), detail).when(when))
 }
 
 fn last_success(status: &GroupStatus) -> String {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use taskrunner::runner::{DeadLetterFilter, Error, HistorySpan, TaskState};
+use taskrunner::runner::{DeadLetterFilter, Error, HistorySpan, QueueHistory};
 
 use super::{Problem, Tone};
 use crate::dashboard::source::OpenQueue;
@@ -12,16 +12,19 @@ use crate::record::span;
 /// A shorter wait is normal while workers are busy.
 const LONG_WAIT: Duration = Duration::from_secs(60);
 const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
+const FAILING_MINUTES: usize = 5;
+const MIN_FAILURES: u64 = 10;
 
 /// The most urgent comes first.
 pub(in crate::dashboard) fn of_queue(queue: &OpenQueue) -> Result<Vec<Problem>, Error> {
-    let backlog = match blocked(queue) {
-        None => growing(queue)?,
-        problem => problem,
-    };
-    let problems =
-        [backlog.map(|problem| problem.link(queue.link())), dead_letters(queue)?, unhandled(queue)];
-    Ok(problems.into_iter().flatten().collect())
+    let (mut backlog, mut failures) = (blocked(queue), None);
+    if queue.backlog() + queue.stats.failing > 0 {
+        let history = queue.client.history(HistorySpan::Hour)?;
+        backlog = backlog.or_else(|| behind(queue, &history));
+        failures = failing(queue, &history)?;
+    }
+    let backlog = backlog.map(|problem| problem.link(queue.link()));
+    Ok([failures, backlog, dead_letters(queue)?, unhandled(queue)].into_iter().flatten().collect())
 }
 
 fn blocked(queue: &OpenQueue) -> Option<Problem> {
@@ -53,21 +56,50 @@ fn blocked(queue: &OpenQueue) -> Option<Problem> {
     )
 }
 
-fn growing(queue: &OpenQueue) -> Result<Option<Problem>, Error> {
-    if queue.backlog() == 0 {
+fn behind(queue: &OpenQueue, history: &QueueHistory) -> Option<Problem> {
+    let (stats, name, waiting) = (&queue.stats, queue.name(), waiting(queue));
+    let why = match stats.limits.iter().max_by_key(|limit| limit.limited) {
+        Some(limit) if limit.limited > stats.waiting => format!("Task {} is limited to {limit}.", limit.task),
+        _ => format!("Its {} cannot keep up.", counted(stats.queue_workers, "worker")),
+    };
+    // The history lags by up to a minute, in which the queue may have drained.
+    if let Some(start) = history.growing_since()
+        && let Some(depth) = start.depth.filter(|depth| *depth < queue.backlog())
+    {
+        let detail = format!("{waiting}, up from {}. {why}", text::number(depth));
+        let problem = Problem::new(Tone::Warning, "Growing", format!("Queue {name} is growing"), detail);
+        return Some(problem.when(Some(format!("for {}", span(start.start, queue.status.now)))));
+    }
+    let wait = stats.longest_wait.filter(|wait| *wait >= LONG_WAIT)?;
+    let problem = Problem::new(
+        Tone::Warning,
+        "Backlog",
+        format!("Queue {name} is backed up"),
+        format!("{waiting}. {why}"),
+    );
+    Some(problem.when(Some(format!("waiting for {}", text::duration(wait)))))
+}
+
+/// Retries can hide an outage for days before the first dead letter appears.
+fn failing(queue: &OpenQueue, history: &QueueHistory) -> Result<Option<Problem>, Error> {
+    let recent = || history.points.iter().rev().take(FAILING_MINUTES);
+    let failed = recent().filter_map(|point| point.failed).fold(0, u64::saturating_add);
+    let runs = recent().filter_map(|point| point.succeeded).fold(failed, u64::saturating_add);
+    if failed < MIN_FAILURES || failed <= runs / 2 {
         return Ok(None);
     }
-    Ok(queue.client.history(HistorySpan::Hour)?.growing_since().map(|start| {
-        let why = match queue.stats.limits.iter().max_by_key(|limit| limit.limited) {
-            Some(limit) if limit.limited > queue.stats.waiting => {
-                format!("Task {} is limited to {limit}.", limit.task)
-            }
-            _ => format!("Its {} cannot keep up.", counted(queue.stats.queue_workers, "worker")),
-        };
-        let detail = format!("{}, up from {}. {why}", waiting(queue), text::number(start.depth.unwrap_or(0)));
-        let problem =
-            Problem::new(Tone::Warning, "Growing", format!("Queue {} is growing", queue.name()), detail);
-        problem.when(Some(format!("for {}", span(start.start, queue.status.now))))
+    Ok(queue.client.failing(1)?.pop().map(|next| {
+        let (task, failed, runs) = (next.task.as_deref(), text::number(failed), text::number(runs));
+        let detail = format!("{failed} of {runs} runs failed. The next retry is {}:", text::task_name(task));
+        Problem::new(
+            Tone::Critical,
+            "Failing",
+            format!("Most runs in queue {} are failing", queue.name()),
+            detail,
+        )
+        .quote(Some(text::cause(&next.error, task)))
+        .when(Some(format!("last {FAILING_MINUTES} minutes")))
+        .link(queue.link().tasks("failing"))
     }))
 }
 
@@ -101,7 +133,7 @@ fn unhandled(queue: &OpenQueue) -> Option<Problem> {
             counted(queue.stats.unhandled, "task")
         );
         Problem::new(Tone::Warning, "Unhandled", title, "Deploy an instance that registers the task's name.")
-            .link(queue.link().to("tasks").with("state", TaskState::Unhandled))
+            .link(queue.link().tasks("unhandled"))
     })
 }
 
