@@ -13,6 +13,7 @@ mod problems;
 mod recent;
 mod routes;
 mod source;
+mod survey;
 mod text;
 
 use std::io::{self, Write};

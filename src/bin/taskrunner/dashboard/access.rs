@@ -14,14 +14,14 @@ const MAX_SESSIONS: usize = 1000;
 const MAX_GUESSES: usize = 10;
 const GUESS_WINDOW: Duration = Duration::from_secs(30);
 
-pub(super) struct Policy {
-    pub(super) password: Option<String>,
+pub(crate) struct Policy {
+    pub(crate) password: Option<String>,
     /// The allowed host names, besides `localhost`.
-    pub(super) hosts: Vec<String>,
-    pub(super) allows_changes: bool,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) allows_changes: bool,
 }
 
-pub(super) struct Access {
+pub(crate) struct Access {
     policy: Policy,
     /// The CSRF token of visitors without a session.
     anonymous_token: String,
@@ -31,15 +31,15 @@ pub(super) struct Access {
 }
 
 /// The sender of a request.
-pub(super) struct Visitor {
-    pub(super) may_read: bool,
-    pub(super) may_change: bool,
-    pub(super) has_session: bool,
-    pub(super) csrf_token: String,
+pub(crate) struct Visitor {
+    pub(crate) may_read: bool,
+    pub(crate) may_change: bool,
+    pub(crate) has_session: bool,
+    pub(crate) csrf_token: String,
 }
 
 impl Access {
-    pub(super) fn new(policy: Policy) -> Self {
+    pub(crate) fn new(policy: Policy) -> Self {
         Self {
             policy,
             anonymous_token: random_token(),
@@ -50,7 +50,7 @@ impl Access {
 
     /// Prevents DNS rebinding, in which another site points its own name at this address. That takes a name, so any IP
     /// address is safe.
-    pub(super) fn allows_host(&self, request: &Request) -> bool {
+    pub(crate) fn allows_host(&self, request: &Request) -> bool {
         let (name, _) = host_and_port(request);
         let ipv6 = name.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         let mut names = self.policy.hosts.iter().map(String::as_str).chain(["localhost"]);
@@ -59,7 +59,7 @@ impl Access {
             || names.any(|it| it.eq_ignore_ascii_case(name))
     }
 
-    pub(super) fn visitor(&self, request: &Request) -> Visitor {
+    pub(crate) fn visitor(&self, request: &Request) -> Visitor {
         let token = session_ids(request).find_map(|id| self.sessions.get(id));
         let may_read = token.is_some() || self.policy.password.is_none();
         Visitor {
@@ -70,7 +70,7 @@ impl Access {
         }
     }
 
-    pub(super) fn check_password(&self, guess: &str) -> Result<(), PageError> {
+    pub(crate) fn check_password(&self, guess: &str) -> Result<(), PageError> {
         if self.wrong_guesses.is_full() {
             return Err(PageError::new(
                 "429 Too Many Requests",
@@ -87,7 +87,7 @@ impl Access {
     }
 
     /// Starts a session, and returns the value for `Set-Cookie`.
-    pub(super) fn sign_in(&self, request: &Request) -> String {
+    pub(crate) fn sign_in(&self, request: &Request) -> String {
         let is_https = request.header("Origin").is_some_and(|origin| origin.starts_with("https://"));
         let secure = if is_https { "; Secure" } else { "" };
         // Without `Path`, the browser limits the cookie to the dashboard's directory, even if a proxy has stripped that.
@@ -98,14 +98,14 @@ impl Access {
         )
     }
 
-    pub(super) fn sign_out(&self, request: &Request) {
+    pub(crate) fn sign_out(&self, request: &Request) {
         session_ids(request).for_each(|id| self.sessions.remove(id));
     }
 }
 
 impl Visitor {
     /// Checks that a form was sent from one of the dashboard's own pages.
-    pub(super) fn check_form(&self, request: &Request, token: Option<&str>) -> Result<(), PageError> {
+    pub(crate) fn check_form(&self, request: &Request, token: Option<&str>) -> Result<(), PageError> {
         let is_same_origin = request.header("Sec-Fetch-Site").is_none_or(|site| site == "same-origin");
         if is_same_origin && token.is_some_and(|token| same_secret(token, &self.csrf_token)) {
             return Ok(());

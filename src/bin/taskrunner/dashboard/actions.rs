@@ -5,7 +5,7 @@ mod confirmation;
 use taskrunner::election::{inspect, resign};
 use taskrunner::runner::{Cancellation, DeadLetterFilter, TaskState};
 
-pub(super) use self::confirmation::Confirmation;
+pub(crate) use self::confirmation::Confirmation;
 use super::error::PageError;
 use super::link::Link;
 use super::pages::Notice;
@@ -14,7 +14,7 @@ use super::text::counted;
 use crate::record::instance_name;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Requeue,
     Delete,
     Retry,
@@ -30,7 +30,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) fn named(page: &str) -> Option<Self> {
+    pub(crate) fn named(page: &str) -> Option<Self> {
         Some(match page {
             "requeue" => Self::Requeue,
             "delete" => Self::Delete,
@@ -49,7 +49,7 @@ impl Action {
     }
 
     /// The page to return to.
-    pub(super) fn origin(self, link: &Link) -> Link {
+    pub(crate) fn origin(self, link: &Link) -> Link {
         match (self, link.get("state")) {
             (Self::Resign, _) => link.to("election"),
             (_, Some(state)) => link.to("tasks").with("state", state),
@@ -58,7 +58,7 @@ impl Action {
         }
     }
 
-    pub(super) fn perform(self, source: &Source, link: &Link) -> Result<Notice, PageError> {
+    pub(crate) fn perform(self, source: &Source, link: &Link) -> Result<Notice, PageError> {
         let client = || source.queue(link).map(|queue| queue.client);
         Ok(match self {
             Self::Requeue => {

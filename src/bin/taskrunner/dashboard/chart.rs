@@ -5,20 +5,20 @@ use taskrunner::runner::{HistoryPoint, QueueHistory};
 use super::problems::Tone;
 use super::text;
 
-pub(super) struct Chart {
-    pub(super) title: &'static str,
-    pub(super) tone: Tone,
-    pub(super) headline: String,
+pub(crate) struct Chart {
+    pub(crate) title: &'static str,
+    pub(crate) tone: Tone,
+    pub(crate) headline: String,
     /// What the full height stands for.
-    pub(super) scale: String,
+    pub(crate) scale: String,
     /// An SVG path with one bar for each measured step.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The tooltip of each step.
-    pub(super) labels: Vec<String>,
+    pub(crate) labels: Vec<String>,
 }
 
 impl Chart {
-    pub(super) fn all(history: &QueueHistory, waiting: u64) -> [Self; 3] {
+    pub(crate) fn all(history: &QueueHistory, waiting: u64) -> [Self; 3] {
         let runs = |title, tone, outcome, value: fn(&HistoryPoint) -> Option<u64>| {
             let total = history.points.iter().filter_map(value).fold(0, u64::saturating_add);
             let headline = format!("{} {outcome}", text::counted(total, "run"));

@@ -2,31 +2,31 @@
 
 use taskrunner::{election, runner};
 
-pub(super) struct PageError {
-    pub(super) status: &'static str,
-    pub(super) title: &'static str,
-    pub(super) detail: String,
+pub(crate) struct PageError {
+    pub(crate) status: &'static str,
+    pub(crate) title: &'static str,
+    pub(crate) detail: String,
 }
 
 impl PageError {
-    pub(super) fn new(status: &'static str, title: &'static str, detail: impl ToString) -> Self {
+    pub(crate) fn new(status: &'static str, title: &'static str, detail: impl ToString) -> Self {
         Self { status, title, detail: detail.to_string() }
     }
 
-    pub(super) fn invalid(detail: impl ToString) -> Self {
+    pub(crate) fn invalid(detail: impl ToString) -> Self {
         Self::new("400 Bad Request", "Invalid request", detail)
     }
 
-    pub(super) fn not_found(title: &'static str, detail: impl ToString) -> Self {
+    pub(crate) fn not_found(title: &'static str, detail: impl ToString) -> Self {
         Self::new("404 Not Found", title, detail)
     }
 
     /// Whether the same request may succeed later.
-    pub(super) fn is_server_error(&self) -> bool {
+    pub(crate) fn is_server_error(&self) -> bool {
         self.status.starts_with('5')
     }
 
-    pub(super) fn is_outage(&self) -> bool {
+    pub(crate) fn is_outage(&self) -> bool {
         self.status.starts_with("503")
     }
 
@@ -34,7 +34,7 @@ impl PageError {
         Self::new("503 Service Unavailable", "Redis is unavailable", detail)
     }
 
-    fn failed(detail: impl ToString) -> Self {
+    pub(crate) fn failed(detail: impl ToString) -> Self {
         Self::new("500 Internal Server Error", "The request failed", detail)
     }
 }

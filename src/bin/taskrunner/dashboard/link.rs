@@ -10,60 +10,60 @@ use super::error::PageError;
 
 /// A page and its parameters. It displays as a relative URL.
 #[derive(Clone, Debug)]
-pub(super) struct Link {
-    pub(super) page: String,
+pub(crate) struct Link {
+    pub(crate) page: String,
     parameters: BTreeMap<String, String>,
 }
 
 impl Link {
-    pub(super) fn new(page: &str) -> Self {
+    pub(crate) fn new(page: &str) -> Self {
         Self::parse(page, b"")
     }
 
-    pub(super) fn parse(page: &str, query: &[u8]) -> Self {
+    pub(crate) fn parse(page: &str, query: &[u8]) -> Self {
         Self { page: page.to_owned(), parameters: form_urlencoded::parse(query).into_owned().collect() }
     }
 
-    pub(super) fn queue(group: &str, queue: &str) -> Self {
+    pub(crate) fn queue(group: &str, queue: &str) -> Self {
         Self::new("queue").with("group", group).with("queue", queue)
     }
 
     /// Another page of the same group and queue.
-    pub(super) fn to(&self, page: &str) -> Self {
+    pub(crate) fn to(&self, page: &str) -> Self {
         Self::new(page).with_some("group", self.get("group")).with_some("queue", self.get("queue"))
     }
 
     /// The same queue's page for the tasks in a state.
-    pub(super) fn tasks(&self, state: &str) -> Self {
+    pub(crate) fn tasks(&self, state: &str) -> Self {
         if state == "dead" { self.to("dead") } else { self.to("tasks").with("state", state) }
     }
 
     /// Another page with all the same parameters.
-    pub(super) fn at(&self, page: &str) -> Self {
+    pub(crate) fn at(&self, page: &str) -> Self {
         Self { page: page.to_owned(), parameters: self.parameters.clone() }
     }
 
-    pub(super) fn with(&self, name: &str, value: impl ToString) -> Self {
+    pub(crate) fn with(&self, name: &str, value: impl ToString) -> Self {
         self.with_some(name, Some(value))
     }
 
-    pub(super) fn with_some(&self, name: &str, value: Option<impl ToString>) -> Self {
+    pub(crate) fn with_some(&self, name: &str, value: Option<impl ToString>) -> Self {
         let mut link = self.clone();
         link.parameters.extend(value.map(|value| (name.to_owned(), value.to_string())));
         link
     }
 
-    pub(super) fn without(&self, name: &str) -> Self {
+    pub(crate) fn without(&self, name: &str) -> Self {
         let mut link = self.clone();
         link.parameters.remove(name);
         link
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.parameters.get(name).map(String::as_str)
     }
 
-    pub(super) fn require(&self, name: &str) -> Result<&str, PageError> {
+    pub(crate) fn require(&self, name: &str) -> Result<&str, PageError> {
         let value = self.get(name).filter(|value| !value.is_empty());
         value.ok_or_else(|| PageError::invalid(format!("The parameter “{name}” is missing.")))
     }

@@ -7,14 +7,14 @@ use std::fmt;
 
 use taskrunner::election::Finding;
 
-pub(super) use self::groups::{of_election, of_shards};
-pub(super) use self::queues::of_queue;
+pub(crate) use self::groups::{of_election, of_shards};
+pub(crate) use self::queues::of_queue;
 use super::link::Link;
 use super::text;
 
 /// A colour with a meaning, most urgent first. It displays as a CSS class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tone {
+pub(crate) enum Tone {
     Critical,
     Warning,
     Active,
@@ -22,16 +22,16 @@ pub(super) enum Tone {
     Neutral,
 }
 
-pub(super) struct Problem {
-    pub(super) tone: Tone,
+pub(crate) struct Problem {
+    pub(crate) tone: Tone,
     /// One or two words, for a badge.
-    pub(super) label: &'static str,
-    pub(super) title: String,
-    pub(super) detail: String,
+    pub(crate) label: &'static str,
+    pub(crate) title: String,
+    pub(crate) detail: String,
     /// An error message that follows the detail.
-    pub(super) quote: Option<String>,
-    pub(super) when: Option<String>,
-    pub(super) link: Option<Link>,
+    pub(crate) quote: Option<String>,
+    pub(crate) when: Option<String>,
+    pub(crate) link: Option<Link>,
 }
 
 impl Problem {
@@ -51,11 +51,11 @@ impl Problem {
         Self { link: Some(link), ..self }
     }
 
-    pub(super) fn unreadable(name: &str, error: String) -> Self {
+    pub(crate) fn unreadable(name: &str, error: String) -> Self {
         Self::new(Tone::Critical, "Unreadable", format!("{name} cannot be read"), "").quote(Some(error))
     }
 
-    pub(super) fn of_server(finding: &Finding) -> Option<Self> {
+    pub(crate) fn of_server(finding: &Finding) -> Option<Self> {
         // A missing permission to read the settings is no fault of the server.
         let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
         let title = format!("Redis has an unsafe {} setting", finding.subject);

@@ -7,38 +7,38 @@ use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 
 /// When it is full, a new entry replaces the oldest.
-pub(super) struct Recent<T> {
+pub(crate) struct Recent<T> {
     entries: Mutex<VecDeque<(String, Instant, T)>>,
     capacity: usize,
     lifetime: Duration,
 }
 
 impl<T: Clone> Recent<T> {
-    pub(super) fn new(capacity: usize, lifetime: Duration) -> Self {
+    pub(crate) fn new(capacity: usize, lifetime: Duration) -> Self {
         Self { entries: Mutex::default(), capacity, lifetime }
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<T> {
+    pub(crate) fn get(&self, key: &str) -> Option<T> {
         self.live().iter().rfind(|(stored, ..)| same_secret(stored, key)).map(|(.., value)| value.clone())
     }
 
     /// Returns the entry, or else stores what `read` returns. Errors are not stored.
-    pub(super) fn get_or_read<E>(&self, key: &str, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn get_or_read<E>(&self, key: &str, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         self.get(key).map_or_else(|| read().inspect(|value| self.insert(key, value.clone())), Ok)
     }
 
     /// Stores a value under an unguessable key, and returns the key.
-    pub(super) fn add(&self, value: T) -> String {
+    pub(crate) fn add(&self, value: T) -> String {
         let key = random_token();
         self.insert(&key, value);
         key
     }
 
-    pub(super) fn remove(&self, key: &str) {
+    pub(crate) fn remove(&self, key: &str) {
         self.live().retain(|(stored, ..)| stored != key);
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.live().len() == self.capacity
     }
 
@@ -58,12 +58,12 @@ impl<T: Clone> Recent<T> {
 }
 
 /// 128 bits from a cryptographically secure generator.
-pub(super) fn random_token() -> String {
+pub(crate) fn random_token() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
 /// The time that it takes depends only on the lengths.
-pub(super) fn same_secret(a: &str, b: &str) -> bool {
+pub(crate) fn same_secret(a: &str, b: &str) -> bool {
     a.as_bytes().ct_eq(b.as_bytes()).into()
 }
 

@@ -23,7 +23,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-pub(super) struct Site {
+pub(crate) struct Site {
     prefix: String,
     access: Access,
     source: Source,
@@ -32,7 +32,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(store: RedisStore, prefix: &str, policy: Policy) -> Self {
+    pub(crate) fn new(store: RedisStore, prefix: &str, policy: Policy) -> Self {
         Self {
             prefix: prefix.to_owned(),
             access: Access::new(policy),
@@ -42,7 +42,7 @@ impl Site {
     }
 
     /// Never blocks. Only requests that pass every check get a worker and reach Redis.
-    pub(super) fn handle(self: &Arc<Self>, request: &Request) -> Reply {
+    pub(crate) fn handle(self: &Arc<Self>, request: &Request) -> Reply {
         match self.route(request) {
             Reply::Now(response) => Reply::Now(secured(response)),
             Reply::Later(work) => Reply::Later(Box::new(|| secured(work()))),
@@ -94,7 +94,7 @@ impl Site {
         match Action::named(&frame.here.page) {
             Some(_) if !frame.visitor.may_change => Err(read_only()),
             Some(action) => Ok(dialogs::confirm(frame, &action.describe(&self.source, &frame.here)?)),
-            None => pages::show(&self.source, frame),
+            None => show(&self.source, frame),
         }
     }
 
@@ -151,6 +151,19 @@ impl Site {
     fn later(self: &Arc<Self>, work: impl FnOnce(&Self) -> Response + Send + 'static) -> Reply {
         let site = Arc::clone(self);
         Reply::Later(Box::new(move || work(&site)))
+    }
+}
+
+fn show(source: &Source, frame: &Frame) -> PageResult {
+    match frame.here.page.as_str() {
+        "" => pages::overview::show(source, frame),
+        "election" => pages::election::show(source, frame),
+        "shards" => pages::shards::show(source, frame),
+        "queue" => pages::queue::show(source, frame),
+        "tasks" => pages::tasks::show(source, frame),
+        "task" => pages::task::show(source, frame),
+        "dead" => pages::dead::show(source, frame),
+        _ => Err(PageError::not_found("No such page", "Check the address.")),
     }
 }
 

@@ -13,32 +13,32 @@ use super::recent::Recent;
 /// How long one request spends grouping dead letters. The next request continues from there.
 const SUMMARY_LIMIT: Duration = Duration::from_secs(2);
 
-pub(super) struct Source {
-    pub(super) monitor: Monitor,
+pub(crate) struct Source {
+    pub(crate) monitor: Monitor,
     findings: Recent<Vec<Finding>>,
     summaries: Recent<Arc<Mutex<DeadLetterSummary>>>,
 }
 
 /// A queue that exists.
-pub(super) struct OpenQueue {
-    pub(super) group: String,
-    pub(super) status: GroupStatus,
-    pub(super) stats: Stats,
-    pub(super) client: Client,
+pub(crate) struct OpenQueue {
+    pub(crate) group: String,
+    pub(crate) status: GroupStatus,
+    pub(crate) stats: Stats,
+    pub(crate) client: Client,
 }
 
 /// A queue's dead letters, grouped by cause.
-pub(super) struct DeadLetters {
-    pub(super) causes: Vec<DeadLetterCause>,
-    pub(super) total: u64,
+pub(crate) struct DeadLetters {
+    pub(crate) causes: Vec<DeadLetterCause>,
+    pub(crate) total: u64,
     /// How many belong to none of the listed causes.
-    pub(super) others: u64,
-    pub(super) is_complete: bool,
-    pub(super) newest_id: Option<String>,
+    pub(crate) others: u64,
+    pub(crate) is_complete: bool,
+    pub(crate) newest_id: Option<String>,
 }
 
 impl Source {
-    pub(super) fn new(store: RedisStore) -> Self {
+    pub(crate) fn new(store: RedisStore) -> Self {
         Self {
             monitor: Monitor::new(store),
             findings: Recent::new(1, Duration::from_secs(60)),
@@ -46,16 +46,16 @@ impl Source {
         }
     }
 
-    pub(super) fn store(&self) -> &RedisStore {
+    pub(crate) fn store(&self) -> &RedisStore {
         self.monitor.store()
     }
 
-    pub(super) fn client(&self, group: &str, queue: &str) -> Result<Client, PageError> {
+    pub(crate) fn client(&self, group: &str, queue: &str) -> Result<Client, PageError> {
         self.monitor.client(group).and_then(|client| client.for_queue(queue)).map_err(PageError::invalid)
     }
 
     /// Reads the queue that a link names.
-    pub(super) fn queue(&self, link: &Link) -> Result<OpenQueue, PageError> {
+    pub(crate) fn queue(&self, link: &Link) -> Result<OpenQueue, PageError> {
         let (group, queue) = (link.require("group")?, link.require("queue")?);
         let client = self.client(group, queue)?;
         let status = group_status(self.store(), group)?;
@@ -66,11 +66,11 @@ impl Source {
     }
 
     /// The server's settings, as they affect this group.
-    pub(super) fn findings(&self, group: &str) -> Result<Vec<Finding>, PageError> {
+    pub(crate) fn findings(&self, group: &str) -> Result<Vec<Finding>, PageError> {
         Ok(self.findings.get_or_read(group, || self.store().check_settings(group))?)
     }
 
-    pub(super) fn dead_letters(&self, queue: &OpenQueue) -> Result<DeadLetters, PageError> {
+    pub(crate) fn dead_letters(&self, queue: &OpenQueue) -> Result<DeadLetters, PageError> {
         let summary =
             self.summaries.get_or_read(&queue.link().to_string(), || Ok::<_, PageError>(Arc::default()))?;
         // Concurrent requests wait here instead of each reading every dead letter.
@@ -87,20 +87,20 @@ impl Source {
 }
 
 impl OpenQueue {
-    pub(super) fn link(&self) -> Link {
+    pub(crate) fn link(&self) -> Link {
         Link::queue(&self.group, &self.stats.queue)
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{} / {}", self.group, self.stats.queue)
     }
 
     /// The tasks that wait for a worker or a limit.
-    pub(super) fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.stats.waiting + self.stats.limited
     }
 
-    pub(super) fn count(&self, state: TaskState) -> u64 {
+    pub(crate) fn count(&self, state: TaskState) -> u64 {
         match state {
             TaskState::Waiting => self.stats.waiting,
             TaskState::Running => self.stats.running,
@@ -116,7 +116,7 @@ impl OpenQueue {
 
 impl DeadLetters {
     /// How many match, or `None` if unlisted causes could add to that.
-    pub(super) fn count(&self, task: Option<&str>, pattern: Option<&str>) -> Option<u64> {
+    pub(crate) fn count(&self, task: Option<&str>, pattern: Option<&str>) -> Option<u64> {
         let Some(task) = task else { return Some(self.total) };
         let matches =
             |cause: &&DeadLetterCause| cause.task == task && pattern.is_none_or(|it| it == cause.pattern);

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::record;
 
 /// With thousands separators.
-pub(super) fn number(value: impl ToString) -> String {
+pub(crate) fn number(value: impl ToString) -> String {
     let mut text = value.to_string();
     for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
         text.insert(position, ',');
@@ -14,12 +14,12 @@ pub(super) fn number(value: impl ToString) -> String {
     text
 }
 
-pub(super) fn counted(count: impl ToString, noun: &str) -> String {
+pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
     let count = number(count);
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
-pub(super) fn duration(duration: impl Borrow<Duration>) -> String {
+pub(crate) fn duration(duration: impl Borrow<Duration>) -> String {
     match UNIX_EPOCH.checked_add(*duration.borrow()) {
         Some(end) => record::span(UNIX_EPOCH, end),
         None => "forever".to_owned(),
@@ -27,7 +27,7 @@ pub(super) fn duration(duration: impl Borrow<Duration>) -> String {
 }
 
 /// `3m 5s ago` or `in 2h 0m`.
-pub(super) fn relative(time: impl Borrow<SystemTime>, now: impl Borrow<SystemTime>) -> String {
+pub(crate) fn relative(time: impl Borrow<SystemTime>, now: impl Borrow<SystemTime>) -> String {
     match now.borrow().duration_since(*time.borrow()).map_err(|error| error.duration()) {
         Ok(span) | Err(span) if span.as_secs() == 0 => "just now".to_owned(),
         Ok(span) => format!("{} ago", duration(span)),
@@ -35,11 +35,11 @@ pub(super) fn relative(time: impl Borrow<SystemTime>, now: impl Borrow<SystemTim
     }
 }
 
-pub(super) fn timestamp(time: impl Borrow<SystemTime>) -> String {
+pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
     record::timestamp(*time.borrow())
 }
 
-pub(super) fn capitalized(text: impl ToString) -> String {
+pub(crate) fn capitalized(text: impl ToString) -> String {
     let mut text = text.to_string();
     if let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
@@ -47,24 +47,24 @@ pub(super) fn capitalized(text: impl ToString) -> String {
     text
 }
 
-pub(super) fn excerpt(text: &str, max_characters: usize) -> String {
+pub(crate) fn excerpt(text: &str, max_characters: usize) -> String {
     text.char_indices()
         .nth(max_characters)
         .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
-pub(super) fn task_name(name: Option<&str>) -> String {
+pub(crate) fn task_name(name: Option<&str>) -> String {
     excerpt(name.filter(|name| !name.is_empty()).unwrap_or("(unreadable)"), 200)
 }
 
 /// The start of an error, without the task's name, id and attempt that the runner puts before the cause.
-pub(super) fn cause(error: &str, task: Option<&str>) -> String {
+pub(crate) fn cause(error: &str, task: Option<&str>) -> String {
     let rest = task.and_then(|task| error.strip_prefix(&format!("task {task:?} ("))?.split_once(") "));
     excerpt(rest.map_or(error, |(_, rest)| rest.strip_prefix("failed: ").unwrap_or(rest)), 200)
 }
 
 /// Indents JSON without parsing it, which would reorder keys and round large numbers.
-pub(super) fn indented(json: &str) -> String {
+pub(crate) fn indented(json: &str) -> String {
     /// Deeper levels stay on one line, so that nesting cannot multiply the size.
     const MAX_DEPTH: usize = 6;
     let (mut text, mut depth, mut previous) = (String::new(), 0, ' ');

@@ -11,22 +11,18 @@ use crate::dashboard::source::Source;
 use crate::dashboard::text::counted;
 use crate::record::instance_name;
 
-pub(in crate::dashboard) struct Confirmation {
+pub(crate) struct Confirmation {
     /// The question without its question mark, and the button's label.
-    pub(in crate::dashboard) summary: String,
-    pub(in crate::dashboard) consequence: &'static str,
-    pub(in crate::dashboard) tone: Tone,
+    pub(crate) summary: String,
+    pub(crate) consequence: &'static str,
+    pub(crate) tone: Tone,
     /// Where the form posts.
-    pub(in crate::dashboard) target: Link,
-    pub(in crate::dashboard) back: Link,
+    pub(crate) target: Link,
+    pub(crate) back: Link,
 }
 
 impl Action {
-    pub(in crate::dashboard) fn describe(
-        self,
-        source: &Source,
-        link: &Link,
-    ) -> Result<Confirmation, PageError> {
+    pub(crate) fn describe(self, source: &Source, link: &Link) -> Result<Confirmation, PageError> {
         let mut target = link.clone();
         let (summary, consequence) = match self {
             Self::Requeue => (

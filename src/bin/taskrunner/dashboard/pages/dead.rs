@@ -15,7 +15,7 @@ struct DeadPage<'a> {
     dead: DeadLetters,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queue = source.queue(&frame.here)?;
     let dead = source.dead_letters(&queue)?;
     Ok(render("200 OK", &DeadPage { frame, queue, dead }))

@@ -33,15 +33,15 @@ struct ErrorPage<'a> {
     error: &'a PageError,
 }
 
-pub(in crate::dashboard) fn sign_in(frame: &Frame, error: Option<&PageError>) -> Response {
+pub(crate) fn sign_in(frame: &Frame, error: Option<&PageError>) -> Response {
     render(error.map_or("401 Unauthorized", |error| error.status), &SignInPage { frame, error })
 }
 
-pub(in crate::dashboard) fn confirm(frame: &Frame, confirmation: &Confirmation) -> Response {
+pub(crate) fn confirm(frame: &Frame, confirmation: &Confirmation) -> Response {
     let scope = SCOPE.iter().filter_map(|(name, label)| Some((*label, confirmation.target.get(name)?)));
     render("200 OK", &ConfirmPage { frame, confirmation, scope: scope.collect() })
 }
 
-pub(in crate::dashboard) fn error(frame: &Frame, error: &PageError) -> Response {
+pub(crate) fn error(frame: &Frame, error: &PageError) -> Response {
     render(error.status, &ErrorPage { frame, error })
 }

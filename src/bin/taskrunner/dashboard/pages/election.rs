@@ -48,7 +48,7 @@ struct RunRow<'a> {
     duration: String,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let name = frame.here.require("group")?;
     let history = history(source.store(), name)?;
     let status = &history.status;

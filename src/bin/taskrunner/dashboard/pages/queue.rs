@@ -26,7 +26,7 @@ struct QueuePage<'a> {
     schedules: Vec<ScheduleInfo>,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queue = source.queue(&frame.here)?;
     let shows_day = frame.here.get("span") == Some("day");
     let history = queue.client.history(if shows_day { HistorySpan::Day } else { HistorySpan::Hour })?;

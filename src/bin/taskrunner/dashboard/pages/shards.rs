@@ -26,7 +26,7 @@ struct HolderRow<'a> {
     shards: Vec<&'a str>,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let name = frame.here.require("group")?;
     let found = inspect_shards(source.store(), name)?;
     let row = |tone, state| HolderRow { tone, state, shards: Vec::new() };

@@ -33,7 +33,7 @@ struct ResultPage<'a> {
     result: Completion<String>,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let id = frame.here.require("id")?.trim();
     let queue = source.queue(&frame.here)?;
     let detail = match queue.client.inspector().task_within(&queue.stats.queue, id, LOOKUP_LIMIT)? {

@@ -23,7 +23,7 @@ struct TasksPage<'a> {
     page: TaskPage,
 }
 
-pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let state: TaskState = frame.here.require("state")?.parse().map_err(PageError::invalid)?;
     let name = frame.here.get("task").filter(|name| !name.is_empty());
     let mut query = TaskQuery::new(state).limit(PAGE_SIZE);
@@ -40,7 +40,7 @@ pub(super) fn show(source: &Source, frame: &Frame) -> PageResult {
 }
 
 /// What a task's `due` time means in this state, or else its `since`.
-pub(super) fn time_label(state: TaskState) -> &'static str {
+pub(crate) fn time_label(state: TaskState) -> &'static str {
     match state {
         TaskState::Delayed => "Due",
         TaskState::Failing => "Next attempt",

@@ -17,11 +17,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
 
 /// `last_term` is needed only if nobody leads.
-pub(in crate::dashboard) fn of_election(
-    name: &str,
-    status: &GroupStatus,
-    last_term: Option<&TermRecord>,
-) -> Vec<Problem> {
+pub(crate) fn of_election(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Vec<Problem> {
     let is_retired = last_term.is_some_and(|term| {
         let age = term.ended_at.and_then(|end| status.now.duration_since(end).ok());
         term.end == Some(TermEnd::Released(Reason::Stopped)) && age > Some(RETIRED_AFTER)
@@ -32,7 +28,7 @@ pub(in crate::dashboard) fn of_election(
     failed(name, status).into_iter().chain(absent).map(|problem| problem.link(link.clone())).collect()
 }
 
-pub(in crate::dashboard) fn of_shards(name: &str, found: &ShardsInspection) -> Vec<Problem> {
+pub(crate) fn of_shards(name: &str, found: &ShardsInspection) -> Vec<Problem> {
     let free: Vec<_> =
         found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()).collect();
     let (title, detail) = match found.members.len() {

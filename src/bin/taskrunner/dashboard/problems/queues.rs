@@ -16,7 +16,7 @@ const FAILING_MINUTES: usize = 5;
 const MIN_FAILURES: u64 = 10;
 
 /// The most urgent comes first.
-pub(in crate::dashboard) fn of_queue(queue: &OpenQueue) -> Result<Vec<Problem>, Error> {
+pub(crate) fn of_queue(queue: &OpenQueue) -> Result<Vec<Problem>, Error> {
     let (mut backlog, mut failures) = (blocked(queue), None);
     if queue.backlog() + queue.stats.failing > 0 {
         let history = queue.client.history(HistorySpan::Hour)?;
