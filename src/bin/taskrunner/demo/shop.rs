@@ -51,7 +51,12 @@ impl Shop {
                 .task(charge(), charge_card)
                 .task(receipt(), send_receipt)
                 .task(export(), |context: &Context, _| work(context, 1000..3000))
-                .task(&sync_stock, |context: &Context, ()| work(context, 2000..5000))
+                .task(&sync_stock, |context: &Context, ()| {
+                    (0..20).try_for_each(|done| {
+                        context.report_progress(done, 20).and_then(|()| work(context, 800..1200))
+                    })
+                })
+                .task(report(), |context: &Context, _| work(context, 200..400))
                 .periodic(&sync_stock, &(), Schedule::every(Duration::from_secs(30)))
                 .periodic(export(), &"all", Schedule::cron("0 3 * * *", "UTC"))
                 .start()
@@ -88,16 +93,22 @@ pub(super) fn orders_per_minute(minute: u64) -> f64 {
 
 fn add_backlog(client: &Client) -> Result<(), runner::Error> {
     client.inspector().pause("exports")?;
+    let mut exports = client.batch(report(), "finance@example.com")?;
     for region in ["de", "fr", "uk", "us"] {
-        export().dispatch(client, region)?;
+        exports.add(export(), region)?;
     }
+    exports.seal()?;
     for number in (1000..3000).filter(|number| number % 70 == 0 || number % 230 == 1) {
         receipt().prepare(client).header("locale", "en").send(&Order::new(number))?;
     }
     for hours in 1..=12 {
         charge().dispatch_after(client, &Order::new(5000 + hours), hours * HOUR)?;
     }
-    (0..IMAGE_BACKLOG).try_for_each(|_| resize().dispatch(client, &image()).map(drop))
+    resize()
+        .prepare(client)
+        .send_many((0..IMAGE_BACKLOG).map(|_| image()))
+        .into_iter()
+        .try_for_each(|sent| sent.map(drop))
 }
 
 fn charge() -> Task<Order> {
@@ -116,6 +127,10 @@ fn export() -> Task<String> {
     Task::new("export_orders").queue("exports").concurrency(1)
 }
 
+fn report() -> Task<String> {
+    Task::new("send_report").queue("mail")
+}
+
 fn image() -> String {
     format!("uploads/{:08x}.jpg", rand::random::<u32>())
 }
@@ -125,7 +140,7 @@ fn charge_card(context: &Context, order: Order) -> Result<(), Box<dyn Error + Se
     if random_bool(0.03) {
         return Err(Retry::after(Duration::from_secs(45), "the payment gateway answered HTTP 503").into());
     }
-    receipt().dispatch(context.client(), &order)?;
+    context.then(receipt(), &order)?;
     Ok(())
 }
 
