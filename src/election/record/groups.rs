@@ -78,7 +78,7 @@ impl GroupKeyList {
             match record {
                 Ok(record) => groups.push(record.status(lease, None)),
                 Err(error) if is_about_key(&error) => {
-                    log::warn!("skipped the group with key {lease}: {error}")
+                    log::warn!("skipped the group with key {lease}: {error}");
                 }
                 Err(error) => return Err(Error::listing(error)),
             }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 /// How many idle sessions of each kind stay open.
-const MAX_IDLE: usize = 2;
+const MAX_IDLE: usize = 4;
 
 /// Idle sessions of one kind.
 pub(crate) struct IdleSessions<S: ?Sized>(Mutex<Vec<Box<S>>>);

@@ -49,6 +49,7 @@ impl QueueStore {
         let limit = limit as usize;
         let mut found = Vec::new();
         let mut parts = DeadLetterParts::begin(connection, keys, filter, true)?;
+        parts.next_size = limit.min(MAX_ENTRIES);
         while found.len() < limit
             && let Some(entries) = parts.next(connection)?
         {
@@ -72,14 +73,6 @@ impl QueueStore {
                 .for_each(|entry| *counts.entry(task_name(entry).unwrap_or_default()).or_insert(0) += 1);
         }
         Ok(counts)
-    }
-
-    /// When the newest dead letter was added, in Unix ms.
-    pub(super) fn last_dead_letter(&self, connection: &mut BoundedConnection) -> Option<u64> {
-        let key = &self.keys.dead_letters;
-        let (_, newest) =
-            parse_newest(connection.send(key, &scripts::NEWEST_DEAD_LETTER.eval(&[key])).ok()?)?;
-        Some(parse_id(&newest?)?.0)
     }
 
     /// Deletes dead letters. Returns how many.
@@ -274,6 +267,8 @@ struct DeadLetterParts<'a> {
     /// When the selected ones became dead letters, in Unix ms.
     died: RangeInclusive<u64>,
     up_to: Option<(u64, u64)>,
+    /// How many entries the next part has at most.
+    next_size: usize,
 }
 
 impl<'a> DeadLetterParts<'a> {
@@ -303,14 +298,15 @@ impl<'a> DeadLetterParts<'a> {
         if newest_first {
             ranges.iter_mut().for_each(|(first, last)| std::mem::swap(first, last));
         }
-        Ok(Self { keys, filter, command, ranges, died, up_to })
+        Ok(Self { keys, filter, command, ranges, died, up_to, next_size: MAX_ENTRIES })
     }
 
     /// The next part, which can be empty. `None` at the end.
     fn next(&mut self, connection: &mut BoundedConnection) -> Result<Option<Vec<Entry>>, Error> {
         let (keys, key) = (self.keys, &self.keys.dead_letters);
         let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
-        let arguments = [self.command, from, to, &MAX_ENTRIES.to_string(), &MAX_BYTES.to_string()];
+        let size = std::mem::replace(&mut self.next_size, MAX_ENTRIES);
+        let arguments = [self.command, from, to, &size.to_string(), &MAX_BYTES.to_string()];
         let reply = connection.send(key, &scripts::READ_DEAD_LETTERS.eval_with(&[key], &arguments));
         let entries = list(reply.map_err(|error| reading(keys, error))?)
             .and_then(|entries| entries.into_iter().map(Entry::from_value).collect::<Option<Vec<_>>>())

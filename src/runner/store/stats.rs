@@ -11,10 +11,21 @@ use super::limits::parse_limits;
 use super::queue::QueueStore;
 use super::registry::Registry;
 use super::reply::{list, malformed, pairs, text, unsigned};
-use super::scripts;
+use super::scripts::{self, Script};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, millis, predicted_wait};
+use crate::runner::model::{Stats, TaskTiming, due_time, millis, predicted_wait};
+
+/// When the newest dead letter was added, in Unix ms. The other statistics do not need the permission for this.
+const LAST_DEAD_LETTER: Script = Script(&[
+    "local newest = redis.pcall('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]\n",
+    "return newest and string.match(newest[1], '^%d+')",
+]);
+/// When the pause began, in Unix ms, or an empty string if that cannot be read. Nil if the queue is not paused.
+const PAUSED_SINCE: Script = Script(&[
+    "if redis.call('EXISTS', KEYS[1]) == 0 then return nil end\n",
+    "local since = redis.pcall('GET', KEYS[1]) return type(since) == 'string' and since or ''",
+]);
 
 impl QueueStore {
     /// Reads everything except the leader, within one call limit.
@@ -42,10 +53,17 @@ impl QueueStore {
             self.options.delete_on_ack && registry.get(&self.name).is_none_or(|queue| queue.delete_on_ack);
         let retries = keys.retries();
         let last_average = beside(&keys.metrics, "last");
-        let commands = [
+        let (paused, delayed_sets) = (keys.paused(), self.delayed_sets(registry));
+        let mut commands = vec![
             (&keys.stream, vec![backlog_command(keys, delete_on_ack)]),
             (&retries, vec![cmd("ZCARD").arg(&retries).take(), cmd("HGETALL").arg(keys.limits()).take()]),
-            (&keys.dead_letters, vec![cmd("XLEN").arg(&keys.dead_letters).take()]),
+            (
+                &keys.dead_letters,
+                vec![
+                    cmd("XLEN").arg(&keys.dead_letters).take(),
+                    LAST_DEAD_LETTER.eval(&[&keys.dead_letters]),
+                ],
+            ),
             (&keys.instances, instances_commands(keys)),
             (
                 &keys.metrics,
@@ -55,32 +73,27 @@ impl QueueStore {
                 ],
             ),
         ];
+        commands.push((&paused, vec![PAUSED_SINCE.eval(&[&paused])]));
+        commands.extend(
+            delayed_sets
+                .iter()
+                .map(|key| (key, vec![cmd("ZCARD").arg(key).take(), scripts::NEXT_DUE.eval(&[key])])),
+        );
         let mut replies = Vec::new();
         for batch in commands.chunks(if keys.is_cluster { 1 } else { commands.len() }) {
             let mut all =
                 connection.send_all(batch[0].0, batch.iter().flat_map(|(_, commands)| commands)).into_iter();
             for (key, commands) in batch {
                 let reply = all.by_ref().take(commands.len()).collect::<Result<_, _>>();
-                replies.push(reply.map_err(|error| Error::call(format!("read {key:?}"), error))?);
+                replies.push(match reply.map_err(|error| Error::call(format!("read {key:?}"), error)) {
+                    // As for the workers, a pause that this user may not read does not count.
+                    Err(error) if **key == paused && error.kind() == ErrorKind::Permanent => vec![Value::Nil],
+                    reply => reply?,
+                });
             }
         }
-        let is_paused = match self.is_queue_paused(connection) {
-            // As for the workers, a pause that this user may not read does not count.
-            Err(error) if error.kind() == ErrorKind::Permanent => false,
-            result => result?,
-        };
-        let mut stats = parse(self, replies, leader, is_paused, self.count_delayed(connection, registry)?)
-            .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))?;
-        // These need further permissions, and the counts are useful without them.
-        let time = |ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms));
-        if stats.is_paused {
-            let since = connection.send(&keys.stream, cmd("GET").arg(keys.paused()));
-            stats.paused_since = since.ok().and_then(|since| time(unsigned(&since)?));
-        }
-        if stats.dead_letters > 0 {
-            stats.last_dead_letter = self.last_dead_letter(connection).and_then(time);
-        }
-        Ok(stats)
+        parse(self, replies, leader)
+            .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
     pub(crate) fn read_backlog(&self, connection: &mut BoundedConnection) -> Result<Backlog, Error> {
@@ -152,14 +165,13 @@ pub(super) fn parse_metrics_field<'a>(keys: &QueueKeys, field: &'a str) -> Optio
 }
 
 /// Reads the replies for each key.
-fn parse(
-    store: &QueueStore,
-    replies: Vec<Vec<Value>>,
-    leader: Option<Leader>,
-    is_paused: bool,
-    (delayed, next_due): (u64, Option<SystemTime>),
-) -> Option<Stats> {
-    let [stream, retries, dead_letters, instances, metrics] = <[Vec<Value>; 5]>::try_from(replies).ok()?;
+fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader>) -> Option<Stats> {
+    let delayed_sets = replies.split_off(6);
+    let [stream, retries, dead_letters, instances, metrics, pause] =
+        <[Vec<Value>; 6]>::try_from(replies).ok()?;
+    let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
+    let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
+    let time = |ms: &Value| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(ms)?));
     let [backlog] = <[Value; 1]>::try_from(stream).ok()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let [failing, limits] = <[Value; 2]>::try_from(retries).ok()?;
@@ -174,8 +186,8 @@ fn parse(
     let average = timings.values().fold(last, TaskTiming::add).average();
     Some(Stats {
         queue: store.name.to_string(),
-        is_paused,
-        paused_since: None,
+        is_paused: pause != [Value::Nil],
+        paused_since: pause.first().and_then(time),
         has_group,
         length,
         length_is_estimate: is_estimate,
@@ -193,7 +205,7 @@ fn parse(
         dead_letters: unsigned(dead_letters.first()?)?,
         #[expect(deprecated)]
         dead: unsigned(dead_letters.first()?)?,
-        last_dead_letter: None,
+        last_dead_letter: dead_letters.get(1).and_then(time),
         instances: instances.count,
         workers: instances.workers,
         queue_workers: instances.queue_workers,
@@ -394,12 +406,13 @@ mod tests {
     fn nothing_there_is_zeros() {
         let replies = vec![
             vec![Value::Array(vec![Value::Int(0), Value::Int(0)])],
-            vec![Value::Int(0)],
+            vec![Value::Int(0), Value::Map(Vec::new())],
             vec![Value::Int(0)],
             vec![time(), Value::Map(Vec::new())],
             vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
+            vec![Value::Nil],
         ];
-        let found = parse(&store("queue"), replies, None, false, (0, None)).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
         assert_eq!((found.delayed, found.next_due, found.instances, found.leader), (0, None, 0, None));
@@ -420,12 +433,13 @@ mod tests {
         let record = (bulk("a"), bulk("1790000000000 4 host"));
         let replies = vec![
             vec![Value::Array(vec![Value::Int(8), Value::Int(1), Value::Int(10_000)])],
-            vec![Value::Int(3)],
+            vec![Value::Int(3), Value::Map(Vec::new())],
             vec![Value::Int(2)],
             vec![time(), Value::Map(vec![record])],
             vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
+            vec![Value::Nil],
         ];
-        let found = parse(&store("queue"), replies, None, false, (0, None)).expect("replies that fit");
+        let found = parse(&store("queue"), replies, None).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
         assert_eq!(found.predicted_wait, Duration::from_millis(200));

@@ -87,7 +87,7 @@ fn the_history_has_each_run_once_and_the_depth_of_an_unserved_queue() {
         assert_eq!([HistorySpan::Hour, HistorySpan::Day].map(runs), [(4, 2); 2]);
     };
     std::thread::scope(|scope| {
-        [server.url(), cluster.url()].into_iter().for_each(|url| _ = scope.spawn(move || check(url)))
+        [server.url(), cluster.url()].into_iter().for_each(|url| _ = scope.spawn(move || check(url)));
     });
 }
 
