@@ -1,19 +1,17 @@
-//! Which sorted set holds a delayed task, and adding, counting and removing tasks there.
+//! Which sorted set holds a delayed task, and adding and removing tasks there.
 
-use std::time::{Duration, SystemTime};
-
-use redis::cmd;
+use std::time::Duration;
 
 use super::connection::BoundedConnection;
 use super::dispatch::{dispatching, send_in_parts};
 use super::keys::DelayedSet;
 use super::queue::QueueStore;
 use super::registry::Registry;
-use super::reply::{int, text, unexpected, unsigned};
+use super::reply::{int, text, unexpected};
 use super::scripts;
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, due_time};
+use crate::runner::model::AnyTask;
 
 /// When a delayed task is due, by the server's clock.
 #[derive(Clone, Copy, Debug)]
@@ -70,24 +68,6 @@ impl QueueStore {
             }
             main_queues => main_queues.contains(&&*self.name),
         }
-    }
-
-    /// How many delayed tasks the queue has, and when the first is due.
-    pub(crate) fn count_delayed(
-        &self,
-        connection: &mut BoundedConnection,
-        registry: &Registry,
-    ) -> Result<(u64, Option<SystemTime>), Error> {
-        let (mut count, mut times) = (0, Vec::new());
-        for key in self.delayed_sets(registry) {
-            let replies =
-                connection.send_all(&key, [cmd("ZCARD").arg(&key).take(), scripts::NEXT_DUE.eval(&[&key])]);
-            let replies = replies.into_iter().collect::<Result<Vec<_>, _>>();
-            let replies = replies.map_err(|error| Error::call(format!("read {key:?}"), error))?;
-            count += unsigned(&replies[0]).unwrap_or(0);
-            times.extend(text(&replies[1]).and_then(|score| due_time(score.parse().ok()?)));
-        }
-        Ok((count, times.into_iter().min()))
     }
 
     /// Whether the queue has delayed tasks that an older leader does not move.
