@@ -110,6 +110,8 @@ pub struct TaskInfo {
     pub limit: Option<LimitInfo>,
     /// Its key under that limit, if the limit is per key. Beyond 100 characters, a hash stands for the rest.
     pub limit_key: Option<String>,
+    /// Under a concurrency limit of 1, the id of the task whose turn it is.
+    pub waits_for: Option<String>,
     /// The id of the [batch](crate::runner::Batch) that it is a member or the final task of.
     pub batch: Option<String>,
     /// The progress that it has reported. Lists omit it.

@@ -48,6 +48,9 @@ pub(super) fn admit(
     if !task.limits().has_rate() && store.options.delete_on_ack && entry.is_admitted(&lanes) {
         return Ok(true);
     }
+    if lanes.is_empty() {
+        handler.warn_of_missing_limits();
+    }
     if !fits_script(entry) {
         let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
         return Err(refuse(FailureKind::Permanent, error));

@@ -24,6 +24,7 @@ pub(crate) struct Handler {
     /// The name of the queue to which this instance would dispatch the task.
     pub(crate) queue: Arc<str>,
     other_queue_warning: Once,
+    missing_limits_warning: Once,
 }
 
 type RunTask = dyn Fn(&Hooks, &Context, &RawValue) -> Result<(), RunError> + Send + Sync;
@@ -65,6 +66,7 @@ impl Handler {
             metrics: TaskMetricsByQueue::default(),
             queue: Arc::default(),
             other_queue_warning: Once::new(),
+            missing_limits_warning: Once::new(),
         }
     }
 
@@ -85,6 +87,17 @@ impl Handler {
                 );
             });
         }
+    }
+
+    /// Warns once of a task that was admitted under limits, although it has none here.
+    pub(crate) fn warn_of_missing_limits(&self) {
+        self.missing_limits_warning.call_once(|| {
+            crate::log::warn!(
+                "task {:?} was dispatched with limits but has none on this instance, so they lapse within seconds; \
+                 outside a deploy, give it the same limits in producers and workers",
+                self.task.name(),
+            );
+        });
     }
 
     pub(crate) fn retries(&self) -> u32 {

@@ -33,6 +33,7 @@ fn post(hook: &Hook) -> u16 {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let runner = TaskRunner::builder(&url, "shop").task(webhook(), deliver).start()?;
     for (customer, event) in [("acme", 1), ("acme", 2), ("globex", 1)] {

@@ -35,7 +35,9 @@ pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<
         return Ok(());
     }
     target.note_if_missing(console);
-    target.note_other_queues(console, "have tasks", |stats| stats.length + stats.failing + stats.delayed > 0);
+    target.note_other_queues(console, "have tasks", |stats| {
+        stats.length + stats.limited + stats.failing + stats.delayed > 0
+    });
     Err(CliError::Runtime(format!(
         "these tasks have ended, are dead letters, or were never in this queue: {}",
         missing.join(", ")

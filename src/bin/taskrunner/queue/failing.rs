@@ -28,13 +28,28 @@ pub(super) fn list(options: &ListOptions, console: &mut Console<'_>) -> Result<(
 pub(super) fn retry(options: &RetryOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("retrying tasks");
-    let count = target.client.retry_now(options.task.as_deref()).map_err(write_error)?;
+    let mut missing = Vec::new();
+    for id in &options.ids {
+        if !target.client.retry_task(id).map_err(write_error)? {
+            missing.push(id.as_str());
+        }
+    }
+    let count = match options.ids.len() {
+        0 => target.client.retry_now(options.task.as_deref()).map_err(write_error)?,
+        named => (named - missing.len()) as u64,
+    };
     console.print([match options.target.format {
         Format::Json => JsonObject::new("retried", count).field("queue", target.queue()).end(),
         Format::Text => format!("retried {}", counted(count, "task")),
     }])?;
     add_notes(&target, count == 0, console);
-    Ok(())
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Runtime(format!(
+        "these tasks are not waiting for a retry in this queue: {}",
+        missing.join(", ")
+    )))
 }
 
 fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console<'_>) {

@@ -21,8 +21,9 @@ pub(super) fn text(limit: &LimitInfo) -> String {
     format!("{}: {limit}, {} held back", limit.task, limit.limited)
 }
 
-/// The limit that holds a task back, with the task's key.
+/// The limit that holds a task back, with its key and the task whose turn it is.
 pub(super) fn reason(task: &TaskInfo) -> Option<String> {
     let key = task.limit_key.as_ref().map(|key| format!(" ({key:?})"));
-    Some(format!("{}{}", task.limit.as_ref()?, key.unwrap_or_default()))
+    let ahead = task.waits_for.as_ref().map(|id| format!(", behind task {id}"));
+    Some(format!("{}{}{}", task.limit.as_ref()?, key.unwrap_or_default(), ahead.unwrap_or_default()))
 }

@@ -53,6 +53,7 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("dead_letter_id", task.dead_letter_id.as_deref())
         .field("error", task.error.as_deref())
         .field("limit", task.limit.as_ref().map(limits::json))
+        .field("waits_for", task.waits_for.as_deref())
         .field("limit_key", task.limit_key.as_deref())
         .field("headers", Value::from_iter(task.headers.clone()))
         .json("payload", task.payload.as_deref())

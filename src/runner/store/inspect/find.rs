@@ -54,6 +54,7 @@ impl InspectedQueue {
                 keys.retries(),
                 keys.retries_index(),
                 keys.limits(),
+                keys.limit_lanes(),
                 keys.limit_tasks(),
             ],
         );

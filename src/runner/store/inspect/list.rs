@@ -35,9 +35,7 @@ impl InspectedQueue {
             let Some(key) = keys.get(usize::from(part)).filter(|_| room > 0) else { break };
             let mut read = |count: usize| {
                 let mut eval = match state {
-                    TaskState::Limited => {
-                        LIST_LIMITED.eval(&[key, &self.store.keys.limits(), &self.store.keys.limit_tasks()])
-                    }
+                    TaskState::Limited => self.store.keys.eval_limits(LIST_LIMITED, &[key]),
                     _ => LIST.eval(&[key]),
                 };
                 eval.arg(state.as_str()).arg(&self.store.keys.group).arg(&cursor).arg(count);

@@ -42,7 +42,7 @@ impl InspectedQueue {
     }
 
     /// Reads `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
-    /// `[kind, entry, lane, limit]` for a task that is held back.
+    /// `[kind, entry, lane, [limit, latest task]]` for a task that is held back.
     fn decode_row(&self, row: Value) -> Option<TaskInfo> {
         let [kind, entry, detail, number] = <[Value; 4]>::try_from(list(row)?).ok()?;
         let (entry, detail) = (Entry { deliveries: 0, ..Entry::from_value(entry)? }, lossy(&bytes(detail)?));
@@ -55,10 +55,19 @@ impl InspectedQueue {
                 ..self.describe(&entry, TaskState::Failing)
             },
             "limited" => {
-                let limit = parse_limit(&detail, &number);
+                let [limit, latest] = <[Value; 2]>::try_from(list(number)?).ok()?;
+                let limit = parse_limit(&detail, &limit);
+                let is_serial = limit.as_ref().is_some_and(|limit| (limit.count, limit.period) == (1, None));
+                let waits_for = text(&latest).filter(|_| is_serial).map(str::to_owned);
                 let limit_key =
                     LaneList::key_of(&detail).filter(|_| limit.as_ref().is_some_and(|limit| limit.per_key));
-                TaskInfo { state: TaskState::Limited, limit, limit_key, ..self.describe_queued(&entry, "") }
+                TaskInfo {
+                    state: TaskState::Limited,
+                    limit,
+                    limit_key,
+                    waits_for,
+                    ..self.describe_queued(&entry, "")
+                }
             }
             "dead" => {
                 let letter = DeadLetter::new(&entry);
@@ -114,6 +123,7 @@ impl InspectedQueue {
             dead_letter_id: None,
             limit: None,
             limit_key: None,
+            waits_for: None,
             batch: entry.tag().batch.map(str::to_owned).or_else(|| Some(entry.finished_batch()?.id)),
             progress: None,
             checkpoint: None,

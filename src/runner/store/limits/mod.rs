@@ -36,6 +36,10 @@ impl QueueKeys {
         self.beside_stream("limits")
     }
 
+    pub(super) fn limit_lanes(&self) -> String {
+        self.beside_stream("limit-lanes")
+    }
+
     pub(super) fn limit_tasks(&self) -> String {
         self.beside_stream("limit-tasks")
     }
@@ -46,9 +50,8 @@ impl QueueKeys {
 
     /// In the order in which `open_limits` reads them.
     pub(super) fn limit_keys(&self) -> [String; 6] {
-        let [lanes, timers, checks] =
-            ["limit-lanes", "limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
-        [self.limits(), lanes, self.limit_tasks(), self.limit_held(), timers, checks]
+        let [timers, checks] = ["limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
+        [self.limits(), self.limit_lanes(), self.limit_tasks(), self.limit_held(), timers, checks]
     }
 
     /// The channel that announces a new first timer. Scripts derive it from the key.
@@ -57,7 +60,7 @@ impl QueueKeys {
     }
 
     /// The command that runs a script on its own keys, followed by those of the limits.
-    fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
+    pub(super) fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
         script.eval(&Vec::from_iter(own.iter().copied().chain(self.limit_keys().iter().map(String::as_str))))
     }
 }

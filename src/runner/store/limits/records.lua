@@ -39,19 +39,24 @@ local function limit_records(keys)
   end
 
   -- A lane's `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
+  -- `latest` is the task that got its last permit.
   function self.lane(name)
     if lanes[name] then return lanes[name] end
     local limit_name, position = limit_of_lane(name)
     local limit, stored = self.limit(limit_name), redis.call('HGET', keys.lanes, name)
-    local admitted, waiting, spent, at, timer = 0, 0, 0, now, 0
-    if stored then admitted, waiting, spent, at, timer = cmsgpack.unpack(stored) else limit.users = limit.users + 1 end
+    local admitted, waiting, spent, at, timer, latest = 0, 0, 0, now, 0, nil
+    if stored then
+      admitted, waiting, spent, at, timer, latest = cmsgpack.unpack(stored)
+    else
+      limit.users = limit.users + 1
+    end
     if limit.interval == 0 then
       spent = 0
     else
       spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
     end
     lanes[name] = {name = name, limit = limit, position = position, admitted = admitted, waiting = waiting,
-      spent = spent, timer = timer}
+      spent = spent, timer = timer, latest = latest}
     return lanes[name]
   end
 
@@ -86,7 +91,7 @@ local function limit_records(keys)
     end)
     save(keys.lanes, lanes, function(lane)
       if lane.admitted > 0 or lane.waiting > 0 or lane.spent > 0 then
-        return cmsgpack.pack(lane.admitted, lane.waiting, lane.spent, now, lane.timer)
+        return cmsgpack.pack(lane.admitted, lane.waiting, lane.spent, now, lane.timer, lane.latest)
       end
       lane.limit.users = lane.limit.users - 1
     end)

@@ -102,7 +102,7 @@ local function open_limits(stream, at)
         return false
       end
       count(lane, 'admitted', 1)
-      task.passed = i
+      task.passed, lane.latest = i, task.id
     end
     return true
   end
@@ -173,7 +173,7 @@ local function open_limits(stream, at)
       if task and task.fields and task.lanes[task.passed + 1] == lane.name then
         count(lane, 'waiting', -1)
         count(lane, 'admitted', 1)
-        task.passed, bytes_left = task.passed + 1, bytes_left - #task.fields[2]
+        task.passed, lane.latest, bytes_left = task.passed + 1, task.id, bytes_left - #task.fields[2]
         if self.advance(task) then admitted[#admitted + 1] = task end
       end
     end

@@ -39,10 +39,13 @@ fn held_back_tasks_are_shown_with_their_limit() {
     let shop = Shop::new();
     let client = crate::tasks::clients::connect(&shop.0.url(), "shop");
     let task = taskrunner::runner::Task::new("hook").concurrency_by(1, String::clone);
-    let [_, id] = ["acme\n"; 2].map(|customer| task.dispatch(&client, customer).expect("dispatched"));
+    let [first, id] = ["acme\n"; 2].map(|customer| task.dispatch(&client, customer).expect("dispatched"));
     assert_has(&shop.text("stats"), &["hook: 1 at a time per key, 1 held back"]);
     for command in ["list --state limited".to_owned(), format!("show {id}")] {
-        assert_has(&shop.text(&command), &[&id, r#"1 at a time per key ("acme\n")"#]);
+        assert_has(
+            &shop.text(&command),
+            &[&id, r#"1 at a time per key ("acme\n")"#, &format!("behind task {first}")],
+        );
         let task = shop.json(&command).remove(0);
         assert_eq!(
             (&task["limit"], &task["limit_key"]),
@@ -50,6 +53,22 @@ fn held_back_tasks_are_shown_with_their_limit() {
         );
     }
     assert_eq!(shop.json("purge --queue queue --dry-run")[0]["count"], 2);
+}
+
+#[test]
+fn one_failing_task_is_retried_by_its_id() {
+    let (shop, (ran, runs)) = (Shop::new(), crossbeam_channel::unbounded());
+    let later = move |context: &Context, (): ()| {
+        ran.send(context.id().to_owned()).ok();
+        Err(taskrunner::runner::Retry::postpone(HOUR))
+    };
+    let _runner = shop.instance().task("later", later).start().expect("it starts");
+    let ids = [(); 2].map(|()| shop.dispatch("later null"));
+    ids.iter().for_each(|id| _ = shop.wait_for_state(id, "failing"));
+    assert_eq!(runs.try_iter().count(), 2);
+    let (out, err) = shop.run(&format!("retry {} 1-0", ids[1])).exits(1);
+    assert_has(&(out + &err), &["retried 1 task", "not waiting for a retry in this queue: 1-0"]);
+    assert_eq!(runs.recv_timeout(CAP).as_ref(), Ok(&ids[1]));
 }
 
 #[test]

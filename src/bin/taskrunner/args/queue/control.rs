@@ -84,8 +84,12 @@ pub(crate) struct CancelOptions {
 
 #[derive(clap::Args)]
 pub(crate) struct RetryOptions {
+    /// Task ids, as `queue failing` shows them
+    #[arg(value_name = "ID", conflicts_with_all = ["task", "all"])]
+    pub(crate) ids: Vec<String>,
+
     /// Retry only tasks with this name
-    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["all", "ids"])]
     pub(crate) task: Option<String>,
 
     /// Retry all failed tasks

@@ -1,5 +1,5 @@
 -- Does one step of the search for a task in one place. index.rs explains the indexes.
--- KEYS for 'queue': stream, its index, retries, their index, the limits, the records of limited tasks.
+-- KEYS for 'queue': stream, its index, retries, their index, and the records of limits, lanes and limited tasks.
 -- For 'dead': dead letters, their index. For 'delayed': the set.
 -- ARGV: place, group, cursor (empty at first), the task's id, the score that the id implies ('any' if unknown).
 -- Returns the next cursor (nil at the end) and the task's row, if it was found.
@@ -86,7 +86,7 @@ function find.queue()
     if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
     return lacks_some(score_at(retries, 0), soon) and soon
   end
-  local held_back, admitted = limited_row(KEYS[5], KEYS[6], wanted)
+  local held_back, admitted = limited_row(KEYS[5], KEYS[6], KEYS[7], wanted)
   return held_back or look_up_entry(queue, KEYS[2], admitted) or score and look_up_member('failing', retries, score, prefix)
     or scan_stream(queue, KEYS[2]) or scan_set('failing', retries, matches, scan_to)
 end
