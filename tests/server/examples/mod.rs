@@ -110,7 +110,9 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = |dir| {
         let entries = fs::read_dir(root.join(dir)).expect("a directory can be listed");
-        entries.map(|entry| entry.expect("an entry").path()).filter(|path| !path.ends_with("mod.rs"))
+        entries
+            .map(|entry| entry.expect("an entry").path())
+            .filter(|path| !path.ends_with("mod.rs") && !path.ends_with("dashboard.png"))
     };
     let read = |path| fs::read_to_string(path).expect("a file can be read");
     let text: String = files("src/guide").chain([root.join("README.md")]).map(read).collect();
