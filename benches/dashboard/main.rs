@@ -29,7 +29,8 @@ const PAGE_LIMIT_MS: f64 = 200.0;
 const MEMORY_LIMIT_MB: f64 = 50.0;
 const MIN_RATIO: f64 = 0.95;
 const ENDED_ID: &str = "0-1";
-/// The length of one trial, in which the overview is loaded once. An open page reloads only every 5 s.
+/// The length of one trial, in which the overview and the busy queue's page are loaded once. An open page reloads
+/// only every 5 s.
 const TRIAL: Duration = Duration::from_secs(4);
 /// The busy queue's producer stays this many tasks ahead.
 const BACKLOG: usize = 20_000;
@@ -56,7 +57,7 @@ fn main() {
         [0, 1].map(|side| number(median(&Vec::from_iter(rates.iter().map(|pair| pair[side])))));
     let (ratio, memory) = (median(&ratios), dashboard.peak_memory_mb());
     let (low, high) = ratios.iter().fold((f64::MAX, 0.0), |(low, high), it| (it.min(low), it.max(high)));
-    report::header(&[&format!("{pairs} pairs"), "no page open", "overview open", "ratio"]);
+    report::header(&[&format!("{pairs} pairs"), "no page open", "overview and queue open", "ratio"]);
     report::row("no-op tasks/s", [closed, open, format!("{ratio:.2} ({low:.2} to {high:.2})")]);
     println!("\nPeak resident memory: {} MB", number(memory));
 
@@ -100,7 +101,9 @@ fn throughput(server: &Server, dashboard: &Dashboard, pairs: usize) -> Vec<[f64;
     let mut trial = |is_open: bool| {
         let (began, before) = (Instant::now(), done());
         thread::scope(|scope| {
-            let page = is_open.then(|| scope.spawn(|| dashboard.load("/")));
+            let page = is_open.then(|| {
+                scope.spawn(|| ["/", "/queue?group=busy&queue=queue"].map(|path| dashboard.load(path)))
+            });
             while began.elapsed() < TRIAL || page.as_ref().is_some_and(|page| !page.is_finished()) {
                 if sent < done() + BACKLOG {
                     system::dispatch(&client, 500);

@@ -45,7 +45,14 @@ pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
 ///
 /// Why the store did not answer.
 pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-    GroupKeyList::scan(store)?.read(store)
+    let mut groups = GroupKeyList::scan(store)?.read(store)?;
+    groups.retain(|GroupStatus { lease, error, .. }| {
+        if let Some(error) = error {
+            log::warn!("skipped the group with key {}: {error}", lease.key);
+        }
+        error.is_none()
+    });
+    Ok(groups)
 }
 
 /// The lease key of each group in a store, and whether the group has shards.
@@ -57,7 +64,7 @@ impl GroupKeyList {
         lend_records(store).map_err(Error::session)?.leases().map(Self).map_err(Error::listing)
     }
 
-    /// Reads the groups that still exist.
+    /// Reads the groups that still exist, including those whose keys are unreadable.
     pub(crate) fn read(&self, store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
         let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0);
         let leases: Vec<_> = has_shards.keys().cloned().collect();
@@ -78,7 +85,13 @@ impl GroupKeyList {
             match record {
                 Ok(record) => groups.push(record.status(lease, None)),
                 Err(error) if is_about_key(&error) => {
-                    log::warn!("skipped the group with key {lease}: {error}");
+                    let empty =
+                        RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
+                    groups.push(GroupStatus {
+                        exists: true,
+                        error: Some(error.to_string()),
+                        ..empty.status(lease, None)
+                    });
                 }
                 Err(error) => return Err(Error::listing(error)),
             }

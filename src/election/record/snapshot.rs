@@ -35,6 +35,8 @@ pub struct GroupStatus {
     pub last_due: Option<SystemTime>,
     /// The next due time, as the last leader announced it. It is in the past if the job is overdue.
     pub next_due: Option<SystemTime>,
+    /// Why the group could not be read, in which case only its lease key is known. Only a `Monitor` lists such groups.
+    pub error: Option<String>,
 }
 
 impl GroupStatus {
@@ -108,6 +110,7 @@ impl RawRecord {
             last_success: self.last_success(),
             last_due: self.time_in("last_due"),
             next_due: self.time_in("next_due"),
+            error: None,
         }
     }
 

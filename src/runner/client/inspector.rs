@@ -100,7 +100,7 @@ impl Inspector {
     }
 
     /// Like [`task`](Self::task), but stops scanning after `limit`. The next lookup resumes a scan of the queue or the
-    /// dead letters.
+    /// dead letters, if the Redis user may call `ZADD`.
     ///
     /// # Errors
     ///

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::handle::Client;
 use crate::clock::Instant;
 use crate::election::{self, GroupKeyList, GroupKind, GroupStatus, RedisStore};
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Stats;
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::ServerConnections;
@@ -60,45 +60,66 @@ impl Monitor {
     }
 
     /// Like [`election::groups`], for frequent calls. Every status is current, but in a database that takes more than
-    /// 50 ms to scan, a new group can take up to five minutes to appear.
+    /// 50 ms to scan, a new group can take up to five minutes to appear. Groups that cannot be read are included, with
+    /// their [`error`](GroupStatus::error).
     ///
     /// # Errors
     ///
     /// Why the server did not answer.
     pub fn groups(&self) -> Result<Vec<GroupStatus>, election::Error> {
-        let (scanned, began) =
-            (|| self.scanned.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let recent = scanned().clone().filter(|(_, until)| began < *until);
-        if let Some((keys, _)) = recent {
-            return keys.read(self.store());
+        self.group_keys()?.read(self.store())
+    }
+
+    /// Scans for groups, unless a slow scan was recent.
+    fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
+        let last_scan = || self.scanned.lock().unwrap_or_else(PoisonError::into_inner);
+        let began = Instant::now();
+        if let Some((keys, expires)) = &*last_scan()
+            && began < *expires
+        {
+            return Ok(keys.clone());
         }
-        let (keys, took) = (GroupKeyList::scan(self.store())?, began.elapsed());
-        let groups = keys.read(self.store());
-        let pause = (took * SCAN_PAUSE_FACTOR).min(LONGEST_SCAN_PAUSE);
-        *scanned() = (took > QUICK_SCAN).then(|| (keys, Instant::now() + pause));
-        groups
+        let keys = GroupKeyList::scan(self.store())?;
+        let took = began.elapsed();
+        let expires = Instant::now() + (took * SCAN_PAUSE_FACTOR).min(LONGEST_SCAN_PAUSE);
+        *last_scan() = (took > QUICK_SCAN).then(|| (keys.clone(), expires));
+        Ok(keys)
     }
 
     /// A client for a group's default queue, with default options. Creating it does no I/O.
     ///
     /// # Errors
     ///
-    /// [`Permanent`](crate::runner::ErrorKind::Permanent) for an invalid name.
+    /// [`Permanent`](ErrorKind::Permanent) for an invalid name.
     pub fn client(&self, group: &str) -> Result<Client, Error> {
         let store = Arc::new(self.server.queue(group, &Queue::default())?);
         Ok(Client::new(store, &Settings::default(), Arc::default(), Arc::default()))
     }
 
     /// The statistics of each queue that a group has registered, by name, within 4 s in total. A queue that cannot be
-    /// read has its own error. Groups of other [kinds](GroupKind) have no queues.
+    /// read has its own error. The queues are found even if a plain elector leads the group.
     ///
     /// # Errors
     ///
     /// Those of [`Client::stats`], if the list of queues cannot be read.
     pub fn queues(&self, group: &GroupStatus) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        let (Some(name), Some(GroupKind::Queue)) = (&group.name, group.kind) else {
+        let Some(name) = group.name.as_ref().filter(|_| group.kind != Some(GroupKind::Shards)) else {
             return Ok(BTreeMap::new());
         };
+        match self.read_queues(name, group) {
+            // A plain election needs neither a name that suits a queue nor the permissions for one.
+            Err(error) if error.kind() == ErrorKind::Permanent && group.kind != Some(GroupKind::Queue) => {
+                Ok(BTreeMap::new())
+            }
+            queues => queues,
+        }
+    }
+
+    fn read_queues(
+        &self,
+        name: &str,
+        group: &GroupStatus,
+    ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
         self.client(name)?.with_store(|store, connection| {
             connection.set_deadline(Instant::now() + QUEUES_LIMIT);
             let registry = store.read_registry(connection)?;

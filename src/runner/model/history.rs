@@ -43,19 +43,25 @@ pub struct HistoryPoint {
 
 impl QueueHistory {
     /// The point since which the depth has kept rising, if it has done so for at least the last five steps and by at
-    /// least ten tasks. A single burst is not growth, and a small dip does not end it.
+    /// least ten tasks. A single burst is not growth, and a small dip does not end it. The thresholds may change in
+    /// later versions.
     #[must_use]
     pub fn growing_since(&self) -> Option<&HistoryPoint> {
         // The current step may have no sample yet.
         let (current, earlier) = self.points.split_last()?;
         let points = if current.depth.is_some() { &self.points } else { earlier };
+        // Comparing with the sample before last tolerates a dip.
         let rises = |three: &&[HistoryPoint]| {
             three.iter().all(|point| point.depth.is_some()) && three[0].depth < three[2].depth
         };
-        let rising = points.rchunks(2 + points.windows(3).rev().take_while(rises).count()).next()?;
-        let (first, last) = (rising.first()?, rising.last()?);
-        (rising.len() >= TREND_SAMPLES && last.depth?.saturating_sub(first.depth?) >= MIN_GROWTH)
-            .then_some(first)
+        let latest_rises = points.windows(3).rev().take_while(rises).count();
+        let samples = latest_rises + 2;
+        if samples < TREND_SAMPLES {
+            return None;
+        }
+        let first = &points[points.len() - samples];
+        let growth = points.last()?.depth?.saturating_sub(first.depth?);
+        (growth >= MIN_GROWTH).then_some(first)
     }
 }
 

@@ -84,6 +84,7 @@ pub struct DeadLetterFilter {
     pub(crate) task: Option<String>,
     pub(crate) task_ids: HashSet<String>,
     pub(crate) cause: Option<CauseKey>,
+    pub(crate) own_group: bool,
     pub(crate) up_to: Option<String>,
     pub(crate) newer_than: Option<Duration>,
     pub(crate) older_than: Option<Duration>,
@@ -97,6 +98,7 @@ impl DeadLetterFilter {
             task: None,
             task_ids: HashSet::new(),
             cause: None,
+            own_group: false,
             up_to: None,
             newer_than: None,
             older_than: None,
@@ -122,9 +124,17 @@ impl DeadLetterFilter {
         self
     }
 
-    /// Only those with the task and the pattern of a [`DeadLetterCause`](super::DeadLetterCause).
+    /// Only those with the task and the pattern of a [`DeadLetterCause`](super::DeadLetterCause). Like the
+    /// summary, it implies [`own_group`](Self::own_group).
     pub fn cause(mut self, task: impl Into<String>, pattern: impl Into<String>) -> Self {
         self.cause = Some((task.into(), pattern.into()));
+        self.own_group()
+    }
+
+    /// Leaves out the letters of other groups that share the queue, as an [`Inspector`](crate::runner::Inspector) and a
+    /// [summary](super::DeadLetterSummary) do. Letters that name no group stay selected.
+    pub fn own_group(mut self) -> Self {
+        self.own_group = true;
         self
     }
 

@@ -86,11 +86,14 @@ impl Stats {
         !self.is_paused && self.queue_workers > 0
     }
 
-    /// Whether the workers appear to hang: they have been [`stalled`](Self::stalled) for at least 10 s, and for ten times
-    /// the [`average`](Self::average) run.
+    /// Whether the workers [appear to hang](crate::guide::queue_monitoring#stalled-workers). The thresholds may change in
+    /// later versions.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        self.stalled >= Some(self.average.saturating_mul(10).max(Duration::from_secs(10)))
+        let (short, long) = (Duration::from_secs(10), Duration::from_secs(60));
+        let is_unusual = self.stalled >= Some(self.average.saturating_mul(10).max(short));
+        let delays_tasks = self.longest_wait >= Some(if self.average.is_zero() { long } else { short });
+        is_unusual && (delays_tasks || self.stalled >= Some(long))
     }
 }
 

@@ -22,7 +22,7 @@ const SEGMENT_LETTERS: u64 = 2000;
 /// [`Client::summarize_dead_letters`](crate::runner::Client::summarize_dead_letters) whenever you need it up to date.
 #[derive(Clone, Debug, Default)]
 pub struct DeadLetterSummary {
-    /// The key of the dead letters.
+    /// Identifies the queue and the group.
     pub(crate) key: String,
     /// The stream's length, as last read.
     pub(crate) length: u64,
@@ -73,6 +73,8 @@ pub(crate) struct LetterTally {
 struct Segment {
     last_id: String,
     count: u64,
+    /// How many of them belong to other groups.
+    foreign: u64,
     tallies: BTreeMap<Arc<CauseKey>, LetterTally>,
 }
 
@@ -101,17 +103,17 @@ impl DeadLetterSummary {
         causes
     }
 
-    /// How many dead letters the queue has.
+    /// How many dead letters the queue has, without those that are known to belong to other groups.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.length
+        self.length.saturating_sub(self.segments.iter().map(|segment| segment.foreign).sum())
     }
 
     /// How many are in none of the [causes](Self::causes), because there are too many or they have not been read yet.
     #[must_use]
     pub fn others(&self) -> u64 {
         let tallies = self.segments.iter().flat_map(|segment| segment.tallies.values());
-        self.length.saturating_sub(tallies.map(|tally| tally.count).sum())
+        self.total().saturating_sub(tallies.map(|tally| tally.count).sum())
     }
 
     /// Whether the last update finished. If not, counts can lack new letters and include deleted ones.
@@ -134,10 +136,11 @@ impl DeadLetterSummary {
         self.segments.iter().map(|segment| segment.count).sum()
     }
 
-    /// Adds the letter after the [newest](Self::newest_id).
-    pub(crate) fn append(&mut self, cause: CauseKey, letter: LetterTally) {
+    /// Adds the letter after the [newest](Self::newest_id). Another group's letter has no cause.
+    pub(crate) fn append(&mut self, cause: Option<CauseKey>, letter: LetterTally) {
         let mut last = self.segments.pop_if(|last| last.count < SEGMENT_LETTERS).unwrap_or_default();
-        last.add(self.admit(cause), letter);
+        last.foreign += u64::from(cause.is_none());
+        last.add(cause.and_then(|cause| self.admit(cause)), letter);
         self.segments.push(last);
     }
 
@@ -149,8 +152,9 @@ impl DeadLetterSummary {
     }
 
     /// Adds the next letter of [that range](Self::range_to_recount).
-    pub(crate) fn recount(&mut self, cause: CauseKey, letter: LetterTally) {
-        let cause = self.causes.get(&cause).cloned();
+    pub(crate) fn recount(&mut self, cause: Option<CauseKey>, letter: LetterTally) {
+        self.recount.1.foreign += u64::from(cause.is_none());
+        let cause = cause.and_then(|cause| self.causes.get(&cause).cloned());
         self.recount.1.add(cause, letter);
     }
 

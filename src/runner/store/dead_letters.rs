@@ -319,6 +319,7 @@ impl<'a> DeadLetterParts<'a> {
             died_at(entry).is_none_or(|at| self.died.contains(&at))
                 && (self.filter.task.is_none() || task_name(entry) == self.filter.task)
                 && (self.filter.task_ids.is_empty() || self.filter.task_ids.contains(&task_id(entry)))
+                && (!self.filter.own_group || is_own(entry, keys))
                 && (self.up_to.is_none() || parse_id(&entry.id) <= self.up_to)
                 && self.filter.cause.as_ref().is_none_or(|wanted| cause(entry) == *wanted)
         };
@@ -341,9 +342,16 @@ fn parse_id(id: &str) -> Option<(u64, u64)> {
     Some((ms.parse().ok()?, number.parse().ok()?))
 }
 
+pub(super) fn is_own(entry: &Entry, keys: &QueueKeys) -> bool {
+    added(entry, "group").is_none_or(|group| group == keys.group.as_bytes())
+}
+
+/// A summary gets messages without their payloads, so the payload must not affect the result.
 pub(super) fn cause(entry: &Entry) -> CauseKey {
     let error = String::from_utf8_lossy(added(entry, "error").unwrap_or_default());
-    (task_name(entry).unwrap_or_default(), error_pattern(&error))
+    let before_payload = || name_in(entry, &without_payload(entry.message().or(delayed(entry))?)?);
+    let task = before_payload().filter(|name| !name.is_empty()).or_else(|| task_name(entry));
+    (task.unwrap_or_default(), error_pattern(&error))
 }
 
 /// When a task became a dead letter, in Unix ms.
@@ -413,12 +421,14 @@ fn retry_field(entry: &Entry, keys: &QueueKeys) -> String {
 
 /// A message that can be parsed for all but its payload, which comes last, if it was cut when it was read.
 pub(super) fn without_cut_payload(message: &[u8]) -> Cow<'_, [u8]> {
+    let shortened = if message.len() == MAX_BYTES { without_payload(message) } else { None };
+    shortened.map_or(message.into(), Cow::Owned)
+}
+
+fn without_payload(message: &[u8]) -> Option<Vec<u8>> {
     const PAYLOAD: &[u8] = br#""payload":"#;
-    let begins = || message.windows(PAYLOAD.len()).position(|part| part == PAYLOAD);
-    match if message.len() == MAX_BYTES { begins() } else { None } {
-        Some(at) => [&message[..at], PAYLOAD, b"null}"].concat().into(),
-        None => message.into(),
-    }
+    let at = message.windows(PAYLOAD.len()).position(|part| part == PAYLOAD)?;
+    Some([&message[..at], PAYLOAD, b"null}"].concat())
 }
 
 /// The lock that a unique task takes when it is requeued.
@@ -439,9 +449,14 @@ fn needed_lock(entry: &Entry, keys: &QueueKeys) -> Option<NeededLock> {
 
 /// The name of the task in an entry, if its message can be read.
 pub(super) fn task_name(entry: &Entry) -> Option<String> {
+    name_in(entry, &without_cut_payload(entry.message().or(delayed(entry))?))
+}
+
+/// Reads the name from a shortened copy of the entry's message.
+fn name_in(entry: &Entry, message: &[u8]) -> Option<String> {
     let name = match entry.message() {
-        Some(message) => TaskMessage::parse(&without_cut_payload(message)).ok()?.task_name.into_owned(),
-        None => DelayedMessage::parse(&without_cut_payload(delayed(entry)?)).ok()?.task.into_owned(),
+        Some(_) => TaskMessage::parse(message).ok()?.task_name.into_owned(),
+        None => DelayedMessage::parse(message).ok()?.task.into_owned(),
     };
     Some(name)
 }

@@ -116,10 +116,12 @@ impl<'a> FencedStore<'a> {
     }
 
     /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead
-    /// letters, but their tokens are unrelated, so each group has its own key there.
+    /// letters, but their tokens are unrelated, so only the group that the stream is named after uses the key that
+    /// older releases check.
     fn token_key(&self, key: &str) -> String {
         let QueueKeys { stream, dead_letters, group, .. } = self.keys();
-        if key == stream || key == dead_letters {
+        let has_own_prefix = stream.rsplit_once(':').is_some_and(|(prefix, _)| prefix == group);
+        if !has_own_prefix && (key == stream || key == dead_letters) {
             beside(key, format!("token:{group}"))
         } else {
             beside(key, "token")

@@ -5,14 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use redis::Value;
 
 use super::connection::BoundedConnection;
-use super::dead_letters::{MAX_BYTES, cause, died_at, reading, task_id};
+use super::dead_letters::{MAX_BYTES, cause, died_at, is_own, reading, task_id};
 use super::index::STREAMS;
 use super::queue::QueueStore;
 use super::reply::{list, malformed, unsigned};
 use super::scripts::Script;
 use crate::clock::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetterSummary, Entry, LetterTally};
+use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
 
 const SUMMARIZE: Script = Script(&[STREAMS, include_str!("scripts/summarize_dead_letters.lua")]);
 
@@ -30,14 +30,18 @@ impl QueueStore {
         summary: &mut DeadLetterSummary,
         deadline: Instant,
     ) -> Result<(), Error> {
-        if summary.key != self.keys.dead_letters {
-            *summary = DeadLetterSummary::of_key(&self.keys.dead_letters);
+        let key = format!("{}\n{}", self.keys.dead_letters, self.keys.group);
+        if summary.key != key {
+            *summary = DeadLetterSummary::of_key(&key);
         }
         summary.is_complete = false;
         loop {
             if summary.counted() > summary.length {
                 let batch = self.read_letters(connection, summary.range_to_recount())?;
-                batch.letters.iter().for_each(|letter| summary.recount(cause(letter), tally(letter)));
+                batch
+                    .letters
+                    .iter()
+                    .for_each(|letter| summary.recount(self.own_cause(letter), tally(letter)));
                 if !batch.has_more {
                     summary.finish_segment();
                 }
@@ -56,7 +60,7 @@ impl QueueStore {
         summary: &mut DeadLetterSummary,
     ) -> Result<(), Error> {
         let batch = self.read_letters(connection, (summary.newest_id(), "+"))?;
-        batch.letters.iter().for_each(|letter| summary.append(cause(letter), tally(letter)));
+        batch.letters.iter().for_each(|letter| summary.append(self.own_cause(letter), tally(letter)));
         if !batch.has_more && summary.counted() < batch.stream_length {
             // Deleted letters are back, as after a failover or a restore.
             *summary = DeadLetterSummary::of_key(&summary.key);
@@ -66,6 +70,10 @@ impl QueueStore {
             summary.finish();
         }
         Ok(())
+    }
+
+    fn own_cause(&self, letter: &Entry) -> Option<CauseKey> {
+        is_own(letter, &self.keys).then(|| cause(letter))
     }
 
     fn read_letters(

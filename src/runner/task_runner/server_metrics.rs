@@ -33,7 +33,8 @@ impl Monitor {
             let name = group.name.as_ref().unwrap_or(&group.lease.key);
             let mut scrape = GroupScrape {
                 kind: group.kind,
-                has_leader: group.lease.leader.is_some(),
+                has_leader: (group.error.is_none() && group.kind != Some(GroupKind::Shards))
+                    .then_some(group.lease.leader.is_some()),
                 ..GroupScrape::default()
             };
             match scrape.read(self, name, group, deadline) {
@@ -51,7 +52,7 @@ impl Monitor {
 struct GroupScrape {
     kind: Option<GroupKind>,
     is_up: bool,
-    has_leader: bool,
+    has_leader: Option<bool>,
     /// How many are held, and how many are not.
     shards: Option<[usize; 2]>,
     queues: Vec<String>,
@@ -66,6 +67,9 @@ impl GroupScrape {
         group: &GroupStatus,
         deadline: Instant,
     ) -> Result<(), Box<dyn Error>> {
+        if let Some(error) = &group.error {
+            return Err(error.as_str().into());
+        }
         if Instant::now() >= deadline {
             return Err(format!("the groups before it took more than {SCRAPE_LIMIT:?}").into());
         }
@@ -94,11 +98,11 @@ impl Collector for GroupScrape {
             "Whether the whole group could be read: 1 or 0.",
             flag(self.is_up),
         )?;
-        if self.kind != Some(GroupKind::Shards) {
+        if let Some(has_leader) = self.has_leader {
             page.gauges(
                 "taskrunner_group_has_leader",
                 "Whether an instance holds the lease: 1 or 0.",
-                flag(self.has_leader),
+                flag(has_leader),
             )?;
         }
         if let Some([held, unheld]) = self.shards {

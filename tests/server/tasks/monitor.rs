@@ -290,11 +290,30 @@ fn a_user_who_cannot_write_can_check_the_settings() {
 }
 
 #[test]
-fn stats_reports_hung_workers_before_any_task_has_waited() {
+fn a_full_server_and_a_failed_snapshot_are_findings() {
+    let server = Server::with(&["--maxmemory", "1"]);
+    std::fs::create_dir(server.dir().join("dump.rdb")).expect("a directory in the snapshot's place");
+    server.command(&["BGSAVE"]);
+    becomes(["memory", "writes"], || {
+        let findings = monitor(&server.url()).store().check_settings("g").expect("findings");
+        [findings[0].subject, findings[1].subject]
+    });
+}
+
+#[test]
+fn stats_reports_hung_workers_early_but_not_an_ordinary_long_task() {
     let server = Server::start();
-    client(&server).dispatch("job", "ok").expect("an id");
-    for (seconds, average_ms, status) in [(9, "5", "ok"), (12, "5", "stalled"), (12, "8000", "ok")] {
+    for (seconds, average_ms, waited, status) in [
+        (9, "5", 12, "ok"),
+        (12, "5", 12, "stalled"),
+        (12, "5", 0, "ok"),
+        (12, "0", 12, "ok"),
+        (12, "8000", 12, "ok"),
+        (60, "0", 0, "stalled"),
+    ] {
         let now = UNIX_EPOCH.elapsed().expect("a clock").as_millis();
+        server.command(&["DEL", "shop:queue"]);
+        server.command(&["XADD", "shop:queue", &format!("{}-0", now - waited * 1000), "payload", "{}"]);
         server.command(&[
             "HSET",
             "taskrunner:shop:instances",
@@ -308,4 +327,49 @@ fn stats_reports_hung_workers_before_any_task_has_waited() {
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains(&format!(r#""status":"{status}""#)), "{seconds} s, {average_ms} ms: {text}");
     }
+}
+
+#[test]
+fn a_summary_and_its_filters_leave_out_other_groups_and_it_downloads_no_payloads() {
+    let server = Server::start();
+    let (client, summary) = (client(&server), &mut DeadLetterSummary::default());
+    let large = "x".repeat(500_000);
+    // The last message is invalid, but only in its payload.
+    for (group, end) in [("other", "\"}"), ("shop", "\"}"), ("shop", "")] {
+        let message = format!(r#"{{"task_name":"job","payload":"{large}{end}"#);
+        server.command(&[
+            "XADD", DEAD, "*", "payload", &message, "id", "1-1", "attempts", "1", "group", group, "error",
+            "down",
+        ]);
+    }
+    assert_eq!(causes(&client, summary), ["2 job: down"]);
+    assert_eq!((summary.total(), summary.others()), (2, 0));
+    let info = server.command(&["INFO", "stats"]);
+    let sent = info
+        .text()
+        .lines()
+        .find_map(|line| line.strip_prefix("total_net_output_bytes:")?.parse::<usize>().ok());
+    assert!(sent.expect("a number") < large.len());
+
+    let delete = |filter| client.delete_dead_letters(&filter).expect("a count");
+    assert_eq!(delete(DeadLetterFilter::all().cause("job", "down")), 2);
+    assert_eq!((causes(&client, summary).len(), summary.total()), (0, 0));
+    assert_eq!([DeadLetterFilter::all().own_group(), DeadLetterFilter::all()].map(delete), [0, 1]);
+}
+
+#[test]
+fn a_monitor_loses_neither_the_queues_of_a_plain_electors_group_nor_an_unreadable_group() {
+    let server = Server::start();
+    let monitor = monitor(&server.url());
+    client(&server).dispatch("job", "ok").expect("an id");
+    let elector = Elector::builder(server.url(), "shop").start().expect("it starts");
+    elector.wait_for_leadership(CAP).expect("it leads");
+    let group = || monitor.groups().expect("a list").remove(0);
+    assert!(monitor.queues(&group()).expect("queues").contains_key("queue"));
+    elector.stop().expect("it stops");
+    server.command(&["ACL", "SETUSER", "default", "resetkeys", "~*taskrunner:leader:*"]);
+    assert!(monitor.queues(&group()).expect("an election needs no other keys").is_empty());
+    server.command(&["SET", &format!("{{{}}}:term", elector.key()), "text"]);
+    assert!(group().error.is_some_and(|error| error.contains("WRONGTYPE")));
+    assert!(monitor.metrics().expect("a page").contains(r#"kind="unknown"} 0"#));
 }

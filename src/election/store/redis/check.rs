@@ -19,7 +19,8 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence` or `replicas`. Later versions may have others.
+    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas` or `memory`.
+    /// Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
@@ -126,7 +127,8 @@ impl RedisStore {
     }
 
     /// The part of [`check`](Self::check) that is about the server's settings: eviction, persistence and replicas. It
-    /// writes nothing, and blocks for at most 2 s.
+    /// also reports a server that is nearly out of `memory`, or whose `writes` to disk fail. It writes nothing, and
+    /// blocks for at most 2 s.
     ///
     /// # Errors
     ///
@@ -141,7 +143,7 @@ impl RedisStore {
             .call(&group, cmd("EVAL").arg(script).arg(1).arg(group.lease()), &deadline)
             .and_then(|info| from_redis_value(info).map_err(|_| session.connection.unexpected_reply()))
             .map_err(|error| Error::reading("check the server of", group.name(), error))?;
-        Ok(judge(&info, session.is_strict(&group, &deadline)))
+        Ok([write_problems(&info), judge(&info, session.is_strict(&group, &deadline))].concat())
     }
 }
 
@@ -196,6 +198,29 @@ fn explain(error: &CallError) -> Finding {
             Finding::problem("writes", text, "repair what the server reports")
         }
     }
+}
+
+/// The conditions in INFO under which a server refuses writes.
+fn write_problems(info: &str) -> Vec<Finding> {
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let bytes = |name| field(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
+    let used = bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"));
+    let mut problems = Vec::new();
+    if let Some(percent @ 95..) = used.saturating_mul(100).checked_div(bytes("maxmemory")) {
+        let text = format!(
+            "Redis is using {percent} % of maxmemory, and at the limit it refuses writes or evicts keys"
+        );
+        problems.push(Finding::problem("memory", text, "raise maxmemory or free some memory"));
+    }
+    for (status, file) in
+        [("aof_last_write_status", "append-only file"), ("rdb_last_bgsave_status", "snapshot")]
+    {
+        if field(status) == Some("err") {
+            let text = format!("Redis could not write its {file}, and may refuse writes until it can");
+            problems.push(Finding::problem("writes", text, "check the server's disk and log"));
+        }
+    }
+    problems
 }
 
 /// What the text of INFO means for a lease.
