@@ -21,6 +21,7 @@ mod target;
 mod text;
 mod warnings;
 mod workers;
+mod workflow;
 
 use std::io::Write;
 

@@ -251,7 +251,7 @@ impl TestClient {
                 NextAttempt::Postponed(delay) => {
                     let run = context.workflow().test.take().unwrap_or_default();
                     self.queue.settle(index, (*run, Effects::default()), None, || {
-                        self.queue.postpone(index, &task, delay)
+                        self.queue.postpone(index, &task, delay);
                     });
                     postponed.extend(lane);
                     continue;

@@ -32,6 +32,7 @@ mod timeouts;
 mod unique;
 mod wire;
 mod work;
+mod workflows;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};

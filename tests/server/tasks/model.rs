@@ -83,7 +83,7 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
     });
 }
 
-/// Once all tasks have ended, there are only empty streams and the keys that belong to a group as a whole.
+/// Once all tasks have ended, there are only empty streams, expiring records and the keys that belong to a group as a whole.
 fn assert_nothing_is_left(server: &Server) {
     let of_group = [
         ":leader:",
@@ -99,6 +99,9 @@ fn assert_nothing_is_left(server: &Server) {
     for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
         match server.command(&["TYPE", key]).text() {
             "stream" => assert_eq!(server.command(&["XLEN", key]).int(), 0, "{key}"),
+            _ if key.contains(":records:") || key.contains(":expiries:") => {
+                assert!(server.command(&["TTL", key]).int() > 0, "{key} never expires");
+            }
             _ => assert!(of_group.iter().any(|part| key.contains(part)), "{key} is left behind"),
         }
     }

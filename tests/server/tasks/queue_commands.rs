@@ -4,6 +4,7 @@ mod control;
 mod dispatch;
 mod inspect;
 mod other_languages;
+mod workflows;
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -14,6 +14,7 @@ mod periodic;
 mod process;
 mod restarts;
 mod retries;
+mod workflows;
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = inspect::LIST_NOTES, mut_arg("queue", all_by_default))]
     List(TaskListOptions),
 
-    /// Show a task's state, payload, headers and last error
+    /// Show a task's state, payload, progress and error or result, or a batch's counts
     #[command(after_long_help = inspect::SHOW_NOTES, mut_arg("queue", all_by_default))]
     Show(ShowOptions),
 
@@ -65,7 +65,7 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = QUEUE_NOTES)]
     Delayed(ListOptions),
 
-    /// Cancel tasks by id
+    /// Cancel tasks or batches by id
     ///
     /// A waiting task is removed. A fetched or running task is asked to stop and is not retried.
     #[command(after_long_help = control::CANCEL_NOTES)]

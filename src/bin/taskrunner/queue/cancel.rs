@@ -13,7 +13,10 @@ pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<
     let (queue, mut missing) = (target.queue(), Vec::new());
     console.begin("cancelling tasks");
     for (done, id) in (1..).zip(&options.ids) {
-        let (outcome, text) = match target.client.cancel(id).map_err(write_error)? {
+        let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
+        let cancellation = if is_batch { Ok(Cancellation::Requested) } else { target.client.cancel(id) };
+        let (outcome, text) = match cancellation.map_err(write_error)? {
+            _ if is_batch => ("requested", "its members are cancelled; its final task still runs".to_owned()),
             Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),
             Cancellation::Requested => {
                 ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))

@@ -3,12 +3,13 @@
 use std::time::SystemTime;
 
 use serde_json::Value;
-use taskrunner::runner::{TaskInfo, TaskState};
+use taskrunner::runner::{Error, TaskInfo, TaskState};
 
 use super::console::Console;
 use super::limits;
 use super::target::{Target, read_error};
 use super::text::UNREADABLE;
+use super::workflow::{self, Rows};
 use crate::args::queue::ShowOptions;
 use crate::lines::{Format, JsonObject, one_line, unix_us};
 use crate::output::CliError;
@@ -18,8 +19,11 @@ pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<()
     let target = Target::open(&options.target)?;
     let (selection, mut found) = (target.select(console)?, Vec::new());
     console.begin("searching");
-    for queue in &selection.queues {
-        found.extend(target.inspector.task(queue, &options.id).map_err(read_error)?);
+    found.extend(target.client.batch_info(&options.id).map_err(read_error)?.as_ref().map(workflow::batch));
+    if found.is_empty() {
+        for queue in &selection.queues {
+            found.extend(find(&target, queue, &options.id).map_err(read_error)?);
+        }
     }
     if found.is_empty() {
         selection.outcome?;
@@ -34,10 +38,24 @@ pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<()
         )));
     }
     match options.target.format {
-        Format::Json => console.print(found.iter().map(|task| json(task).end()))?,
-        Format::Text => console.print(found.iter().map(text).collect::<Vec<_>>().join(&String::new()))?,
+        Format::Json => console.print(found.into_iter().map(|(json, _)| json.end()))?,
+        Format::Text => console
+            .print(found.into_iter().map(|(_, rows)| text(rows)).collect::<Vec<_>>().join(&String::new()))?,
     }
     selection.outcome
+}
+
+/// Looks up a task, or else its result.
+fn find(target: &Target<'_>, queue: &str, id: &str) -> Result<Option<(JsonObject, Rows)>, Error> {
+    let Some(task) = target.inspector.task(queue, id)? else {
+        let result = target.client.for_queue(queue)?.result_json(id)?;
+        return Ok(result.map(|result| workflow::result(queue, id, &result)));
+    };
+    let progress = task.progress.map(|it| Value::from_iter([("done", it.done), ("total", it.total)]));
+    Ok(Some((
+        json(&task).field("progress", progress).json("checkpoint", task.checkpoint.as_deref()),
+        rows(&task),
+    )))
 }
 
 /// A task as `show`, `list` and `workers` print it.
@@ -55,11 +73,12 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("limit", task.limit.as_ref().map(limits::json))
         .field("waits_for", task.waits_for.as_deref())
         .field("limit_key", task.limit_key.as_deref())
+        .field("batch", task.batch.as_deref())
         .field("headers", Value::from_iter(task.headers.clone()))
         .json("payload", task.payload.as_deref())
 }
 
-fn text(task: &TaskInfo) -> Vec<String> {
+fn rows(task: &TaskInfo) -> Rows {
     let time = |time| match SystemTime::now() {
         now if time < now => format!("{} ({} ago)", timestamp(time), span(time, now)),
         now => format!("{} (in {})", timestamp(time), span(now, time)),
@@ -81,13 +100,17 @@ fn text(task: &TaskInfo) -> Vec<String> {
         ("due", task.due.map(time)),
         ("host", task.host.clone()),
         ("dead letter", task.dead_letter_id.clone()),
+        ("batch", task.batch.clone()),
+        ("progress", task.progress.map(workflow::progress)),
+        ("checkpoint", task.checkpoint.clone()),
     ];
     fields.extend(task.headers.iter().map(|(name, value)| ("header", Some(format!("{name}={value}")))));
     fields
         .push(("payload", Some(task.payload.as_deref().unwrap_or("(unreadable, or over 1 MiB)").to_owned())));
     fields.push(("error", task.error.clone()));
     fields
-        .into_iter()
-        .filter_map(|(name, value)| Some(one_line(&format!("{name:<11}  {}", value?))))
-        .collect()
+}
+
+fn text(rows: Rows) -> Vec<String> {
+    rows.into_iter().filter_map(|(name, value)| Some(one_line(&format!("{name:<11}  {}", value?)))).collect()
 }

@@ -138,7 +138,7 @@ impl Drop for Batch {
         }
         match self.client.change_batch(id, BatchChange::Abandon(self.members)) {
             Ok(_) if self.stage == BatchStage::Sealing => {
-                log::warn!("batch {id} is cancelled, unless its seal arrived")
+                log::warn!("batch {id} is cancelled, unless its seal arrived");
             }
             Ok(_) => log::warn!("batch {id} was dropped without seal(), so it is cancelled"),
             Err(error) => log::warn!("{error}; its members may run without their final task"),

@@ -22,6 +22,11 @@ pub(super) fn queue(name: &str) -> Queue {
     Queue::named(name).reclaim_delay(HOUR)
 }
 
+/// The final task of every batch. Its payload is the batch's number.
+pub(super) fn final_task() -> Task<usize> {
+    Task::new("final").queue(TICKS)
+}
+
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Version {
     Old,
@@ -97,8 +102,14 @@ impl Kind {
         }
     }
 
+    /// Whether it returns its job's number.
+    pub(super) fn has_result(self) -> bool {
+        matches!(self, Self::NoRetries | Self::UniqueByKey | Self::Ordered | Self::TimesOut)
+    }
+
     pub(super) fn task(self) -> Task<Job> {
         let task = Task::<Job>::new(self.name()).retries(self.retries()).backoff(|_| HOUR);
+        let task = if self.has_result() { task.returning::<usize>(HOUR).into() } else { task };
         match self {
             Self::UniqueByKey => task.unique_by(HOUR, |job| job.key.clone()),
             Self::UniqueByName => task.unique(HOUR),

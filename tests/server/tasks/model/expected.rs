@@ -2,17 +2,23 @@
 //!
 //! It does no I/O, and knows nothing of the other group.
 
+mod workflow;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::Cancellation;
 
+use self::workflow::{ModelBatch, TaskFlow};
 use super::app::{Job, Kind, QUEUES, Verdict, Version};
 use super::operation::Operation;
 
 #[derive(Debug, Default)]
 pub(super) struct Model {
     pub(super) tasks: Vec<ModelTask>,
+    pub(super) batches: Vec<ModelBatch>,
+    /// How each task with a result has last ended.
+    pub(super) results: BTreeMap<usize, &'static str>,
     /// The live instances, numbered in the order in which they started.
     pub(super) instances: BTreeMap<usize, Version>,
     pub(super) started_instances: usize,
@@ -29,6 +35,7 @@ pub(super) struct Model {
 pub(super) struct ModelTask {
     pub(super) job: Job,
     pub(super) state: State,
+    pub(super) flow: TaskFlow,
     /// How many instances were killed while it was in the queue.
     pub(super) kills: u32,
     /// Its failures, and its runs that were lost to a kill.
@@ -39,6 +46,8 @@ pub(super) struct ModelTask {
     /// Where it last started.
     instance: usize,
     is_cancelled: bool,
+    /// It was cancelled by its own id, and not only with its batch.
+    is_cancelled_by_id: bool,
     /// A fetch that began before a pause may have taken it, and handed it back.
     met_pause: bool,
 }
@@ -72,6 +81,8 @@ pub(super) enum Outcome {
 pub(super) enum Event {
     Started(Job),
     SawCancellation(usize),
+    /// A batch's final task has run, with the numbers of succeeded, dead and cancelled tasks.
+    BatchFinished(usize, [u64; 3]),
     Fired(String, Version),
     /// An instance has logged that a queue is paused or resumed.
     SawPause(usize, bool),
@@ -105,6 +116,8 @@ impl ModelTask {
             failures: 0,
             instance: 0,
             is_cancelled: false,
+            is_cancelled_by_id: false,
+            flow: TaskFlow::default(),
             met_pause: false,
         }
     }
@@ -135,6 +148,7 @@ impl ModelTask {
 
     fn finish(&mut self, verdict: Verdict) {
         if self.is_cancelled || verdict == Verdict::Succeed {
+            self.flow.has_succeeded = !self.is_cancelled;
             self.state = State::Ended;
             return;
         }
@@ -152,11 +166,13 @@ impl ModelTask {
 impl Model {
     pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
         let outcome = self.change(operation);
-        // Twice, since a cancelled task ends when it is fetched, which admits the next.
-        for _ in 0..2 {
+        // Repeatedly, since a cancelled task ends when it is fetched, which admits the next.
+        for _ in 0..=self.lined_up.len() + 1 {
+            self.advance_workflows();
             self.apply_limits();
             self.run_what_can_run();
         }
+        self.advance_workflows();
         outcome
     }
 
@@ -188,6 +204,7 @@ impl Model {
 
     fn change(&mut self, operation: &Operation) -> Outcome {
         match *operation {
+            Operation::Workflow(ref step) => return self.change_workflow(step),
             Operation::Dispatch(ref job) if self.is_locked(job) => {
                 self.tasks.push(ModelTask::new(job.clone(), State::Refused));
                 return Outcome::Duplicate;
@@ -195,6 +212,8 @@ impl Model {
             Operation::Dispatch(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Waiting)),
             Operation::Delay(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Delayed)),
             Operation::MakeDue(task) if self.is_locked(&self.tasks[task].job) => {
+                // A delayed duplicate has no result.
+                self.tasks[task].flow.is_settled = true;
                 self.tasks[task].state = State::Ended;
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
@@ -274,7 +293,7 @@ impl Model {
                 if task.state == State::Running && !task.is_cancelled {
                     self.awaited.push(Event::SawCancellation(number));
                 }
-                task.is_cancelled = true;
+                (task.is_cancelled, task.is_cancelled_by_id) = (true, true);
                 Cancellation::Requested
             }
         }
@@ -317,6 +336,7 @@ impl Model {
         (task.instance, task.attempts, task.possible_attempts) = (instance, attempt - 1, 0);
         if job.kind == Kind::TimesOut {
             task.finish(Verdict::Fail);
+            self.advance_workflows();
         }
     }
 
@@ -330,13 +350,13 @@ impl Model {
             |state| self.tasks.iter().filter(move |task| task.state == state && task.job.queue == queue);
         let with_attempts = |state| all(state).map(|task| (task.job.number, task.attempts)).collect();
         Snapshot {
-            unfinished: unfinished().count(),
+            unfinished: unfinished().count() + self.waiting_final_tasks(),
             delayed: all(State::Delayed).map(|task| task.job.number).collect(),
             limited: all(State::Limited).map(|task| task.job.number).collect(),
             failing: with_attempts(State::Failing),
             dead: with_attempts(State::Dead),
             is_paused: self.paused[queue],
-            cancellations: unfinished().filter(|task| task.is_cancelled).count(),
+            cancellations: unfinished().filter(|task| task.is_cancelled_by_id).count(),
             instances: self.instances.len(),
             schedules: self
                 .declared()

@@ -1,17 +1,19 @@
 //! A real group beside its model: performs each operation on both, and compares them.
 
+mod workflow;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::election::{RedisStore, inspect};
-use taskrunner::runner::{Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
+use taskrunner::runner::{Batch, Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
 
 use super::app::{HOUR, Job, Kind, QUEUES, TICKS, Version};
 use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
-use super::process::{Instance, Report, host};
+use super::process::{Instance, Order, Report, host};
 use crate::support::{Server, eventually};
 use crate::tasks::CAP;
 use crate::tasks::clients::connect;
@@ -24,6 +26,7 @@ pub(super) struct Group<'a> {
     instances: HashMap<usize, Instance>,
     /// The id that each dispatch has returned.
     ids: HashMap<usize, String>,
+    batches: Vec<Batch>,
     reporter: Sender<(usize, Report)>,
     reports: Receiver<(usize, Report)>,
 }
@@ -33,7 +36,7 @@ impl<'a> Group<'a> {
         let (reporter, reports) = unbounded();
         let client = connect(&server.url(), name);
         let (model, instances, ids) = Default::default();
-        Self { model, server, name, client, instances, ids, reporter, reports }
+        Self { model, server, name, client, instances, ids, batches: Vec::new(), reporter, reports }
     }
 
     pub(super) fn perform(&mut self, operation: &Operation) {
@@ -44,6 +47,7 @@ impl<'a> Group<'a> {
     fn execute(&mut self, operation: &Operation, expected: &Outcome) -> Result<Outcome, Error> {
         let client = &self.client;
         match *operation {
+            Operation::Workflow(ref step) => return self.execute_workflow(step),
             Operation::Dispatch(ref job) | Operation::Delay(ref job) => {
                 let dispatch = job.kind.task().queue(QUEUES[job.queue]).prepare(client).headers(&job.headers);
                 let dispatch =
@@ -63,7 +67,7 @@ impl<'a> Group<'a> {
                     .make_due(&delayed.expect("it is listed").entry);
             }
             Operation::Finish(task, verdict) => {
-                self.instances[&self.model.instance_of(task)].finish(task, verdict);
+                self.instances[&self.model.instance_of(task)].order(task, &Order::End(verdict));
             }
             Operation::RetryNow(kind) => {
                 let counts = QUEUES.iter().map(|name| client.for_queue(name)?.retry_now(Some(kind.name())));
@@ -158,7 +162,7 @@ impl<'a> Group<'a> {
     pub(super) fn settle(&mut self) {
         let began = Instant::now();
         while !self.model.awaited.is_empty() || !self.reports.is_empty() {
-            let Ok((instance, Report { event, id, attempt })) =
+            let Ok((instance, Report { event, id, attempt, checkpoint })) =
                 self.reports.recv_timeout(Duration::from_millis(200))
             else {
                 let awaited = &self.model.awaited;
@@ -172,6 +176,13 @@ impl<'a> Group<'a> {
                 }
                 continue;
             };
+            if let Event::Started(job) = &event {
+                assert_eq!(
+                    checkpoint, self.model.tasks[job.number].flow.checkpoint,
+                    "the checkpoint of {job:?}"
+                );
+                self.ids.entry(job.number).or_insert_with(|| id.clone());
+            }
             self.model.observe(&event, instance, attempt);
             if let Event::Started(job) = event {
                 assert_eq!(id, self.ids[&job.number], "the id of {job:?} has changed");
@@ -182,6 +193,7 @@ impl<'a> Group<'a> {
             Ok(found) if found == expected => Ok(()),
             found => Err(format!("group {}: expected {expected:?}, found {found:?}", self.name)),
         });
+        self.settle_workflows();
     }
 
     fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
@@ -217,6 +229,7 @@ impl<'a> Group<'a> {
             .filter(|one| instances > 0 && one.next.is_some());
         let schedules: BTreeMap<_, _> =
             schedules.map(|one| serde_json::from_str(&one.payload).expect("JSON")).collect();
+        let cancelled = self.server.command(&["ZRANGE", &clock.of_stream("cancelled"), "0", "-1"]);
         Ok(Snapshot {
             // A periodic task that is not acknowledged yet would run again after a kill.
             unfinished: (unfinished.int() + self.server.command(&["XLEN", &self.clock(TICKS).stream()]).int())
@@ -226,7 +239,7 @@ impl<'a> Group<'a> {
             failing,
             dead,
             is_paused: stats.is_paused,
-            cancellations: self.server.command(&["ZCARD", &clock.of_stream("cancelled")]).int() as usize,
+            cancellations: cancelled.list().iter().filter(|id| !id.text().starts_with("batch-")).count(),
             instances,
             schedules,
         })

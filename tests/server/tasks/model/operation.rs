@@ -35,6 +35,20 @@ pub(super) enum Operation {
     Stop(usize),
     /// `kill -9`, and the time until the others notice.
     Kill(usize),
+    Workflow(WorkflowStep),
+}
+
+/// Batches are numbered like tasks.
+#[derive(Clone, Debug)]
+pub(super) enum WorkflowStep {
+    Open,
+    Add(usize, Job),
+    Seal(usize),
+    Cancel(usize),
+    /// A running task saves this as its checkpoint and its progress.
+    Save(usize, u64),
+    /// A running task adds a follow-up, and ends.
+    Follow(usize, Verdict, Job),
 }
 
 /// Draws an operation that is possible now, or the steps of a deploy or a rollback.
@@ -87,15 +101,53 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     ];
     let mut choices: Vec<_> =
         choices.into_iter().filter_map(|(weight, choice)| Some((weight, vec![choice?]))).collect();
+    choices.extend(
+        workflow_steps(model, has_room, verdict, random).map(|(weight, step)| (weight, vec![Workflow(step)])),
+    );
     // A rolling deploy or, with the old version, a rollback.
     choices.push((2, instances.iter().flat_map(|old| [Start(version), Stop(*old)]).collect()));
     choices.choose_weighted(random, |(weight, _)| *weight).expect("there is a choice").1.clone()
+}
+
+/// The steps of workflows that are possible now, with their weights.
+fn workflow_steps(
+    model: &Model,
+    has_room: bool,
+    verdict: Verdict,
+    random: &mut StdRng,
+) -> impl Iterator<Item = (i32, WorkflowStep)> {
+    let mut job = Job::draw(model.tasks.len(), random);
+    job.headers.clear();
+    // It is chance when a task that instances pass on learns that its batch was cancelled.
+    let job = Some(job).filter(|job| has_room && Version::Old.runs(job.kind));
+    let running = Vec::from_iter(model.tasks.iter().filter(|task| task.state == State::Running));
+    let running = running.choose(random).map(|task| &task.job);
+    let open = model.batches.iter().position(|batch| !batch.is_sealed);
+    let verdict = if random.random_ratio(2, 3) { Verdict::Succeed } else { verdict };
+    let follow = running.zip(job.clone()).map(|(parent, mut job)| {
+        job.headers.clone_from(&parent.headers);
+        // A duplicate is counted only once its queue has an instance.
+        job.queue = if job.lock().is_some() { parent.queue } else { job.queue };
+        WorkflowStep::Follow(parent.number, verdict, job)
+    });
+    let steps = [
+        (8, open.is_none().then_some(WorkflowStep::Open)),
+        (10, open.zip(job).map(|(batch, job)| WorkflowStep::Add(batch, job))),
+        (3, open.map(WorkflowStep::Seal)),
+        (2, model.batches.len().checked_sub(random.random_range(1..=3)).map(WorkflowStep::Cancel)),
+        (6, running.map(|job| WorkflowStep::Save(job.number, random.random()))),
+        (8, follow),
+    ];
+    steps.into_iter().filter_map(|(weight, step)| Some((weight, step?)))
 }
 
 /// The next step toward a group in which all tasks have ended and all instances have stopped.
 pub(super) fn wind_down(model: &Model) -> Option<Operation> {
     if let Some(queue) = model.paused.iter().position(|is_paused| *is_paused) {
         return Some(Operation::SetPaused(queue, false));
+    }
+    if let Some(batch) = model.batches.iter().position(|batch| !batch.is_sealed) {
+        return Some(Operation::Workflow(WorkflowStep::Seal(batch)));
     }
     let of_task = |task: &ModelTask| match task.state {
         State::Refused | State::Limited | State::Ended => None,

@@ -1,4 +1,4 @@
-//! An instance in a process of its own: this test binary again. It reads verdicts, writes reports, and stops gracefully
+//! An instance in a process of its own: this test binary again. It reads orders, writes reports, and stops gracefully
 //! when its input ends.
 
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use taskrunner::runner::{Context, ErrorKind, Schedule, Task, TaskRunner};
+use taskrunner::runner::{Context, Error, ErrorKind, Schedule, Task, TaskRunner};
 
-use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, queue};
+use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, final_task, queue};
 use super::expected::Event;
 use crate::support::command_line::Process;
 use crate::tasks::CAP;
@@ -29,6 +29,15 @@ pub(super) struct Report {
     pub(super) event: Event,
     pub(super) id: String,
     pub(super) attempt: u32,
+    pub(super) checkpoint: Option<u64>,
+}
+
+/// What the test tells a running task to do.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    Save(u64),
+    Then(Job),
+    End(Verdict),
 }
 
 pub(super) struct Instance {
@@ -65,9 +74,9 @@ impl Instance {
         Self { process, reader }
     }
 
-    pub(super) fn finish(&self, task: usize, verdict: Verdict) {
-        writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{}", json!([task, verdict]))
-            .expect("it reads");
+    pub(super) fn order(&self, task: usize, order: &Order) {
+        let line = serde_json::to_string(&(task, order)).expect("JSON");
+        writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{line}").expect("it reads");
     }
 
     pub(super) fn stop(mut self) {
@@ -82,8 +91,8 @@ impl Instance {
     }
 }
 
-/// Where the running tasks of this process get their verdicts.
-static RUNNING: Mutex<BTreeMap<usize, Sender<Verdict>>> = Mutex::new(BTreeMap::new());
+/// Where the running tasks of this process get their orders.
+static RUNNING: Mutex<BTreeMap<usize, Sender<Order>>> = Mutex::new(BTreeMap::new());
 
 /// The `main` of such a process. In an ordinary test run it does nothing.
 #[test]
@@ -100,13 +109,22 @@ fn serves_as_an_instance_if_asked_to() {
         .workers(16)
         .call_limit(CAP)
         .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(50)))
+        .task(final_task(), |context: &Context, number| {
+            let batch = context.finished_batch().unwrap_or_default();
+            report(context, Event::BatchFinished(number, [batch.succeeded, batch.dead, batch.cancelled]))
+        })
         .task(Task::new("tick").queue(TICKS), |context: &Context, (name, version)| {
             report(context, Event::Fired(name, version))
         });
     let (input_open, input_closed) = bounded::<()>(0);
     for kind in Kind::ALL.into_iter().filter(|kind| version.runs(*kind)) {
         let input_closed = input_closed.clone();
-        builder = builder.task(kind.task(), move |context: &Context, job| run(context, job, &input_closed));
+        let run =
+            move |context: &Context, job: Job| run(context, job.clone(), &input_closed).map(|()| job.number);
+        builder = match kind.has_result() {
+            true => builder.task_with_result(kind.task().returning(HOUR), run),
+            false => builder.task(kind.task(), move |context: &Context, job| run(context, job).map(drop)),
+        };
     }
     if version.serves(1) {
         builder = builder.add_queue(queue(QUEUES[1]));
@@ -119,38 +137,55 @@ fn serves_as_an_instance_if_asked_to() {
     }
     let runner = builder.start().expect("it starts");
     for line in io::stdin().lines() {
-        let (task, verdict) = serde_json::from_str(&line.expect("text")).expect("a verdict");
-        RUNNING.lock().expect("no panic")[&task].send(verdict).expect("the task is running");
+        let (task, order) = serde_json::from_str(&line.expect("text")).expect("an order");
+        RUNNING.lock().expect("no panic")[&task].send(order).expect("the task is running");
     }
     drop(input_open);
     runner.stop(CAP).expect("it stops");
 }
 
 fn run(context: &Context, mut job: Job, input_closed: &Receiver<()>) -> RunResult {
-    let (number, (sender, verdicts)) = (job.number, bounded(1));
+    let (number, (sender, orders)) = (job.number, bounded(1));
     RUNNING.lock().expect("no panic").insert(number, sender);
     // With the queue and the headers that it really has, which the model compares.
     let queue = QUEUES.iter().position(|name| *name == context.queue()).unwrap_or(usize::MAX);
     (job.queue, job.headers) = (queue, context.headers().clone());
     report(context, Event::Started(job))?;
-    select! {
-        recv(verdicts) -> verdict => return verdict?.result(),
-        recv(context.cancelled()) -> _ => {}
+    if let Some(verdict) = obey(context, &orders, context.cancelled())? {
+        return verdict.result();
     }
     let error = context.sleep(HOUR).expect_err("it should end");
     if error.kind() == ErrorKind::Cancelled {
         // It keeps running, so that other operations meet a cancelled task that has not ended.
         report(context, Event::SawCancellation(number))?;
-        select! {
-            recv(verdicts) -> verdict => return verdict?.result(),
-            recv(input_closed) -> _ => {}
+        if let Some(verdict) = obey(context, &orders, input_closed)? {
+            return verdict.result();
         }
     }
     Err(error.into())
 }
 
+/// Carries out orders until one ends the run, or `until` disconnects.
+fn obey(context: &Context, orders: &Receiver<Order>, until: &Receiver<()>) -> Result<Option<Verdict>, Error> {
+    loop {
+        let order = select! {
+            recv(orders) -> order => order.ok(),
+            recv(until) -> _ => None,
+        };
+        match order {
+            Some(Order::Save(cursor)) => {
+                context.save_checkpoint(&cursor).and(context.report_progress(cursor, 0))?;
+            }
+            Some(Order::Then(job)) => context.then(job.kind.task().queue(QUEUES[job.queue]), &job)?,
+            Some(Order::End(verdict)) => return Ok(Some(verdict)),
+            None => return Ok(None),
+        }
+    }
+}
+
 fn report(context: &Context, event: Event) -> io::Result<()> {
-    write(&Report { event, id: context.id().to_owned(), attempt: context.attempt() })
+    let checkpoint = context.checkpoint().map_err(io::Error::other)?;
+    write(&Report { event, id: context.id().to_owned(), attempt: context.attempt(), checkpoint })
 }
 
 fn write(report: &Report) -> io::Result<()> {
@@ -169,8 +204,13 @@ impl log::Log for PauseLog {
         for (state, is_paused) in [("paused", true), ("resumed", false)] {
             let is_about = |name| record.args().to_string().ends_with(&format!("queue {name:?} is {state}"));
             if let Some(queue) = QUEUES.iter().position(is_about) {
-                write(&Report { event: Event::SawPause(queue, is_paused), id: String::new(), attempt: 0 })
-                    .expect("the test reads");
+                write(&Report {
+                    event: Event::SawPause(queue, is_paused),
+                    id: String::new(),
+                    attempt: 0,
+                    checkpoint: None,
+                })
+                .expect("the test reads");
             }
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::RngExt;
-use taskrunner::runner::{Client, Context, DelayedTask, TaskRunner, TestClient};
+use taskrunner::runner::{Client, Completion, Context, DelayedTask, TaskRunner, TestClient};
 
 use super::app::{HOUR, Job, Kind, RunResult, Verdict, queue};
 use super::clock::Clock;
@@ -97,6 +97,12 @@ impl Side {
         }
     }
 
+    /// How each task has ended, if it has a result.
+    fn results(&self) -> Vec<Option<mem::Discriminant<Completion<String>>>> {
+        let result = |id: &String| self.client.result_json(id).expect("the server answers");
+        self.ids.iter().map(|id| result(id).as_ref().map(mem::discriminant)).collect()
+    }
+
     fn take_runs(&self) -> BTreeMap<usize, Vec<String>> {
         mem::take(&mut self.runs.lock().expect("no panic"))
     }
@@ -152,5 +158,6 @@ fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
                 assert_eq!(fake.take_runs(), real.take_runs());
             }
         }
+        assert_eq!(fake.results(), real.results());
     });
 }

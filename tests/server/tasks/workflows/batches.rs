@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{
-    BatchInfo, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskResult, TaskRunner, TaskState,
-    TestClient,
+    BatchInfo, Client, Completion, Context, DeadLetterFilter, Error, ErrorKind, Queue, Task, TaskResult,
+    TaskRunner, TaskState, TestClient,
 };
 
 use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, step};
@@ -32,8 +32,9 @@ fn the_final_task_learns_how_members_and_follow_ups_in_any_queue_ended_and_a_req
 -> TaskResult {
     for shop in [Shop::new(), Shop::on_cluster()] {
         let (client, (note, notes)) = (&shop.client, unbounded());
-        let run_last =
-            move |context: &Context, _| note.send((context.finished_batch(), context.headers().len()));
+        let run_last = move |context: &Context, _| {
+            note.send((context.finished_batch(), context.headers().len())).map_err(Box::new)
+        };
         let _runner =
             shop.instance().add_queue("a").add_queue("b").task(step(), act).task(last(), run_last).start()?;
         let mut batch = last().prepare(client).header("tenant", "7").batch(&0)?;
@@ -179,5 +180,34 @@ fn the_test_client_counts_cancels_and_abandons_batches_like_a_server() -> TaskRe
     assert_eq!(faked.clone().map(summary), real_ids.map(|id| summary(shop.finished(&id))));
     fake.run(last(), |context, _| note.send(context.finished_batch()))?;
     assert_eq!(Vec::from_iter(notes.try_iter().flatten()), [faked[1].clone(), faked[0].clone()]);
+    Ok(())
+}
+
+#[test]
+fn limited_members_follow_ups_and_final_tasks_keep_their_order() -> TaskResult {
+    let (shop, (note, notes)) = (Shop::new(), unbounded());
+    let ordered = || Task::<u32>::new("ordered").concurrency(1).returning::<Option<u64>>(HOUR);
+    let mut batch = shop.client.batch(ordered(), &20)?;
+    batch.add_many(ordered(), 0..10).and(batch.seal())?;
+    let run = move |context: &Context, number| {
+        note.send(number).ok();
+        (number < 10).then(|| context.then(ordered(), &(number + 10))).transpose()?;
+        Ok::<_, Error>(context.finished_batch().map(|batch| batch.succeeded))
+    };
+    let _runner = shop.instance().task_with_result(ordered(), run).start()?;
+    let last = shop.finished(batch.id()).final_task_id.expect("it was enqueued");
+    assert_eq!(ordered().wait(&shop.client, &last, CAP)?, Some(Completion::Succeeded(Some(20))));
+    assert_eq!(Vec::from_iter(notes.try_iter()), Vec::from_iter(0..=20));
+    Ok(())
+}
+
+#[test]
+fn the_members_of_a_cancelled_batch_do_not_use_up_their_rate() -> TaskResult {
+    let (shop, hourly) = (Shop::new(), step().rate_limit(1, HOUR));
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add_many(&hourly, vec![String::new(); 5]).and(batch.seal())?;
+    shop.client.cancel_batch(batch.id())?;
+    let _runner = shop.instance().task(hourly, act).start()?;
+    assert_eq!(counts(&shop.finished(batch.id())), [0, 0, 5]);
     Ok(())
 }

@@ -74,7 +74,7 @@ pub(crate) struct PurgeOptions {
 
 #[derive(clap::Args)]
 pub(crate) struct CancelOptions {
-    /// Task ids, as returned by dispatch and shown in the log
+    /// Task ids, as returned by dispatch and shown in the log, or batch ids
     #[arg(value_name = "ID", required = true)]
     pub(crate) ids: Vec<String>,
 

@@ -22,6 +22,7 @@ Exit status:
 
 pub(super) const SHOW_NOTES: &str = "\
 Ids are unique only within a queue. Without --queue, every match is shown.
+A task that has ended is shown only while it is a dead letter or has a result.
 
 Exit status:
   0  success
@@ -70,7 +71,7 @@ pub(crate) struct TaskListOptions {
 
 #[derive(clap::Args)]
 pub(crate) struct ShowOptions {
-    /// The task's id, as returned by dispatch and shown in the log
+    /// The task's id, as returned by dispatch and shown in the log, or a batch's id
     #[arg(value_name = "ID")]
     pub(crate) id: String,
 

@@ -1,0 +1,99 @@
+//! The model's batches, follow-ups, results and checkpoints.
+
+use super::{Event, Job, Model, ModelTask, Outcome, State, Verdict};
+use crate::tasks::model::operation::WorkflowStep;
+
+const OUTCOMES: [&str; 3] = ["succeeded", "dead", "cancelled"];
+
+#[derive(Debug, Default)]
+pub(crate) struct ModelBatch {
+    pub(crate) is_sealed: bool,
+    pub(crate) is_finished: bool,
+    /// In the order of `OUTCOMES`.
+    pub(crate) counts: [u64; 3],
+    is_cancelled: bool,
+    has_final_run: bool,
+}
+
+/// A task's part in workflows. A requeued task starts afresh.
+#[derive(Debug, Default)]
+pub(crate) struct TaskFlow {
+    pub(crate) checkpoint: Option<u64>,
+    pub(super) has_succeeded: bool,
+    /// Everything that follows from its end has happened.
+    pub(super) is_settled: bool,
+    batch: Option<usize>,
+}
+
+impl Model {
+    pub(super) fn change_workflow(&mut self, step: &WorkflowStep) -> Outcome {
+        match *step {
+            WorkflowStep::Open => self.batches.push(ModelBatch::default()),
+            WorkflowStep::Add(batch, ref job) => return self.add(job, Some(batch)),
+            WorkflowStep::Seal(batch) => self.batches[batch].is_sealed = true,
+            WorkflowStep::Cancel(batch) => {
+                self.batches[batch].is_cancelled = true;
+                return Outcome::Count((!self.batches[batch].is_finished).into());
+            }
+            WorkflowStep::Save(task, cursor) => self.tasks[task].flow.checkpoint = Some(cursor),
+            WorkflowStep::Follow(task, verdict, ref job) => self.follow(task, verdict, job),
+        }
+        Outcome::Done
+    }
+
+    fn follow(&mut self, task: usize, verdict: Verdict, job: &Job) {
+        self.tasks[task].finish(verdict);
+        let TaskFlow { has_succeeded, batch, .. } = self.tasks[task].flow;
+        if has_succeeded
+            && self.add(job, batch) == Outcome::Duplicate
+            && let Some(batch) = batch
+        {
+            self.batches[batch].counts[2] += 1;
+        }
+    }
+
+    fn add(&mut self, job: &Job, batch: Option<usize>) -> Outcome {
+        let (state, outcome) = if self.is_locked(job) {
+            (State::Refused, Outcome::Duplicate)
+        } else {
+            (State::Waiting, Outcome::Done)
+        };
+        self.tasks.push(ModelTask {
+            flow: TaskFlow { batch, ..TaskFlow::default() },
+            ..ModelTask::new(job.clone(), state)
+        });
+        outcome
+    }
+
+    /// Applies what follows from cancelled batches and from the tasks that have ended.
+    pub(super) fn advance_workflows(&mut self) {
+        for task in self.tasks.iter_mut().filter(|task| !task.flow.is_settled) {
+            let (number, batch) = (task.job.number, task.flow.batch.map(|batch| &mut self.batches[batch]));
+            if batch.as_ref().is_some_and(|batch| batch.is_cancelled) && !task.is_cancelled {
+                task.is_cancelled = true;
+                self.awaited.extend((task.state == State::Running).then_some(Event::SawCancellation(number)));
+            }
+            let outcome = match task.state {
+                State::Ended if task.flow.has_succeeded => 0,
+                State::Dead => 1,
+                State::Ended => 2,
+                _ => continue,
+            };
+            batch.into_iter().for_each(|batch| batch.counts[outcome] += 1);
+            self.results.extend(task.job.kind.has_result().then_some((number, OUTCOMES[outcome])));
+            task.flow = TaskFlow { is_settled: true, ..TaskFlow::default() };
+        }
+        for (number, batch) in self.batches.iter_mut().enumerate() {
+            batch.is_finished = batch.is_sealed
+                && !self.tasks.iter().any(|task| task.flow.batch == Some(number) && task.is_open());
+            if batch.is_finished && !batch.has_final_run && !self.instances.is_empty() {
+                batch.has_final_run = true;
+                self.awaited.push(Event::BatchFinished(number, batch.counts));
+            }
+        }
+    }
+
+    pub(super) fn waiting_final_tasks(&self) -> usize {
+        self.batches.iter().filter(|batch| batch.is_finished && !batch.has_final_run).count()
+    }
+}
