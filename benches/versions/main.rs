@@ -1,7 +1,7 @@
 //! This build's queue against an earlier commit's, and against itself with a larger backlog or more queues.
 //!
 //! `cargo bench --bench versions -- COMMIT` prints a table of src/guide/performance.md, and fails if a ratio is out of
-//! bounds. It needs the git history.
+//! bounds. It needs the git history. With `--quick` it measures only the throughput.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -31,7 +31,8 @@ type Trial<'a> = (&'a Path, &'a str, u32);
 type Figures = [f64; 4];
 
 fn main() -> ExitCode {
-    let commit = env::args().skip(1).find(|arg| arg != "--bench").unwrap_or("4f39bc6".to_owned());
+    let commit =
+        env::args().skip(1).find(|arg| arg != "--bench" && arg != "--quick").unwrap_or("4f39bc6".to_owned());
     if commit == "trial" {
         trial::run(|kind, builder| match kind {
             "queues" => three_queues(builder),
@@ -48,13 +49,17 @@ fn main() -> ExitCode {
     report::setup(&server);
     report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
     let drain = pairs(&server, PAIRS, [(&old, "drain", 200_000), (&new, "drain", 200_000)]);
+    let is_fast = row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..);
+    if env::args().any(|arg| arg == "--quick") {
+        return u8::from(!is_fast).into();
+    }
     let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
     let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
     let backoff = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "backoff", 5000)]);
     let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
     let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
-        row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..),
+        is_fast,
         row("peak heap and stacks meanwhile, kB", &drain, 3, ..=1.1),
         row("the same with the program's code, kB", &drain, 1, ..),
         row("pickup, µs", &pickup, 0, ..=1.1),

@@ -27,7 +27,7 @@ end
 local function limit_records(keys)
   local time = redis.call('TIME')
   local now, limits, lanes, tasks = time[1] * 1000000 + time[2], {}, {}, {}
-  local self = {now = now, lanes = lanes, tasks = tasks}
+  local self = {now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks}
 
   function self.limit(name)
     if limits[name] then return limits[name] end
@@ -37,6 +37,8 @@ local function limit_records(keys)
     limits[name] = limit
     return limit
   end
+
+  function self.limit_of(lane) return lanes[lane] and lanes[lane].limit or self.limit((limit_of_lane(lane))) end
 
   -- A lane's `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
   -- `latest` is the task that got its last permit.
@@ -57,6 +59,7 @@ local function limit_records(keys)
     end
     lanes[name] = {name = name, limit = limit, position = position, admitted = admitted, waiting = waiting,
       spent = spent, timer = timer, latest = latest}
+    table.insert(self.lanes_at[position], lanes[name])
     return lanes[name]
   end
 

@@ -2,6 +2,8 @@
 
 -- For how many seconds only looser declarations must arrive before they apply, and when a permit is first checked (µs).
 local LOOSEN_AFTER, FIRST_CHECK = 3, 1000000
+-- Of the digits and the space between the lane and the id of a held-back task.
+local TURN_LENGTH = 26
 local ONE_AT_A_TIME = '1 0 1'
 
 -- The limits' keys start at KEYS[at].
@@ -16,7 +18,8 @@ local function open_limits(stream, at)
   local first_check = score(now + FIRST_CHECK)
 
   local function count(lane, counter, change)
-    lane[counter], lane.limit[counter] = math.max(lane[counter] + change, 0), math.max(lane.limit[counter] + change, 0)
+    local own, total = lane[counter] + change, lane.limit[counter] + change
+    lane[counter], lane.limit[counter] = own > 0 and own or 0, total > 0 and total or 0
   end
 
   -- How many more tasks may start. With a burst of 1, a fast rate admits early, to make up for the trip to a worker.
@@ -71,7 +74,7 @@ local function open_limits(stream, at)
 
   local function count_users(names, change)
     for i = 1, #names do
-      local limit = self.limit((limit_of_lane(names[i])))
+      local limit = self.limit_of(names[i])
       limit.users = limit.users + change
     end
   end
@@ -168,7 +171,7 @@ local function open_limits(stream, at)
     while lane.waiting > 0 and room(lane) >= 1 and tasks_left > 0 and bytes_left > 0 do
       local member = redis.call('ZRANGE', keys.held, '(' .. from, '(' .. lane.name .. '~', 'BYLEX', 'LIMIT', '0', '1')[1]
       if not member then return count(lane, 'waiting', -lane.waiting) end
-      local task = self.task(string.match(member, ' (.*)', #lane.name))
+      local task = self.task(string.sub(member, #lane.name + TURN_LENGTH + 1))
       from, left[#left + 1], tasks_left = member, member, tasks_left - 1
       if task and task.fields and task.lanes[task.passed + 1] == lane.name then
         count(lane, 'waiting', -1)
@@ -187,11 +190,15 @@ local function open_limits(stream, at)
       task.entry = ms .. string.format('%d', number + i)
       local fields, permit = task.fields, task.entry .. '\n'
       for _, name in ipairs(task.lanes) do
-        local numbers = self.limit((limit_of_lane(name))).numbers
+        local numbers = self.limit_of(name).numbers
         if numbers ~= '' then permit = permit .. numbers .. ' ' .. name .. '\n' end
       end
       push_pair(fields, 'permit', permit)
-      for _, value in ipairs(task.last or {'retry', task.id .. ' 0 '}) do fields[#fields + 1] = value end
+      if task.last then
+        for _, value in ipairs(task.last) do fields[#fields + 1] = value end
+      else
+        push_pair(fields, 'retry', task.id .. ' 0 ')
+      end
       entries[i], task.fields, task.last = fields, nil, nil
       push_pair(checks, first_check, task.id)
     end
@@ -244,12 +251,8 @@ local function open_limits(stream, at)
     -- A task only moves on to later positions, so each lane needs one visit.
     for position = 1, 4 do
       call_in_parts('ZADD', keys.held, joined)
-      local lanes = {}
-      for _, lane in pairs(self.lanes) do
-        if lane.position == position then lanes[#lanes + 1] = lane end
-      end
       joined = {}
-      for i = 1, #lanes do admit_from(lanes[i]) end
+      for _, lane in ipairs(self.lanes_at[position]) do admit_from(lane) end
     end
     local entries = make_entries()
     set_timers(is_quiet)
