@@ -45,7 +45,7 @@ pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
 ///
 /// Why the store did not answer.
 pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-    let mut groups = GroupKeyList::scan(store)?.read(store)?;
+    let mut groups = GroupKeyList::scan(store)?.0.read(store)?;
     groups.retain(|GroupStatus { lease, error, .. }| {
         if let Some(error) = error {
             log::warn!("skipped the group with key {}: {error}", lease.key);
@@ -60,8 +60,17 @@ pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
 pub(crate) struct GroupKeyList(BTreeMap<String, bool>);
 
 impl GroupKeyList {
-    pub(crate) fn scan(store: &impl LeaseStore) -> Result<Self, Error> {
-        lend_records(store).map_err(Error::session)?.leases().map(Self).map_err(Error::listing)
+    /// Also returns how many requests it took: about one for every 1,000 keys.
+    pub(crate) fn scan(store: &impl LeaseStore) -> Result<(Self, u32), Error> {
+        let mut steps = 0;
+        let leases =
+            lend_records(store).map_err(Error::session)?.leases(&mut steps).map_err(Error::listing)?;
+        Ok((Self(leases), steps))
+    }
+
+    #[cfg(feature = "runner")]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Reads the groups that still exist, including those whose keys are unreadable.

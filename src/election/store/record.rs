@@ -43,8 +43,8 @@ pub trait RecordSession: Send {
     /// The group's name, if it has shards and a live member.
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
 
-    /// The lease key of each group, and whether the group has shards.
-    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError>;
+    /// The lease key of each group, and whether the group has shards. Adds the number of scan requests to `steps`.
+    fn leases(&mut self, steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError>;
 }
 
 /// A lease and fields of its term key, read atomically.

@@ -12,8 +12,8 @@ use crate::runner::model::Stats;
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::ServerConnections;
 
-/// A scan that took longer than this is not repeated at once.
-const QUICK_SCAN: Duration = Duration::from_millis(50);
+/// A scan that took more requests than this is not repeated at once.
+const QUICK_SCAN_STEPS: u32 = 20;
 /// The pause after such a scan, as a multiple of its duration.
 const SCAN_PAUSE_FACTOR: u32 = 100;
 const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(5 * 60);
@@ -59,8 +59,8 @@ impl Monitor {
         &self.server.redis
     }
 
-    /// Like [`election::groups`], for frequent calls. Every status is current, but in a database that takes more than
-    /// 50 ms to scan, a new group can take up to five minutes to appear. Groups that cannot be read are included, with
+    /// Like [`election::groups`], for frequent calls. Every status is current, but in a database of more than about
+    /// 20,000 keys, a new group can take up to five minutes to appear. Groups that cannot be read are included, with
     /// their [`error`](GroupStatus::error).
     ///
     /// # Errors
@@ -79,10 +79,11 @@ impl Monitor {
         {
             return Ok(keys.clone());
         }
-        let keys = GroupKeyList::scan(self.store())?;
+        let (keys, steps) = GroupKeyList::scan(self.store())?;
         let took = began.elapsed();
         let expires = Instant::now() + (took * SCAN_PAUSE_FACTOR).min(LONGEST_SCAN_PAUSE);
-        *last_scan() = (took > QUICK_SCAN).then(|| (keys.clone(), expires));
+        // Reading an empty list sends nothing, so keeping one would hide an outage.
+        *last_scan() = (steps > QUICK_SCAN_STEPS && !keys.is_empty()).then(|| (keys.clone(), expires));
         Ok(keys)
     }
 

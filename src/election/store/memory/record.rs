@@ -75,7 +75,7 @@ impl RecordSession for MemoryRecordSession {
         self.with_state(|state| sharded(state).find(|it| it.lease() == lease).map(|it| it.name().to_owned()))
     }
 
-    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError> {
+    fn leases(&mut self, _steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError> {
         self.with_state(|state| {
             let elections = state.records.0.keys().map(|lease| (lease.clone(), false));
             elections.chain(sharded(state).map(|group| (group.lease().to_owned(), true))).collect()

@@ -83,7 +83,7 @@ impl RecordSession for RedisRecords {
         self.call(lease, cmd("HMGET").arg(format!("{{{lease}}}:shards")).arg("name")).map(|(name,)| name)
     }
 
-    fn leases(&mut self) -> Result<BTreeMap<String, bool>, CallError> {
+    fn leases(&mut self, steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError> {
         let pattern = format!("*{LEASE_PREFIX}*");
         let mut leases = BTreeMap::new();
         for route in self.key_on_each_node()? {
@@ -93,6 +93,7 @@ impl RecordSession for RedisRecords {
             }
             let mut cursor = "0".to_owned();
             loop {
+                *steps += 1;
                 let keys: Vec<Vec<u8>>;
                 (cursor, keys) =
                     self.call(&route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
