@@ -17,18 +17,23 @@ pub(super) fn fill(url: &str) -> Result<(), Box<dyn Error>> {
     let mut connection = redis::Client::open(url)?.get_connection_with_timeout(CALL_LIMIT)?;
     connection.set_read_timeout(Some(CALL_LIMIT))?;
     connection.set_write_timeout(Some(CALL_LIMIT))?;
-    let now = UNIX_EPOCH.elapsed()?.as_secs() / 60;
+    let seconds = UNIX_EPOCH.elapsed()?.as_secs();
+    let now = seconds / 60;
     for queue in ["queue", "mail", "images"] {
         let mut write = redis::cmd("HSET");
         write.arg(format!("{GROUP}:{queue}:history:{GROUP}"));
         for (ring, minutes, length) in [("hour", 1, 60), ("day", 10, 144)] {
             for step in (0..=now / minutes).rev().take(length as usize) {
                 let start = step * minutes;
-                let [.., first_depth] = sample(queue, start, now - start);
-                let samples =
-                    (start..now.min(start + minutes)).map(|minute| sample(queue, minute, now - minute));
-                let [succeeded, failed, depth] =
-                    samples.fold([0, 0, first_depth], |a, b| [a[0] + b[0], a[1] + b[1], a[2].max(b[2])]);
+                let [mut succeeded, mut failed, mut depth] = [0; 3];
+                for minute in start..(start + minutes).min(now + 1) {
+                    let [successes, failures, waiting] = sample(queue, minute, now - minute);
+                    // The shop's real runs fill the rest of the current minute.
+                    let elapsed = (seconds - minute * 60).min(60);
+                    succeeded += successes * elapsed / 60;
+                    failed += failures * elapsed / 60;
+                    depth = depth.max(waiting);
+                }
                 write
                     .arg(format!("{ring}:{}", step % length))
                     .arg(format!("{} {succeeded} {failed} {depth}", start * 60));
