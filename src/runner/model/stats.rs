@@ -67,7 +67,7 @@ pub struct Stats {
     /// The group's leader, if there is one.
     pub leader: Option<Leader>,
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
-    /// known.
+    /// known. In a group with several queues, it is a moving average of this queue's runs, if it had any lately.
     pub average: Duration,
     /// How long a task that is dispatched now will wait: `average` times `length`, divided by `queue_workers`. It is at
     /// least the delay that tasks are seeing now, so it keeps growing while workers hang.
@@ -113,7 +113,7 @@ pub struct Measurement {
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
-    /// The longest [predicted wait](Stats::predicted_wait) among the queues.
+    /// The longest [predicted wait](Stats::predicted_wait) among the queues, by the whole group's average run time.
     pub predicted_wait: Duration,
 }
 

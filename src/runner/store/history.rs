@@ -2,6 +2,7 @@
 //!
 //! It is a hash with two rings, in the fields `hour:0` to `hour:59` and `day:0` to `day:143`. A value is `START
 //! SUCCEEDED FAILED [DEPTH]`, where `START` is in Unix seconds and tells a current step from one of an earlier lap.
+//! The field `average` has the moving average of the run time in µs, and its weight.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -17,7 +18,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{HistoryPoint, HistorySpan, QueueHistory};
 
 const HISTORY: &str = include_str!("scripts/history.lua");
-const RECORD_RUNS: Script = Script(&[HISTORY, "add_to_history(KEYS[1], ARGV[1], ARGV[2])"]);
+const RECORD_RUNS: Script = Script(&[HISTORY, include_str!("scripts/record_runs.lua")]);
 const SAMPLE_DEPTH: Script = Script(&[
     HISTORY,
     "local function backlog(KEYS, ARGV)\n",
@@ -27,14 +28,14 @@ const SAMPLE_DEPTH: Script = Script(&[
 ]);
 
 impl QueueStore {
+    /// `runs` has the number of successes, of failures and of all runs, and their total time in µs.
     pub(crate) fn record_runs(
         &self,
         connection: &mut BoundedConnection,
-        succeeded: u64,
-        failed: u64,
+        runs: [u64; 4],
     ) -> Result<(), Error> {
         let key = self.keys.history();
-        let reply = connection.send(&key, &RECORD_RUNS.eval_with(&[&key], &[succeeded, failed]));
+        let reply = connection.send(&key, &RECORD_RUNS.eval_with(&[&key], &runs));
         reply.map(drop).map_err(|error| Error::call(format!("add runs to the history in {key:?}"), error))
     }
 

@@ -27,6 +27,12 @@ const PAUSED_SINCE: Script = Script(&[
     "local since = redis.pcall('GET', KEYS[1]) return type(since) == 'string' and since or ''",
 ]);
 
+/// The queue's own average run time in µs, if its history has one.
+const QUEUE_AVERAGE: Script = Script(&[
+    "local average = redis.pcall('HGET', KEYS[1], 'average')\n",
+    "return type(average) == 'string' and string.match(average, '^%d+')",
+]);
+
 impl QueueStore {
     /// Reads everything except the leader, within one call limit.
     pub(crate) fn stats(
@@ -54,8 +60,13 @@ impl QueueStore {
         let retries = keys.retries();
         let last_average = beside(&keys.metrics, "last");
         let (paused, delayed_sets) = (keys.paused(), self.delayed_sets(registry));
+        let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
+        // With one queue, the group's average is better: it includes Go instances and older releases.
+        if registry.names().count() > 1 {
+            of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
+        }
         let mut commands = vec![
-            (&keys.stream, vec![backlog_command(keys, delete_on_ack)]),
+            (&keys.stream, of_stream),
             (&retries, vec![cmd("ZCARD").arg(&retries).take(), cmd("HGETALL").arg(keys.limits()).take()]),
             (
                 &keys.dead_letters,
@@ -172,7 +183,8 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
     let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
     let time = |ms: &Value| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(ms)?));
-    let [backlog] = <[Value; 1]>::try_from(stream).ok()?;
+    let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
+    let backlog = stream.into_iter().next()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let [failing, limits] = <[Value; 2]>::try_from(retries).ok()?;
     let (limited, limits) = parse_limits(limits)?;
@@ -183,7 +195,7 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
     let last_average = list(last_average)?;
     let of_last = |index: usize| last_average.get(index).and_then(unsigned).unwrap_or(0);
     let last = TaskTiming { sum_ms: of_last(0), count: of_last(1) };
-    let average = timings.values().fold(last, TaskTiming::add).average();
+    let average = own_average.unwrap_or_else(|| timings.values().fold(last, TaskTiming::add).average());
     Some(Stats {
         queue: store.name.to_string(),
         is_paused: pause != [Value::Nil],

@@ -30,9 +30,8 @@ pub(crate) struct QueueCounters {
     /// Deliveries of unknown tasks, invalid messages and unreadable payloads.
     pub(crate) rejected: AtomicU64,
     pub(crate) dead_letters: AtomicU64,
-    /// How many runs have been sent to the queue's history.
-    pub(super) successes_in_history: AtomicU64,
-    pub(super) failures_in_history: AtomicU64,
+    /// How much of the tasks' [totals](TaskMetrics::totals) has been sent to the queue's history.
+    pub(super) in_history: [AtomicU64; 4],
 }
 
 /// One task's metrics, by the index of the queue. Most tasks only ever run from one, so each is created on first use.
@@ -77,8 +76,14 @@ impl TaskMetrics {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
+    /// The number of successes, of failures and of all runs, and their total time in µs.
+    pub(super) fn totals(&self) -> [u64; 4] {
+        let runs = self.outcomes().map(|(_, count)| count).sum();
+        [self.succeeded(), self.failed(), runs, self.duration.sum_micros.load(Ordering::Relaxed)]
+    }
+
     /// The runs that failed, panicked or timed out.
-    pub(super) fn failed(&self) -> u64 {
+    fn failed(&self) -> u64 {
         let failures = [TaskOutcome::Failed, TaskOutcome::Panicked, TaskOutcome::TimedOut];
         failures.into_iter().map(|outcome| self.outcomes[outcome as usize].load(Ordering::Relaxed)).sum()
     }

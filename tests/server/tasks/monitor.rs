@@ -373,3 +373,41 @@ fn a_monitor_loses_neither_the_queues_of_a_plain_electors_group_nor_an_unreadabl
     assert!(group().error.is_some_and(|error| error.contains("WRONGTYPE")));
     assert!(monitor.metrics().expect("a page").contains(r#"kind="unknown"} 0"#));
 }
+
+#[test]
+fn each_queue_predicts_its_wait_from_its_own_average() {
+    let server = Server::start();
+    let (quick, slow) = (client(&server), client(&server).for_queue("slow").expect("a valid name"));
+    // Three earlier runs took an hour each.
+    server.command(&["HSET", "shop:slow:history:shop", "average", "3600000000 3"]);
+    quick.dispatch("job", &()).and(slow.dispatch("job", &())).expect("an id");
+    let job = |context: &Context, (): ()| context.sleep(Duration::from_millis(20));
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .add_queue("slow")
+        .task("job", job)
+        .start()
+        .expect("it starts");
+    let stats = || [&quick, &slow].map(|client| client.stats().expect("stats"));
+    becomes([0, 0], || stats().map(|stats| stats.length));
+    runner.stop(CAP).expect("it stops");
+    slow.dispatch("job", &()).expect("an id");
+    let [quick, slow] = stats();
+    assert!((Duration::from_millis(20)..CAP).contains(&quick.average), "{:?}", quick.average);
+    assert_eq!([slow.average, slow.predicted_wait].map(|time| time.as_secs() / 60), [45, 45]);
+}
+
+#[test]
+fn a_monitor_skips_a_scan_only_in_a_large_database() {
+    let server = Server::start();
+    let monitor = monitor(&server.url());
+    let elector = Elector::builder(server.url(), "shop").start().expect("it starts");
+    elector.wait_for_leadership(CAP).expect("it leads");
+    let scans = || {
+        let before = server.admin().calls("scan");
+        assert_eq!(monitor.groups().expect("a list").len(), 1);
+        server.admin().calls("scan") - before
+    };
+    assert_eq!([scans(), scans()], [1, 1]);
+    server.command(&["EVAL", "for i = 1, 30000 do redis.call('SET', i, '') end", "0"]);
+    becomes(0, scans);
+}
