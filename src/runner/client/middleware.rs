@@ -67,7 +67,11 @@ impl Hooks {
         let mut task = Some(task);
         let mut task = || {
             let task = task.take().expect("run() consumes the only Next");
-            task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()))
+            // Middleware may turn a failure into a success, which must not enqueue half of the follow-ups.
+            let kept =
+                if self.middleware.is_empty() { 0 } else { context.workflow().effects.follow_ups.len() };
+            let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
+            result.inspect_err(|_| context.workflow().effects.follow_ups.truncate(kept))
         };
         Next { context, payload, rest: &self.middleware, task: &mut task }.run()
     }

@@ -118,6 +118,11 @@ impl EntryBatch {
         })
     }
 
+    /// Whether its entries were taken over from another consumer. Each instance does that as its consumer 0.
+    pub(crate) fn is_reclaimed(&self) -> bool {
+        self.consumer.ends_with("_0")
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }

@@ -13,10 +13,10 @@ use super::scripts;
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, TaskMessage, millis};
+use crate::runner::model::{Cancellation, TaskMessage, millis, queue_of_batch};
 
-/// How long the id of a cancelled task is kept for the instance that has the task. It is deleted when the task ends.
-const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// How long the id of a cancelled task or batch is kept for the instances, unless it ends sooner.
+const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// How many delayed tasks one call looks at.
 const DELAYED_AT_ONCE: usize = 5000;
 
@@ -24,7 +24,7 @@ impl QueueStore {
     pub(crate) fn cancel(&self, connection: &mut BoundedConnection, id: &str) -> Result<Cancellation, Error> {
         let keys = &self.keys;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-        if id.is_empty() || id.len() > 100 || !id.bytes().all(is_plain) {
+        if id.is_empty() || queue_of_batch(id).is_some() || id.len() > 100 || !id.bytes().all(is_plain) {
             return Ok(Cancellation::NotFound);
         }
         let failed = |error| Error::call(format!("cancel the task {id}"), error);

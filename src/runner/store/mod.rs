@@ -76,7 +76,7 @@ pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use scripts::fits_script;
 pub(crate) use timings::{ReportedTimes, TimingCollection, TimingField};
-pub(crate) use workflow::{BatchChange, EndNotice, EndSubscriber, RecordName, RunUpdate};
+pub(crate) use workflow::{BatchChange, EndNotice, EndSubscriber, Forwarder, RecordName, RunUpdate};
 
 #[cfg(test)]
 pub(crate) use delayed::{ADD_TASKS, MAX_ENTRIES, MoveReport};

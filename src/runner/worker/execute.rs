@@ -132,9 +132,9 @@ fn ended(
     ending: Ending,
     effects: Effects,
 ) -> Settlement {
-    // An earlier run may have left a checkpoint. Consumer 0 is the one that takes entries over.
+    // An earlier run may have left a checkpoint.
     let may_have_saved = queue.has_records.load(Ordering::Relaxed)
-        && (entry.batch.consumer.ends_with("_0") || entry.entry().retried().is_some());
+        && (entry.batch.is_reclaimed() || entry.entry().retried().is_some());
     let has_workflow = !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
     let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
     match is_tracked {

@@ -13,7 +13,7 @@ use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::held::HeldBatches;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
-use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
+use crate::runner::store::{BatchSizer, BoundedConnection, Forwarder, QueueStore, Topic};
 
 /// The longest time between two heartbeats of an entry. With them an instance learns of cancelled tasks, if the message
 /// about them was lost.
@@ -47,6 +47,8 @@ pub(crate) struct QueueState {
     pub(super) limit_timer: (Sender<Instant>, Receiver<Instant>),
     /// The queue may have results, batches or checkpoints. It is assumed to until the first check.
     pub(crate) has_records: AtomicBool,
+    /// Locked while forwarding, so that a stop waits for the keeper instead of racing it.
+    pub(super) forwarder: Mutex<Forwarder>,
     pause: AtomicU8,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
@@ -77,6 +79,7 @@ impl QueueState {
             wake_watcher: Wakeup::default(),
             limit_timer: bounded(16),
             has_records: AtomicBool::new(true),
+            forwarder: Mutex::default(),
             pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),

@@ -1,5 +1,6 @@
 //! The chore that forwards each queue's outbox and deletes its expired records.
 
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -
 /// Forwards what the last tasks have left in the outbox, since this may be the queue's last instance.
 pub(super) fn forward_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     if queue.has_records.load(Ordering::Relaxed)
-        && let Err(error) = queue.store.forward(connection, &instance.id, connection.call_limit() / 4)
+        && let Err(error) = forward(instance, queue, connection, connection.call_limit() / 4)
     {
         instance.report_unless(&instance.ending, error);
     }
@@ -52,6 +53,18 @@ fn keep_up_queue(
         );
         instance.callbacks.report(Error::new(ErrorKind::Lost, what));
     }
-    let has_messages = queue.store.forward(connection, &instance.id, FORWARD_FOR)?;
+    let has_messages = forward(instance, queue, connection, FORWARD_FOR)?;
     Ok(if has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
+}
+
+fn forward(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    limit: Duration,
+) -> Result<bool, Error> {
+    let mut forwarder = queue.forwarder.lock().unwrap_or_else(PoisonError::into_inner);
+    queue
+        .store
+        .forward(connection, &mut forwarder, limit, |error| instance.report_unless(&instance.ending, error))
 }

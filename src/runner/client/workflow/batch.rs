@@ -64,7 +64,8 @@ impl Batch {
     ///
     /// # Errors
     ///
-    /// The first error, as for [`add`](Self::add). The tasks that were dispatched remain members.
+    /// The first error, as for [`add`](Self::add). The tasks that were dispatched remain members. If you
+    /// expect duplicates and need the other ids, use `add`.
     pub fn add_many<P: Serialize>(
         &mut self,
         task: impl Into<Task<P>>,
@@ -88,7 +89,7 @@ impl Batch {
         }
         if self.client.change_batch(&self.id, BatchChange::Seal(self.members))?.is_none() {
             let what = format!(
-                "could not seal batch {}: it was idle for a day, or Redis has lost it; dispatch it again",
+                "could not seal batch {}: no member has ended for a day, or Redis has lost it; dispatch it again",
                 self.id
             );
             return Err(Error::new(ErrorKind::Lost, what));
@@ -136,7 +137,8 @@ impl Drop for Batch {
         if self.stage == BatchStage::Sealed {
             return;
         }
-        match self.client.change_batch(id, BatchChange::Abandon(self.members)) {
+        let members = (self.stage != BatchStage::Uncounted).then_some(self.members);
+        match self.client.change_batch(id, BatchChange::Abandon(members)) {
             Ok(_) if self.stage == BatchStage::Sealing => {
                 log::warn!("batch {id} is cancelled, unless its seal arrived");
             }
@@ -200,7 +202,8 @@ impl Client {
     }
 
     /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the others are skipped when their
-    /// turn comes. The final task still runs. Returns false if the batch has finished or does not exist.
+    /// turn comes, which for a failing one is after its backoff.
+    /// The final task still runs. Returns false if the batch has finished or does not exist.
     ///
     /// # Errors
     ///
@@ -222,17 +225,18 @@ impl Client {
         }
     }
 
-    /// Waits until a batch has finished, which is when its final task is enqueued. Returns `None` if it has not by the
-    /// timeout, or does not exist.
+    /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout, and at once
+    /// if it does not exist.
     ///
     /// # Errors
     ///
     /// Those of [`batch_info`](Self::batch_info). An outage that ends before the timeout is waited out.
     pub fn wait_for_batch(&self, id: &str, timeout: Duration) -> Result<Option<BatchInfo>, Error> {
         let Some(client) = self.for_batch(id) else { return Ok(None) };
-        client.wait_until(RecordName::Batch(id), timeout, || {
-            Ok(client.batch_info(id)?.filter(|batch| batch.is_finished))
-        })
+        let read = || {
+            Ok(Some(client.batch_info(id)?).filter(|batch| batch.as_ref().is_none_or(|it| it.is_finished)))
+        };
+        Ok(client.wait_until(RecordName::Batch(id), timeout, read)?.flatten())
     }
 
     /// Returns whether the batch was unfinished, or `None` if there is no such batch.

@@ -41,7 +41,8 @@ impl<P> Task<P> {
 
 impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     /// Waits until the task with this id has ended, in [its queue](Task::queue) or else the client's. Returns `None` if
-    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired.
+    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired. A delayed
+    /// task that the leader drops as a duplicate, or cannot move to the queue, has no result either.
     ///
     /// A timeout of zero only checks. The last check can take a [call limit](crate::runner::ClientBuilder::call_limit)
     /// beyond the timeout.

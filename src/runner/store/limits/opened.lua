@@ -9,3 +9,15 @@ local function used_limits()
   return opened_limits
 end
 
+-- Fails now if committing the limits would, so that a script which is repeated has written nothing.
+local are_limits_checked = false
+local function check_limits()
+  if not are_limits_checked and (opened_limits or redis.call('EXISTS', unpack(KEYS, LIMITS_AT, LIMITS_AT + 5)) > 0) then
+    opened_limits = opened_limits or open_limits(KEYS[#KEYS], LIMITS_AT)
+    opened_limits.check_access()
+    redis.call('HGET', opened_limits.keys.limits, '')
+    redis.call('HGET', opened_limits.keys.lanes, '')
+  end
+  are_limits_checked = true
+end
+

@@ -39,6 +39,7 @@ if redis.call('ZREM', KEYS[3], first_id) == 1 then
   finish()
   return nil
 end
+check_limits()
 task_ended(first_id, 'dead', tag, ARGV[6])
 workflow.leave_batch(fields)
 -- Ours come last, and so replace fields of the same name.

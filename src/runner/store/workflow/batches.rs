@@ -19,8 +19,8 @@ pub(crate) enum BatchChange {
     /// With its number of members.
     Seal(u64),
     Cancel,
-    /// Unless it is sealed, cancels and seals it, and drops its final task.
-    Abandon(u64),
+    /// Unless it is sealed, cancels and seals it, and drops its final task. With its number of members, if known.
+    Abandon(Option<u64>),
 }
 
 impl QueueStore {
@@ -40,15 +40,20 @@ impl QueueStore {
             }
             BatchChange::Seal(members) => ("seal", members.to_string().into()),
             BatchChange::Cancel => ("cancel", Vec::new()),
-            BatchChange::Abandon(members) => ("abandon", members.to_string().into()),
+            BatchChange::Abandon(members) => {
+                ("abandon", members.map(|count| count.to_string()).unwrap_or_default().into())
+            }
         };
         let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_));
         let mut others = if cancels { self.queue_names(connection)? } else { Vec::new() };
         others.retain(|name| *name != *self.name);
         let mut eval = self.keys.eval_ending(CHANGE_BATCH, &[]);
         eval.arg(action).arg(id).arg(value).arg(self.keys.cancel_channel()).arg(&others);
-        let request = Request::one(&self.keys.stream, &eval);
-        let reply = connection.send_durably(connection.call_limit(), &request, replicas).swap_remove(0);
+        let (key, limit) = (&self.keys.stream, connection.call_limit());
+        let reply = match replicas {
+            0 => connection.send(key, &eval),
+            _ => connection.send_durably(limit, &Request::one(key, &eval), replicas).swap_remove(0),
+        };
         let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
         if !others.is_empty() {
             self.forward_for_client(connection);

@@ -8,6 +8,7 @@ mod results;
 mod runs;
 
 pub(crate) use batches::BatchChange;
+pub(crate) use outbox::Forwarder;
 pub(crate) use records::RecordName;
 pub(crate) use results::{EndNotice, EndSubscriber};
 pub(crate) use runs::RunUpdate;

@@ -1,9 +1,10 @@
 //! Forwarding what a script could not write itself, because it needs the keys of another queue or a unique lock.
 //!
-//! The script leaves numbered messages in its queue's outbox. They are delivered strictly in order, and each queue
-//! remembers the last number that it has received from each other one. So anybody can repeat a delivery without effect.
-//! A short lease merely keeps instances from doing the same work.
+//! The script leaves numbered messages in its queue's outbox. Each target gets its messages in order, and remembers the
+//! last number that it has received from each source. So anybody can repeat a delivery without effect. A short lease
+//! keeps instances from doing the same work.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use redis::{Value, cmd};
@@ -30,10 +31,53 @@ const READ_OUTBOX: Script = Script(&[
 ]);
 const DELIVER: Script = Script(&[ENDED, LOCK_RULES, include_str!("../scripts/workflow/deliver.lua")]);
 
+/// How long a target is skipped after it has failed.
+const SKIP_FOR: Duration = Duration::from_secs(4);
+
+/// One party that forwards an outbox.
+pub(crate) struct Forwarder {
+    id: u64,
+    pass: OutboxPass,
+    /// Where the previous pass ended. This one does not start over before it has got as far.
+    previous_end: u64,
+}
+
+#[derive(Default)]
+struct OutboxPass {
+    /// The number of the last message that was delivered or skipped.
+    position: u64,
+    /// The targets with a skipped message, which later ones must not overtake.
+    skipped_queues: HashSet<String>,
+    /// The batches with a skipped count. Their follow-ups wait, or a batch could finish early.
+    skipped_batches: HashSet<String>,
+    retry_at: Option<Instant>,
+    registered: HashSet<String>,
+}
+
+impl Default for Forwarder {
+    fn default() -> Self {
+        Self { id: rand::random(), pass: OutboxPass::default(), previous_end: 0 }
+    }
+}
+
+impl OutboxPass {
+    fn must_skip(&self, message: &OutboxMessage) -> bool {
+        self.skipped_queues.contains(&message.queue) || self.skipped_batches.contains(&message.batch)
+    }
+
+    fn skip(&mut self, messages: &[OutboxMessage]) {
+        self.skipped_queues.insert(messages[0].queue.clone());
+        let counts = messages.iter().filter(|message| !message.is_task && !message.batch.is_empty());
+        self.skipped_batches.extend(counts.map(|count| count.batch.clone()));
+    }
+}
+
 struct OutboxMessage {
     number: u64,
     queue: String,
     is_task: bool,
+    /// The batch of a count or a task, or empty.
+    batch: String,
     /// The lock that a unique task needs, and for how long.
     lock: Option<(UniqueLock, Duration)>,
     packed: Vec<u8>,
@@ -41,7 +85,7 @@ struct OutboxMessage {
 
 impl OutboxMessage {
     fn parse(value: Value) -> Option<Self> {
-        let [number, kind, target, lock, packed] = <[Value; 5]>::try_from(list(value)?).ok()?;
+        let [number, kind, target, lock, batch, packed] = <[Value; 6]>::try_from(list(value)?).ok()?;
         let (kind, target) = (text(&kind)?, text(&target)?);
         let queue =
             if kind == "count" { queue_of_batch(target).unwrap_or_default() } else { target.to_owned() };
@@ -55,6 +99,7 @@ impl OutboxMessage {
             number: unsigned(&number)?,
             queue,
             is_task: kind == "task",
+            batch: text(&batch)?.to_owned(),
             lock,
             packed: bytes(packed)?,
         })
@@ -62,59 +107,97 @@ impl OutboxMessage {
 }
 
 impl QueueStore {
-    /// Forwards messages for about this long, unless somebody other than `forwarder` does. Returns whether more wait.
+    /// Forwards messages for about this long, unless somebody else does. Returns whether more wait. A target's error goes
+    /// to `report`, and that target is skipped for a while.
     pub(crate) fn forward(
         &self,
         connection: &mut BoundedConnection,
-        forwarder: &str,
+        forwarder: &mut Forwarder,
         limit: Duration,
+        report: impl Fn(Error),
     ) -> Result<bool, Error> {
-        let (end, mut delivered) = (Instant::now() + limit, 0);
+        let (now, mut delivered, mut is_late) = (Instant::now(), Vec::new(), false);
+        if forwarder
+            .pass
+            .retry_at
+            .is_none_or(|at| at <= now && forwarder.pass.position >= forwarder.previous_end)
+        {
+            forwarder.previous_end = std::mem::take(&mut forwarder.pass).position;
+        }
         loop {
-            let messages = self.read_outbox(connection, forwarder, delivered);
+            let messages = self.read_outbox(connection, forwarder, &std::mem::take(&mut delivered));
             let messages =
                 messages.map_err(|error| Error::call(format!("read {:?}", self.keys.outbox()), error))?;
-            if messages.is_empty() || (delivered > 0 && Instant::now() >= end) {
-                return Ok(!messages.is_empty());
+            if messages.is_empty() {
+                forwarder.previous_end = 0;
+                return Ok(false);
             }
+            if is_late {
+                return Ok(true);
+            }
+            let pass = &mut forwarder.pass;
             for run in messages.chunk_by(|a, b| a.queue == b.queue && a.lock.is_none() && b.lock.is_none()) {
-                let (from, to) = (&*self.name, &run[0].queue);
-                match self.sibling(&Queue::named(to)) {
-                    Ok(target) => target.receive(connection, self, run).map_err(|error| {
-                        Error::call(
-                            format!("forward follow-ups and batch counts from queue {from:?} to {to:?}"),
-                            error,
-                        )
-                    })?,
-                    // Clients check the names, so another program has written this one.
-                    Err(error) => log::warn!("a task in queue {from:?} named an invalid batch: {error}"),
+                if run.iter().any(|message| pass.must_skip(message)) {
+                    pass.skip(run);
+                } else if let Err(error) = self.forward_run(connection, run, &mut pass.registered) {
+                    pass.skip(run);
+                    pass.retry_at = Some(Instant::now() + SKIP_FOR);
+                    report(error);
+                } else {
+                    delivered.extend(run.iter().map(|message| message.number));
                 }
-                delivered = run[run.len() - 1].number;
-                if Instant::now() >= end {
+                (pass.position, is_late) = (run[run.len() - 1].number, now.elapsed() >= limit);
+                if is_late {
                     break;
                 }
             }
         }
     }
 
+    /// Delivers messages with the same target.
+    fn forward_run(
+        &self,
+        connection: &mut BoundedConnection,
+        run: &[OutboxMessage],
+        registered: &mut HashSet<String>,
+    ) -> Result<(), Error> {
+        let (from, to) = (&*self.name, &run[0].queue);
+        let Ok(target) = self.sibling(&Queue::named(to)) else {
+            // Clients check the names, so another program has written this one.
+            log::warn!("a task in queue {from:?} named the invalid batch {:?}", run[0].batch);
+            return Ok(());
+        };
+        let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
+        target.receive(connection, self, run).map_err(|error| Error::call(action(), error))?;
+        if from != to && run.iter().any(|message| message.is_task) && registered.insert(to.clone()) {
+            // So that the queue is listed even if no runner serves it.
+            target.register(connection, connection.call_limit()).ok();
+        }
+        Ok(())
+    }
+
     /// Forwards what a client's call has left in the outbox, since the queue may have no instance to do it.
     pub(in crate::runner::store) fn forward_for_client(&self, connection: &mut BoundedConnection) {
+        let warn =
+            |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
         let key = self.keys.outbox();
         if matches!(connection.send(&key, cmd("EXISTS").arg(&key)), Ok(Value::Int(1)))
-            && let Err(error) = self.forward(connection, "client", connection.call_limit())
+            && let Err(error) =
+                self.forward(connection, &mut Forwarder::default(), connection.call_limit(), warn)
         {
-            log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
+            warn(error);
         }
     }
 
     fn read_outbox(
         &self,
         connection: &mut BoundedConnection,
-        forwarder: &str,
-        delivered: u64,
+        forwarder: &Forwarder,
+        delivered: &[u64],
     ) -> Result<Vec<OutboxMessage>, CallError> {
         let mut eval = self.keys.eval_ending(READ_OUTBOX, &[]);
-        let reply = connection.send(&self.keys.stream, eval.arg(forwarder).arg(delivered))?;
+        let reply = connection
+            .send(&self.keys.stream, eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered))?;
         list(reply).and_then(|all| all.into_iter().map(OutboxMessage::parse).collect()).ok_or_else(malformed)
     }
 
@@ -153,11 +236,6 @@ impl QueueStore {
         let mut eval = self.keys.eval_ending(DELIVER, &[]);
         eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock);
         messages.iter().for_each(|message| _ = eval.arg(&message.packed));
-        let is_new = connection.send(&self.keys.stream, &eval)? == Value::Int(1);
-        if source.name != self.name && messages.iter().any(|message| message.is_task) {
-            // So that the queue is listed even if no runner serves it.
-            self.register(connection, connection.call_limit()).ok();
-        }
-        Ok(is_new)
+        Ok(connection.send(&self.keys.stream, &eval)? == Value::Int(1))
     }
 }

@@ -85,6 +85,7 @@ fn cancelling_a_batch_stops_running_members_skips_waiting_ones_and_runs_the_fina
     batch.seal()?;
     shop.has("queue", TaskState::Running, &[r#""hang""#]);
     assert!(shop.client.cancel_batch(batch.id())?);
+    shop.client.for_queue("later")?.cancel(batch.id())?;
     let _later = shop.instance().add_queue("later").task(step(), act).start()?;
     let info = shop.finished(batch.id());
     assert_eq!((counts(&info), info.is_cancelled, info.final_task_id.is_some()), ([0, 0, 51], true, true));
@@ -102,11 +103,10 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
     let proxy = Proxy::to(&shop.server);
     let mut batch =
         Client::builder(shop.url_by(&proxy), "shop").call_limit(CAP).connect()?.batch(last(), &0)?;
-    batch.add(step(), "die")?;
     proxy.hold_replies();
     let added = std::thread::scope(|scope| {
         scope.spawn(|| {
-            shop.reaches("XLEN", "shop:queue", 2);
+            shop.reaches("XLEN", "shop:queue", 1);
             proxy.reset_all();
             proxy.pass();
         });
@@ -121,6 +121,8 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
     let _runner = shop.instance().task(step(), act).start()?;
     let info = shop.finished(&id);
     assert_eq!((info.is_cancelled, info.dead, info.final_task_id), (true, 0, None));
+    shop.reaches("XLEN", "shop:queue", 0);
+    assert_eq!(shop.count("XLEN", "shop:queue:dead"), 0, "the member has run");
     Ok(())
 }
 
@@ -133,6 +135,9 @@ fn a_batch_whose_dispatcher_died_expires_and_is_reported() -> TaskResult {
     let _runner = shop.instance().on_error(move |error| _ = report.send(error.to_string())).start()?;
     while !reports.recv_timeout(CAP)?.contains(&format!("batch {} has expired", batch.id())) {}
     assert_eq!(batch.seal().map_err(|error| error.kind()), Err(ErrorKind::Lost));
+    let (client, id, (note, notes)) = (shop.client.clone(), batch.id().to_owned(), unbounded());
+    std::thread::spawn(move || note.send(client.wait_for_batch(&id, 2 * CAP)).ok());
+    assert_eq!(notes.recv_timeout(CAP)??, None);
     assert_eq!(
         [shop.count("EXISTS", RECORDS), shop.count("EXISTS", EXPIRIES), shop.count("XLEN", "shop:queue")],
         [0; 3]
@@ -209,5 +214,25 @@ fn the_members_of_a_cancelled_batch_do_not_use_up_their_rate() -> TaskResult {
     shop.client.cancel_batch(batch.id())?;
     let _runner = shop.instance().task(hourly, act).start()?;
     assert_eq!(counts(&shop.finished(batch.id())), [0, 0, 5]);
+    Ok(())
+}
+
+#[test]
+fn a_target_that_refuses_holds_up_only_its_own_messages_and_the_follow_ups_of_its_batches() -> TaskResult {
+    let shop = Shop::new();
+    let mut batch = shop.client.batch(last().queue("bad"), &0)?;
+    batch.add(step(), "a>ok").and(batch.seal())?;
+    shop.server.command(&["SET", "shop:bad", "of another type"]);
+    for script in ["b>1", "bad>2", "b>3"] {
+        step().dispatch(&shop.client, script)?;
+    }
+    let _runner = shop.instance().workers(1).task(step(), act).start()?;
+    shop.reaches("XLEN", "shop:b", 2);
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 3);
+    assert_eq!(shop.count("XLEN", "shop:a"), 0);
+    shop.server.command(&["DEL", "shop:bad"]);
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
+    assert_eq!(["shop:a", "shop:b", "shop:bad"].map(|stream| shop.count("XLEN", stream)), [1, 2, 1]);
+    assert_eq!(wait_for_counts(&shop.client, batch.id(), [1, 0, 0]).total, Some(2));
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner, TaskState};
+use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner, TaskState, TestClient};
 
 use super::{CAP, Gate, HOUR, Shop, act, step};
 use crate::support::Proxy;
@@ -85,7 +85,7 @@ fn a_missing_permission_is_reported_and_neither_loses_nor_repeats_a_follow_up() 
     let (shop, (report, reports)) = (Shop::new(), unbounded());
     let (_runner, gate) =
         start_gated(shop.instance().on_error(move |error| _ = report.send(error.to_string())))?;
-    for (done, command) in (1..).zip(["xadd", "hset", "zadd", "zrange", "xdel"]) {
+    for (done, command) in (1..).zip(["xadd", "hset", "zadd", "zrange", "xdel", "pexpire"]) {
         let set = |sign| _ = shop.server.command(&["ACL", "SETUSER", "tasks", &format!("{sign}{command}")]);
         step().dispatch(&shop.client, "")?;
         gate.hold(|| {
@@ -147,5 +147,38 @@ fn a_task_can_have_10_000_follow_ups_and_no_more() -> TaskResult {
     step().dispatch(&shop.client, "")?;
     assert_eq!(notes.recv_timeout(CAP)?, Some(ErrorKind::Payload));
     shop.reaches("XLEN", "shop:other", 10_000);
+    Ok(())
+}
+
+#[test]
+fn a_limit_key_of_the_wrong_type_repeats_no_follow_up() -> TaskResult {
+    let (shop, (report, reports), key) = (Shop::new(), unbounded(), "shop:queue:limit-held:shop");
+    let run = |context: &Context, _| {
+        context.then(Task::<u32>::new("plain"), &1)?;
+        context.then(Task::<u32>::new("limited").concurrency(1), &2)
+    };
+    shop.server.command(&["SET", key, "text"]);
+    let runner = shop
+        .instance()
+        .task(step(), run)
+        .on_error(move |error| _ = report.send(error.to_string()))
+        .start()?;
+    step().dispatch(&shop.client, "")?;
+    while !reports.recv_timeout(CAP)?.contains("could not acknowledge") {}
+    shop.server.command(&["DEL", key]);
+    runner.stop(CAP)?;
+    assert_eq!(shop.count("XLEN", "shop:queue"), 2);
+    Ok(())
+}
+
+#[test]
+fn middleware_that_ignores_a_failure_keeps_only_its_own_follow_ups() -> TaskResult {
+    let client = TestClient::new().middleware(|context, next| {
+        context.then(step(), "of the middleware")?;
+        next.run().or(Ok(()))
+    });
+    client.dispatch("first", &())?;
+    client.run("first", |context, ()| act(context, "queue>half".into()).and(act(context, "fail".into())))?;
+    assert_eq!(client.dispatched(step()), ["of the middleware"]);
     Ok(())
 }

@@ -1,6 +1,6 @@
 -- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
 -- by sealing. `added` counts their follow-ups.
-local batches = {}
+local batches = {marks = KEYS[#KEYS - 1]}
 
 function batches.load(id)
   local json = records.get('batch:' .. id)
@@ -15,7 +15,9 @@ function batches.save(id, batch)
     records.put(final, lasts)
     return records.put(name, lasts, cjson.encode(batch))
   end
-  local other_queues = batch.marked or {}
+  -- Without a count of its members, more of them may still be waiting.
+  local unmarks = batch.is_cancelled and not batch.is_uncounted
+  local other_queues = unmarks and batch.marked or {}
   batch.is_finished, batch.marked = true, nil
   local task = not batch.is_abandoned and records.get(final)
   if task then
@@ -24,7 +26,7 @@ function batches.save(id, batch)
     table.insert(task, #task, cjson.encode(batch))
     batch.final_task_id = enqueue(task)
   end
-  if batch.is_cancelled then redis.call('ZREM', KEYS[#KEYS - 1], id) end
+  if unmarks then redis.call('ZREM', batches.marks, id) end
   for _, queue in ipairs(other_queues) do outbox.add('unmark', queue, id) end
   records.delete(final)
   records.put(name, records.DAY, cjson.encode(batch))
@@ -43,8 +45,8 @@ end
 
 -- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
 function batches.mark_cancelled(id, channel)
-  redis.call('ZADD', KEYS[#KEYS - 1], string.format('%.0f', records.now()), id)
-  redis.pcall('PEXPIRE', KEYS[#KEYS - 1], 7 * records.DAY)
+  redis.call('ZADD', batches.marks, string.format('%.0f', records.now()), id)
+  redis.pcall('PEXPIRE', batches.marks, 30 * records.DAY)
   redis.pcall('PUBLISH', channel, id)
 end
 

@@ -1,7 +1,7 @@
 -- Opens, seals, cancels or abandons a batch. Each is safe to repeat.
 -- KEYS: those of ended.lua.
--- ARGV: the action; the batch's id; its final task to open it, or its number of members to seal or abandon it; the
--- channel for cancellations; the group's other queues.
+-- ARGV: the action; the batch's id; its final task to open it, or its number of members to seal or abandon it (empty if
+-- unknown); the channel for cancellations; the group's other queues.
 -- Returns 'done', 'finished' if it had finished before, or 'missing'.
 local action, id = ARGV[1], ARGV[2]
 workflow.check()
@@ -13,7 +13,8 @@ end
 if not batch then return 'missing' end
 if batch.is_finished then return 'finished' end
 if (action == 'seal' or action == 'abandon') and not batch.members then
-  batch.members, batch.is_abandoned = tonumber(ARGV[3]), action == 'abandon' or nil
+  batch.members, batch.is_abandoned = tonumber(ARGV[3]) or 0, action == 'abandon' or nil
+  batch.is_uncounted = ARGV[3] == '' or nil
 end
 if action == 'cancel' or batch.is_abandoned then
   batch.is_cancelled, batch.marked = true, {unpack(ARGV, 5)}

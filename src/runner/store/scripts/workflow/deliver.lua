@@ -13,12 +13,10 @@ for i = 4, #ARGV do
     last = number
     if kind == 'count' then
       batches.count(target, body)
-      -- At once, since a later message could fail.
-      records.put(received, 7 * records.DAY, last)
     elseif kind == 'mark' then
       batches.mark_cancelled(body, ARGV[2])
     elseif kind == 'unmark' then
-      redis.call('ZREM', KEYS[#KEYS - 1], body)
+      redis.call('ZREM', batches.marks, body)
     elseif lock == 'duplicate' then
       workflow.ended(nil, 'cancelled', body)
     else
@@ -27,6 +25,8 @@ for i = 4, #ARGV do
     end
   end
 end
-if last then records.put(received, 7 * records.DAY, last) end
 finish_ended()
+-- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
+records.put(received, 7 * records.DAY, last)
+records.commit()
 return last and 1 or 0

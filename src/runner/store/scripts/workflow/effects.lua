@@ -11,11 +11,15 @@ function workflow.check()
   redis.call('HGET', records.hash, '')
   redis.call('ZSCORE', records.expiries, '')
   redis.call('ZRANGE', records.expiries, 1, 0)
-  redis.call('EXISTS', records.hash)
+  local lasts = redis.call('PTTL', records.hash)
+  if lasts ~= -1 then redis.call('PEXPIRE', records.hash, math.max(lasts, 1)) end
+  redis.call('XDEL', KEYS[#KEYS], '0-0')
+  check_limits()
   redis.call('HSET', records.hash, '', '')
   redis.call('HDEL', records.hash, '')
   records.now()
   if redis.acl_check_cmd and not redis.acl_check_cmd('XADD', KEYS[#KEYS], '*', '', '') then
+    -- XADD has no harmless form. This one fails with the server's own error about the permission.
     redis.call('XADD', KEYS[#KEYS], '0-0', '', '')
   end
   workflow.is_checked = true
@@ -63,19 +67,21 @@ end
 function workflow.follow(tag, follow_ups)
   local _, counts = workflow.parse(tag)
   if counts then counts.added = (counts.added or 0) + #follow_ups end
-  for _, task in ipairs(follow_ups) do workflow.follow_ups[#workflow.follow_ups + 1] = task end
+  for _, task in ipairs(follow_ups) do
+    table.insert(workflow.follow_ups, {packed = task[1], queue = task[2], lock = task[3], tag = tag})
+  end
 end
 
 function workflow.commit()
   for _, task in ipairs(workflow.follow_ups) do
-    if not task[2] then enqueue(task[1]) end
+    if not task.queue then enqueue(task.packed) end
   end
   -- The counts go first, or a batch could learn that a follow-up has ended before it knows that it exists.
   for id, counts in pairs(workflow.counts) do
-    if not batches.count(id, counts) then outbox.add('count', id, counts) end
+    if not batches.count(id, counts) then outbox.add('count', id, counts, id) end
   end
   for _, task in ipairs(workflow.follow_ups) do
-    if task[2] then outbox.add('task', task[2], task[1], task[3]) end
+    if task.queue then outbox.add('task', task.queue, task.packed, string.match(task.tag, ' (.*)'), task.lock) end
   end
   for _, result in ipairs(workflow.results) do
     records.put(unpack(result))

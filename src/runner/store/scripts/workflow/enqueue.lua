@@ -10,7 +10,7 @@ end
 -- Messages for other queues, in order. outbox.rs explains how they get there.
 local outbox = {key = KEYS[#KEYS - 2]}
 
-function outbox.add(kind, target, body, lock)
+function outbox.add(kind, target, body, batch, lock)
   if not outbox.last then
     -- The clock keeps the numbers rising after a failover has lost the last one.
     records.now()
@@ -18,7 +18,7 @@ function outbox.add(kind, target, body, lock)
   end
   outbox.last = outbox.last + 1
   local number = string.format('%.0f', outbox.last)
-  redis.call('ZADD', outbox.key, number, cmsgpack.pack({number, kind, target, lock or {}}, body))
+  redis.call('ZADD', outbox.key, number, cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body))
 end
 
 function outbox.commit()

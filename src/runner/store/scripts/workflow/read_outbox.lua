@@ -1,24 +1,21 @@
 -- Deletes the messages that were delivered, and reads the next ones: at most 500, or about 1 MiB.
 -- KEYS: those of ended.lua.
--- ARGV: who forwards them, the number of the last one delivered.
--- Returns for each its number, kind, target, lock and the whole message; none while somebody else forwards.
+-- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
+-- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
+
 -- After a script's first write, a server that is out of memory lets it finish.
 redis.call('ZREM', outbox.key, '')
-local forwarder = records.get('forwarder')
-local is_own, messages, bytes_left = not forwarder or forwarder == ARGV[1], {}, 1048576
+-- One by one, since a whole range could be too large.
+local function first(from, to) return redis.call('ZRANGE', outbox.key, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
+for i = 3, #ARGV do redis.call('ZREM', outbox.key, first(ARGV[i], ARGV[i]) or '') end
+if (records.get('forwarder') or ARGV[1]) ~= ARGV[1] then return {} end
+local messages, after, bytes_left = {}, ARGV[2], 1048576
 while #messages < 500 and bytes_left > 0 do
-  -- One by one, since a whole range could be too large.
-  local message = redis.call('ZRANGE', outbox.key, #messages, #messages)[1]
+  local message = first('(' .. after, '+inf')
   if not message then break end
   local _, head = cmsgpack.unpack_one(message)
-  if tonumber(head[1]) <= tonumber(ARGV[2]) then
-    redis.call('ZREM', outbox.key, message)
-  elseif is_own then
-    head[5], messages[#messages + 1], bytes_left = message, head, bytes_left - #message
-  else
-    break
-  end
+  head[6], messages[#messages + 1], after, bytes_left = message, head, head[1], bytes_left - #message
 end
-if #messages > 0 then records.put('forwarder', 3000, ARGV[1]) elseif is_own then records.delete('forwarder') end
+if #messages > 0 then records.put('forwarder', 3000, ARGV[1]) else records.delete('forwarder') end
 records.commit()
 return messages
