@@ -146,6 +146,7 @@ fn a_limited_task_shows_what_holds_it_back() {
     browser.click("Limited 2").shows(&[&reason]).click("import").shows(&[&reason]);
     browser.click("Cancel").click("Cancel 1 task");
     shop.wait_until(|stats| stats.limited == 1);
+    browser.click("Waiting for task").shows(&["State Running"]);
 }
 
 #[test]
