@@ -120,7 +120,7 @@ fn a_paused_queue_is_paged_searched_purged_and_resumed() {
     browser.fill("task", &marked("sync")).click("Filter").shows(&["No waiting tasks named", &marked("sync")]);
     browser.fill("id", &ids[7]).click("Find").shows(&["order-7"]);
     browser.click("Cancel").click("Cancel 1 task").shows(&["Cancelled the task."]);
-    browser.click("Delete all").click("Delete 29 waiting tasks").shows(&["Deleted 29 tasks."]);
+    browser.click("Delete all").click("Delete all waiting tasks (29 now)").shows(&["Deleted 29 tasks."]);
     browser.click("Resume queue");
     shop.wait_until(|stats| !stats.is_paused && stats.length + stats.dead_letters == 0);
     browser

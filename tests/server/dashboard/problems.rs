@@ -39,23 +39,61 @@ fn a_job_is_a_problem_when_it_fails_or_is_overdue_but_not_between_runs() {
 }
 
 #[test]
-fn a_stopped_group_has_no_leader_until_it_counts_as_retired() {
+fn a_stopped_group_is_a_problem_after_a_handover_and_until_it_is_retired() {
     let (server, dashboard) = safe_server();
     let elector = Elector::builder(server.url(), "billing").name("web-1").start().expect("it starts");
     dashboard.shows("/", &["No problems", "web-1"]);
     eventually(CAP, || elector.leadership().ok_or("it follows"));
     elector.stop().expect("it stops");
-    dashboard.shows("/", &["billing has no leader", "web-1, was stopped"]);
 
-    let lease = inspect(&RedisStore::open(&server.url()).expect("a URL"), "billing").expect("a lease").key;
-    let backdate = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do \
-        redis.call('HSET', KEYS[1], field, (redis.call('HGET', KEYS[1], field):gsub('%d+ stopped', '1 stopped'))) end";
-    server.command(&["EVAL", backdate, "1", &format!("{{{lease}}}:term")]);
+    let store = RedisStore::open(&server.url()).expect("a URL");
+    let term = format!("{{{}}}:term", inspect(&store, "billing").expect("a lease").key);
+    let stopped_ago = |seconds| {
+        let script = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do \
+            redis.call('HSET', KEYS[1], field, (redis.call('HGET', KEYS[1], field):gsub('%d+ stopped', ARGV[1]))) end";
+        let at = UNIX_EPOCH.elapsed().expect("a clock") - Duration::from_secs(seconds);
+        server.command(&["EVAL", script, "1", &term, &format!("{} stopped", at.as_micros())]);
+    };
+    stopped_ago(0);
     dashboard.shows("/", &["No problems", "Idle"]);
+    stopped_ago(60);
+    dashboard.shows("/", &["billing has no leader", "web-1, was stopped"]);
+    stopped_ago(8 * 86400);
+    dashboard.shows("/", &["No problems", "Idle"]);
+    server.command(&["SET", &term, "not a hash"]);
+    dashboard.shows("/", &["1 problem", "cannot be read"]);
 }
 
 #[test]
-fn unheld_shards_come_before_an_unsafe_setting() {
+fn a_full_server_overdue_tasks_and_retries_without_workers_are_problems() {
+    let (server, dashboard) = safe_server();
+    let sync = Task::new("sync").retries(1).backoff(|_| 10 * CAP);
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .task(sync, |_: &Context, (): ()| Err("no route"))
+        .start()
+        .expect("it starts");
+    runner.client().prepare("sync").send(&()).expect("it is sent");
+    eventually(CAP, || {
+        runner.client().stats().ok().filter(|it| it.failing == 1 && it.leader.is_some()).ok_or("not yet")
+    });
+    dashboard.shows("/", &["No problems", "shop / queue"]);
+    drop(runner);
+    server.command(&[
+        "ZADD",
+        "taskrunner:shop:delayed_tasks",
+        "1",
+        r#"{"id":"a","task":"sync","time":1,"payload":null}"#,
+    ]);
+    server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let page = dashboard.shows("/", &["has no workers", "has overdue delayed tasks", "its memory limit"]);
+    assert!(
+        page.text.find("its memory limit") < page.text.find("has no workers"),
+        "critical problems come first"
+    );
+}
+
+#[test]
+fn unheld_shards_and_an_unsafe_setting_are_problems() {
     let (server, dashboard) = safe_server();
     server.command(&["CONFIG", "SET", "maxmemory", "1gb"]);
     server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
@@ -64,8 +102,8 @@ fn unheld_shards_come_before_an_unsafe_setting() {
         .start()
         .expect("it starts");
     let texts = ["2 problems", "feeds has no holder for 2 of 3 shards", "Set maxmemory-policy to noeviction"];
-    let page = dashboard.shows("/", &texts);
-    assert!(texts.map(|text| page.text.find(text)).is_sorted());
+    dashboard.shows("/", &["may be a handover"]);
+    dashboard.shows("/", &texts);
 }
 
 #[test]
@@ -91,7 +129,10 @@ fn a_queue_is_a_problem_when_paused_growing_unserved_or_losing_tasks() {
     dashboard.shows("/", &["has 1 task without a handler"]);
 
     client.prepare("slow").queue("bulk").send(&()).expect("it is sent");
-    dashboard.shows("/", &["Queue shop / bulk has no workers", "1 task is waiting"]);
+    dashboard.shows("/", &["shop / bulk", "2 problems"]);
+    server.command(&["DEL", "shop:bulk"]);
+    server.command(&["XADD", "shop:bulk", "1-0", "payload", r#"{"task_name":"slow","payload":null}"#]);
+    dashboard.shows("/", &["Queue shop / bulk has no workers", "1 unfinished task"]);
 
     for _ in 0..100 {
         client.prepare("slow").send(&()).expect("it is sent");
@@ -126,7 +167,11 @@ fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
     let _runner = TaskRunner::builder(server.url(), "shop")
         .workers(1)
         .batch(1)
-        .task(Task::new("sync").retries(1).backoff(|_| 10 * CAP), |_: &Context, (): ()| Err("no route"))
+        .task(Task::new("sync").retries(1).backoff(|_| 10 * CAP), |context: &Context, (): ()| {
+            // A stall is judged by the average run, which must not round to zero.
+            context.sleep(Duration::from_millis(2)).ok();
+            Err("no route")
+        })
         .task("hang", |context: &Context, (): ()| context.sleep(10 * CAP))
         .interrupt_after(Duration::from_millis(1))
         .start()

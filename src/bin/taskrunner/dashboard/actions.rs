@@ -89,11 +89,7 @@ impl Action {
                 }
                 _ => Notice::warning("The task had already ended."),
             },
-            Self::Purge => {
-                let deleted =
-                    client()?.inspector().purge(link.require("queue")?, &[purged_state(link)?], drop)?;
-                Notice::done(format!("Deleted {}.", counted(deleted, "task")))
-            }
+            Self::Purge => purge_confirmed_tasks(source, link)?,
             Self::Pause => {
                 client()?.inspector().pause(link.require("queue")?)?;
                 Notice::done("Paused the queue. Running tasks will finish.")
@@ -119,6 +115,20 @@ impl Action {
     }
 }
 
+/// A purge cannot spare later arrivals, so it is refused if they add more than a tenth to the confirmed count.
+fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageError> {
+    let confirmed: u64 = link.require("count")?.parse().map_err(PageError::invalid)?;
+    let (state, queue) = (purged_state(link)?, source.queue(link)?);
+    if queue.count(state).saturating_sub(confirmed) > confirmed / 10 {
+        let now = counted(queue.count(state), "task");
+        return Ok(Notice::warning(format!(
+            "Nothing was deleted: the count has grown to {now}. Confirm again."
+        )));
+    }
+    let deleted = queue.client.inspector().purge(&queue.stats.queue, &[state], drop)?;
+    Ok(Notice::done(format!("Deleted {}.", counted(deleted, "task"))))
+}
+
 fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageError> {
     let (group, confirmed) = (link.require("group")?, link.require("leader")?);
     if inspect(source.store(), group)?.leader.is_some_and(|leader| leader.id == confirmed)
@@ -135,9 +145,12 @@ fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageE
 /// Selects one dead letter, or the matching ones up to the newest that the confirmation counted.
 fn dead_letter_filter(link: &Link) -> Result<DeadLetterFilter, PageError> {
     if let Some(id) = link.get("letter") {
-        return Ok(DeadLetterFilter::ids([id]));
+        return Ok(DeadLetterFilter::ids([id]).own_group());
     }
-    let filter = DeadLetterFilter::all().up_to(link.require("up_to")?);
+    if link.get("id").is_some() {
+        return Err(PageError::invalid("A task id does not select a dead letter."));
+    }
+    let filter = DeadLetterFilter::all().own_group().up_to(link.require("up_to")?);
     match (link.get("task"), link.get("pattern")) {
         (Some(task), Some(pattern)) => Ok(filter.cause(task, pattern)),
         (Some(task), None) => Ok(filter.task(task)),

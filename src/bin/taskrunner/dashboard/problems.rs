@@ -4,13 +4,17 @@ mod groups;
 mod queues;
 
 use std::fmt;
+use std::time::Duration;
 
 use taskrunner::election::Finding;
 
-pub(crate) use self::groups::{of_election, of_shards};
+pub(crate) use self::groups::{of_election, of_group, of_shards};
 pub(crate) use self::queues::of_queue;
 use super::link::Link;
 use super::text;
+
+/// How long a deploy or a failover may leave work unattended.
+const HANDOVER: Duration = Duration::from_secs(10);
 
 /// A colour with a meaning, most urgent first. It displays as a CSS class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,9 +62,13 @@ impl Problem {
     pub(crate) fn of_server(finding: &Finding) -> Option<Self> {
         // A missing permission to read the settings is no fault of the server.
         let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
-        let title = format!("Redis has an unsafe {} setting", finding.subject);
+        let (tone, title) = match finding.subject {
+            "memory" => (Tone::Critical, "Redis is at or near its memory limit".to_owned()),
+            "writes" => (Tone::Critical, "Redis cannot write to disk".to_owned()),
+            subject => (Tone::Warning, format!("Redis has an unsafe {subject} setting")),
+        };
         let detail = format!("{}. {}.", text::capitalized(&finding.text), text::capitalized(advice));
-        Some(Self::new(Tone::Warning, "Server", title, detail))
+        Some(Self::new(tone, "Server", title, detail))
     }
 }
 

@@ -42,7 +42,7 @@ impl<T: Clone> Recent<T> {
         self.live().len() == self.capacity
     }
 
-    fn insert(&self, key: &str, value: T) {
+    pub(crate) fn insert(&self, key: &str, value: T) {
         let mut entries = self.live();
         if entries.len() == self.capacity {
             entries.pop_front();

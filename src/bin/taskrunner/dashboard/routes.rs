@@ -37,7 +37,7 @@ impl Site {
             prefix: prefix.to_owned(),
             access: Access::new(policy),
             source: Source::new(store),
-            notices: Recent::new(100, Duration::from_secs(60)),
+            notices: Recent::new(300, Duration::from_secs(600)),
         }
     }
 
@@ -45,7 +45,9 @@ impl Site {
     pub(crate) fn handle(self: &Arc<Self>, request: &Request) -> Reply {
         match self.route(request) {
             Reply::Now(response) => Reply::Now(secured(response)),
-            Reply::Later(work) => Reply::Later(Box::new(|| secured(work()))),
+            Reply::Later { work, on_timeout } => {
+                Reply::Later { work: Box::new(|| secured(work())), on_timeout: secured(on_timeout) }
+            }
         }
     }
 
@@ -116,16 +118,29 @@ impl Site {
             }
             _ if !frame.visitor.may_read => dialogs::sign_in(&frame, None),
             _ if !frame.visitor.may_change => dialogs::error(&frame, &read_only()),
-            (_, Some(action)) => return self.later(move |site| site.perform(action, &frame.here)),
+            (_, Some(action)) => return self.perform(action, frame.here),
             (_, None) => dialogs::error(&frame, &PageError::invalid("This page has no action.")),
         })
     }
 
-    /// Redirects even after a failure, so that reloading the page never repeats the action.
-    fn perform(&self, action: Action, link: &Link) -> Response {
-        let notice = action.perform(&self.source, link).unwrap_or_else(|error| Notice::failure(&error));
-        log::info!("dashboard action {link}: {}", notice.text);
-        Response::redirect(&action.origin(link).with("notice", self.notices.add(notice)).to_string())
+    /// Redirects even after a failure or a timeout, so that reloading shows the result and never repeats the action.
+    fn perform(self: &Arc<Self>, action: Action, link: Link) -> Reply {
+        let key =
+            self.notices.add(Notice::warning("The dashboard was too busy to start the action. Try again."));
+        let (site, back) = (Arc::clone(self), action.origin(&link).with("notice", &key).to_string());
+        let on_timeout = Response::redirect(&back);
+        let work = Box::new(move || {
+            site.notices
+                .insert(&key, Notice::warning("The action is still running. Reload to see its result."));
+            let (level, notice) = match action.perform(&site.source, &link) {
+                Ok(notice) => (log::Level::Info, notice),
+                Err(error) => (log::Level::Warn, Notice::failure(&error)),
+            };
+            log::log!(level, "dashboard action {link}: {}", notice.text);
+            site.notices.insert(&key, notice);
+            Response::redirect(&back)
+        });
+        Reply::Later { work, on_timeout }
     }
 
     fn metrics(self: &Arc<Self>, request: &Request, frame: &Frame) -> Reply {
@@ -150,7 +165,8 @@ impl Site {
 
     fn later(self: &Arc<Self>, work: impl FnOnce(&Self) -> Response + Send + 'static) -> Reply {
         let site = Arc::clone(self);
-        Reply::Later(Box::new(move || work(&site)))
+        let on_timeout = Response::text("504 Gateway Timeout", "reading from Redis took too long; try again");
+        Reply::Later { work: Box::new(move || work(&site)), on_timeout }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The connections to Redis, and the reads that are too costly to repeat for every page.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use taskrunner::election::{Finding, GroupStatus, RedisStore, group_status};
 use taskrunner::runner::{Client, DeadLetterCause, DeadLetterSummary, Monitor, Stats, TaskState};
@@ -16,6 +16,9 @@ const SUMMARY_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) struct Source {
     pub(crate) monitor: Monitor,
     findings: Recent<Vec<Finding>>,
+    unheld_since: Recent<Instant>,
+    /// Held while dead letters are counted one by one, so that this occupies only one worker.
+    pub(crate) counting: Mutex<()>,
     summaries: Recent<Arc<Mutex<DeadLetterSummary>>>,
 }
 
@@ -41,7 +44,9 @@ impl Source {
     pub(crate) fn new(store: RedisStore) -> Self {
         Self {
             monitor: Monitor::new(store),
-            findings: Recent::new(1, Duration::from_secs(60)),
+            findings: Recent::new(1, Duration::from_secs(3)),
+            unheld_since: Recent::new(1000, Duration::from_secs(3600)),
+            counting: Mutex::default(),
             summaries: Recent::new(16, Duration::MAX),
         }
     }
@@ -68,6 +73,16 @@ impl Source {
     /// The server's settings, as they affect this group.
     pub(crate) fn findings(&self, group: &str) -> Result<Vec<Finding>, PageError> {
         Ok(self.findings.get_or_read(group, || self.store().check_settings(group))?)
+    }
+
+    /// How long this process has seen unheld shards in a group. Redis keeps no time for that.
+    pub(crate) fn unheld_for(&self, group: &str, has_unheld: bool) -> Duration {
+        match self.unheld_since.get(group) {
+            _ if !has_unheld => self.unheld_since.remove(group),
+            Some(since) => return since.elapsed(),
+            None => self.unheld_since.insert(group, Instant::now()),
+        }
+        Duration::ZERO
     }
 
     pub(crate) fn dead_letters(&self, queue: &OpenQueue) -> Result<DeadLetters, PageError> {

@@ -2,7 +2,7 @@
 
 use std::{panic, thread};
 
-use taskrunner::election::{GroupKind, GroupStatus, history, inspect_shards};
+use taskrunner::election::{GroupKind, GroupStatus, inspect_shards};
 use taskrunner::runner::Stats;
 
 use super::error::PageError;
@@ -66,7 +66,13 @@ impl Survey {
         let mut survey = Self::default();
         for status in groups {
             let mut row = GroupRow::new(status);
-            if let Some(name) = &status.name
+            if let Some(error) = &status.error {
+                row.badge = survey.report_unreadable(
+                    source,
+                    &format!("Group {}", status.lease.key),
+                    PageError::failed(error),
+                )?;
+            } else if let Some(name) = &status.name
                 && let Err(error) = survey.read_group(source, name, &mut row)
             {
                 row.badge = survey.report_unreadable(source, &format!("Group {name}"), error)?;
@@ -85,15 +91,9 @@ impl Survey {
                 text::counted(held, "shard"),
                 text::counted(found.members.len(), "instance")
             ));
-            problems::of_shards(name, &found)
-        } else if row.status.lease.leader.is_none()
-            && !problems::of_election(name, &row.status, None).is_empty()
-        {
-            // The last term tells why nobody leads, and since when.
-            let history = history(source.store(), name)?;
-            problems::of_election(name, &history.status, history.terms.first())
+            problems::of_shards(source, name, &found)
         } else {
-            problems::of_election(name, &row.status, None)
+            problems::of_group(source, name, &row.status)?
         };
         let (own, before_queues) = (self.report(found), self.problems.len());
         for (queue, stats) in source.monitor.queues(&row.status)? {

@@ -29,8 +29,11 @@ pub(crate) struct HttpServer {
 
 pub(crate) enum Reply {
     Now(Response),
-    /// Runs on a worker thread, and may block.
-    Later(Work),
+    /// Runs on a worker thread, and may block. If it takes too long, the client gets `on_timeout`.
+    Later {
+        work: Work,
+        on_timeout: Response,
+    },
 }
 
 struct Service {
@@ -107,7 +110,8 @@ struct HttpClient {
 enum Phase {
     /// Holds the request so far.
     Reading(Vec<u8>),
-    Working(PendingResponse),
+    /// Also holds what to send after a timeout.
+    Working(PendingResponse, Vec<u8>),
     /// Holds what is left to send.
     Writing(Vec<u8>),
     /// The client closes first. Closing with unread input would reset the connection, and could lose the response.
@@ -124,20 +128,16 @@ impl HttpClient {
     fn waits_for(&self) -> PollFd<'_> {
         match &self.phase {
             Phase::Reading(_) | Phase::Closing => PollFd::new(&self.stream, PollFlags::IN),
-            Phase::Working(pending) => PollFd::new(&pending.done, PollFlags::IN),
+            Phase::Working(pending, _) => PollFd::new(&pending.done, PollFlags::IN),
             Phase::Writing(_) => PollFd::new(&self.stream, PollFlags::OUT),
         }
     }
 
     /// Returns whether the connection stays open, to report the timeout.
     fn time_out(&mut self) -> bool {
-        let is_working = matches!(self.phase, Phase::Working(_));
-        if is_working {
-            let text = "this is taking too long; a change that has started continues in the background";
-            self.phase = Phase::Writing(Response::text("504 Gateway Timeout", text).encode(self.wants_body));
-            self.deadline = Instant::now() + CLIENT_LIMIT;
-        }
-        is_working
+        let Phase::Working(_, on_timeout) = &self.phase else { return false };
+        (self.phase, self.deadline) = (Phase::Writing(on_timeout.clone()), Instant::now() + CLIENT_LIMIT);
+        true
     }
 
     /// Takes the next step. Returns whether there is another one.
@@ -159,7 +159,7 @@ impl HttpClient {
                     Err(response) => Reply::Now(response),
                 }
             }
-            Phase::Working(pending) => {
+            Phase::Working(pending, _) => {
                 self.deadline = Instant::now() + WORK_LIMIT;
                 Reply::Now(pending.take())
             }
@@ -177,9 +177,12 @@ impl HttpClient {
         };
         let response = match reply {
             Reply::Now(response) => response,
-            Reply::Later(work) => match service.workers.submit(work)? {
+            Reply::Later { work, on_timeout } => match service.workers.submit(work)? {
                 Some(pending) => {
-                    (self.phase, self.deadline) = (Phase::Working(pending), Instant::now() + WORK_LIMIT);
+                    (self.phase, self.deadline) = (
+                        Phase::Working(pending, on_timeout.encode(self.wants_body)),
+                        Instant::now() + WORK_LIMIT,
+                    );
                     return Ok(true);
                 }
                 None => Response::text("503 Service Unavailable", "too many requests at once; try again"),
@@ -188,5 +191,30 @@ impl HttpClient {
         self.phase = Phase::Writing(response.encode(self.wants_body));
         // A response about the leadership must not wait for the next poll.
         self.step(service)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_whose_work_times_out_gets_the_handlers_fallback() -> io::Result<()> {
+        let (_release, released) = crossbeam_channel::bounded::<()>(0);
+        let handler = move |_| {
+            let released = released.clone();
+            let work = Box::new(move || Response::text("200 OK", format!("{:?}", released.recv())));
+            Reply::Later { work, on_timeout: Response::redirect("./later") }
+        };
+        let service = Service { handler: Box::new(handler), workers: Workers::start(1)? };
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mut browser = TcpStream::connect(listener.local_addr()?)?;
+        browser.write_all(b"POST / HTTP/1.1\r\n\r\n")?;
+        let mut client = HttpClient::new(listener.accept()?.0)?;
+        client.stream.set_nonblocking(false)?;
+        assert!(client.advance(&service) && client.time_out() && client.advance(&service));
+        drop(client);
+        assert!(io::read_to_string(browser)?.contains("Location: ./later\r\n"));
+        Ok(())
     }
 }

@@ -1,14 +1,13 @@
 //! What an action would do, and to how many tasks. It changes nothing.
 
 use taskrunner::election::inspect;
-use taskrunner::runner::DeadLetterFilter;
 
 use super::{Action, dead_letter_filter, purged_state};
 use crate::dashboard::error::PageError;
 use crate::dashboard::link::Link;
 use crate::dashboard::problems::Tone;
 use crate::dashboard::source::Source;
-use crate::dashboard::text::counted;
+use crate::dashboard::text::{counted, number};
 use crate::record::instance_name;
 
 pub(crate) struct Confirmation {
@@ -35,11 +34,12 @@ impl Action {
             ),
             Self::Purge => {
                 let state = purged_state(link)?;
+                let count = source.queue(link)?.count(state);
                 // A purge has no filter, so the page must not show one.
-                target = link.to(&link.page).with("state", state);
+                target = link.to(&link.page).with("state", state).with("count", count);
                 (
-                    format!("Delete {}", counted(source.queue(link)?.count(state), &format!("{state} task"))),
-                    "This cannot be undone. It also deletes tasks that reach this state before you confirm.",
+                    format!("Delete all {state} tasks ({} now)", number(count)),
+                    "This cannot be undone, and includes tasks that arrive in the meantime.",
                 )
             }
             Self::Cancel => (
@@ -67,17 +67,25 @@ impl Action {
 fn select_dead_letters(source: &Source, link: &mut Link) -> Result<u64, PageError> {
     let queue = source.queue(link)?;
     let none = || PageError::not_found("No dead letters", "They have already been requeued or deleted.");
+    let busy = || {
+        PageError::new("503 Service Unavailable", "Still counting", "There are many dead letters to read.")
+    };
+    let mut known = None;
     if link.get("letter").is_none() {
         let dead = source.dead_letters(&queue)?;
-        if dead.is_complete
-            && let Some(count) = dead.count(link.get("task"), link.get("pattern"))
-        {
-            *link = link.with("up_to", dead.newest_id.filter(|_| count > 0).ok_or_else(none)?);
-            return Ok(count);
+        if !dead.is_complete {
+            return Err(busy());
         }
-        let newest = queue.client.dead_letters(&DeadLetterFilter::all(), 1)?.pop().ok_or_else(none)?;
-        *link = link.with("up_to", newest.id);
+        known = dead.count(link.get("task"), link.get("pattern"));
+        *link = link.with("up_to", dead.newest_id.ok_or_else(none)?);
     }
-    let count = queue.client.count_dead_letters(&dead_letter_filter(link)?)?.values().sum();
+    let filter = dead_letter_filter(link)?;
+    let count = match known {
+        Some(count) => count,
+        None => {
+            let _counting = source.counting.try_lock().map_err(|_| busy())?;
+            queue.client.count_dead_letters(&filter)?.values().sum()
+        }
+    };
     if count == 0 { Err(none()) } else { Ok(count) }
 }

@@ -29,13 +29,17 @@ function patch(old, fresh) {
   before.slice(after.length).forEach((node) => node.remove());
 }
 
-async function refresh() {
-  if (isPaused || isLoading || document.hidden) return;
-  // Rows must not move under a selection, or under a mouse that is about to press one of their buttons.
+// Rows must not move under a selection, or under a mouse that is about to press one of their buttons.
+function mayUpdate() {
+  if (isPaused) return false;
   const isAiming = matchMedia("(hover: hover)").matches && document.querySelector(".actions button:hover");
   const isHeld = isAiming || !getSelection().isCollapsed;
   toggle.textContent = isHeld ? "Updates on hold" : "Live";
-  if (isHeld) return;
+  return !isHeld;
+}
+
+async function refresh() {
+  if (isLoading || document.hidden || !mayUpdate()) return;
   isLoading = true;
   try {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
@@ -43,6 +47,7 @@ async function refresh() {
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     const content = page.getElementById("content");
     if (!content) throw new Error(`unexpected response with status ${response.status}`);
+    if (!mayUpdate()) return;
     patch(document.getElementById("content"), content);
     document.title = page.title;
     // A page that has become final, such as that of a task that has ended, no longer loads this script.

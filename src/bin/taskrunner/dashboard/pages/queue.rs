@@ -30,7 +30,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queue = source.queue(&frame.here)?;
     let shows_day = frame.here.get("span") == Some("day");
     let history = queue.client.history(if shows_day { HistorySpan::Day } else { HistorySpan::Hour })?;
-    let mut problems = problems::of_election(&queue.group, &queue.status, None);
+    let mut problems = problems::of_group(source, &queue.group, &queue.status)?;
     problems.extend(problems::of_queue(&queue)?);
     let mut instances = queue.client.inspector().instances()?;
     // Older releases do not report their queues. Tasks of other queues stay, because they occupy the same workers.

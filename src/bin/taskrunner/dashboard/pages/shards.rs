@@ -42,5 +42,8 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
         holders.entry(holder).or_insert(absent).shards.push(&shard.name);
     }
-    Ok(render("200 OK", &ShardsPage { frame, name, problems: problems::of_shards(name, &found), holders }))
+    Ok(render(
+        "200 OK",
+        &ShardsPage { frame, name, problems: problems::of_shards(source, name, &found), holders },
+    ))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use askama::Template;
-use taskrunner::runner::{BatchInfo, Completion, TaskInfo, TaskLookup, TaskState};
+use taskrunner::runner::{BatchInfo, Completion, DeadLetterFilter, TaskInfo, TaskLookup, TaskState};
 
 use super::{Frame, PageResult, render, tasks};
 use crate::dashboard::error::PageError;
@@ -31,6 +31,7 @@ struct ResultPage<'a> {
     queue: OpenQueue,
     id: &'a str,
     result: Completion<String>,
+    payload: Option<String>,
 }
 
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
@@ -42,10 +43,18 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
             return Ok(render("200 OK", &TaskDetailPage { frame, queue, task: *task, batch }));
         }
         TaskLookup::NotFound => "has succeeded, was cancelled or deleted, or never existed.",
-        _ => "has probably ended. Reload this page to search more of the queue.",
+        _ => "has probably ended, but this was a quick search. `taskrunner queue show` does a full one.",
     };
+    // A dead letter from another version has no index entry, so a quick search can miss it.
+    if let Some(letter) = frame.here.get("letter")
+        && let Some(letter) =
+            queue.client.dead_letters(&DeadLetterFilter::ids([letter]).own_group(), 1)?.pop()
+    {
+        let result = Completion::Failed(letter.error.unwrap_or_default());
+        return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: letter.payload }));
+    }
     if let Some(result) = queue.client.result_json(id)? {
-        return Ok(render("200 OK", &ResultPage { frame, queue, id, result }));
+        return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: None }));
     }
     Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use taskrunner::election::{
-    GroupKind, GroupStatus, Reason, RunOutcome, ShardsInspection, TermEnd, TermRecord,
+    Error, GroupKind, GroupStatus, Reason, RunOutcome, ShardsInspection, TermEnd, TermRecord, history,
 };
 
-use super::{Problem, Tone};
+use super::{HANDOVER, Problem, Tone};
 use crate::dashboard::link::Link;
+use crate::dashboard::source::Source;
 use crate::dashboard::text;
 use crate::record::{instance_name, span};
 
@@ -16,21 +17,34 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
 
-/// `last_term` is needed only if nobody leads.
-pub(crate) fn of_election(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Vec<Problem> {
-    let is_retired = last_term.is_some_and(|term| {
-        let age = term.ended_at.and_then(|end| status.now.duration_since(end).ok());
-        term.end == Some(TermEnd::Released(Reason::Stopped)) && age > Some(RETIRED_AFTER)
-    });
-    let absent =
-        overdue(name, status).or_else(|| leaderless(name, status, last_term)).filter(|_| !is_retired);
-    let link = Link::new("election").with("group", name);
-    failed(name, status).into_iter().chain(absent).map(|problem| problem.link(link.clone())).collect()
+/// Like [`of_election`], but reads the last term itself if that matters.
+pub(crate) fn of_group(source: &Source, name: &str, status: &GroupStatus) -> Result<Vec<Problem>, Error> {
+    let problems = of_election(name, status, None);
+    if problems.is_empty() || status.lease.leader.is_some() {
+        return Ok(problems);
+    }
+    let history = history(source.store(), name)?;
+    Ok(of_election(name, &history.status, history.terms.first()))
 }
 
-pub(crate) fn of_shards(name: &str, found: &ShardsInspection) -> Vec<Problem> {
+/// `last_term` tells why nobody leads, and since when.
+pub(crate) fn of_election(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Vec<Problem> {
+    let vacant_for = last_term.and_then(|term| status.now.duration_since(term.ended_at?).ok());
+    let was_stopped = last_term.is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
+    if was_stopped && vacant_for > Some(RETIRED_AFTER) {
+        return Vec::new();
+    }
+    let leaderless =
+        leaderless(name, status, last_term).filter(|_| vacant_for.is_none_or(|time| time >= HANDOVER));
+    let link = Link::new("election").with("group", name);
+    let problems = [failed(name, status), overdue(name, status).or(leaderless)];
+    problems.into_iter().flatten().map(|problem| problem.link(link.clone())).collect()
+}
+
+pub(crate) fn of_shards(source: &Source, name: &str, found: &ShardsInspection) -> Vec<Problem> {
     let free: Vec<_> =
         found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()).collect();
+    let unheld_for = source.unheld_for(name, !free.is_empty());
     let (title, detail) = match found.members.len() {
         0 => (format!("Group {name} has no instances"), "Nobody is working on its shards.".to_owned()),
         _ if free.is_empty() => return Vec::new(),
@@ -47,10 +61,12 @@ pub(crate) fn of_shards(name: &str, found: &ShardsInspection) -> Vec<Problem> {
             ),
         ),
     };
-    vec![
-        Problem::new(Tone::Critical, "Unheld shards", title, detail)
-            .link(Link::new("shards").with("group", name)),
-    ]
+    let (tone, when) = match unheld_for < HANDOVER {
+        true => (Tone::Warning, "may be a handover".to_owned()),
+        false => (Tone::Critical, format!("first seen {} ago", text::duration(unheld_for))),
+    };
+    let problem = Problem::new(tone, "Unheld shards", title, detail).when(Some(when));
+    vec![problem.link(Link::new("shards").with("group", name))]
 }
 
 fn failed(name: &str, status: &GroupStatus) -> Option<Problem> {

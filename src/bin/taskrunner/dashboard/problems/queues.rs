@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use taskrunner::runner::{DeadLetterFilter, Error, HistorySpan, QueueHistory};
 
-use super::{Problem, Tone};
+use super::{HANDOVER, Problem, Tone};
 use crate::dashboard::source::OpenQueue;
 use crate::dashboard::text::{self, counted};
 use crate::record::span;
@@ -17,43 +17,61 @@ const MIN_FAILURES: u64 = 10;
 
 /// The most urgent comes first.
 pub(crate) fn of_queue(queue: &OpenQueue) -> Result<Vec<Problem>, Error> {
-    let (mut backlog, mut failures) = (blocked(queue), None);
+    let (mut backlog, mut failures) =
+        (paused(queue).or_else(|| unserved(queue)).or_else(|| stalled(queue)), None);
     if queue.backlog() + queue.stats.failing > 0 {
         let history = queue.client.history(HistorySpan::Hour)?;
         backlog = backlog.or_else(|| behind(queue, &history));
         failures = failing(queue, &history)?;
     }
     let backlog = backlog.map(|problem| problem.link(queue.link()));
-    Ok([failures, backlog, dead_letters(queue)?, unhandled(queue)].into_iter().flatten().collect())
+    Ok([failures, overdue(queue), backlog, dead_letters(queue)?, unhandled(queue)]
+        .into_iter()
+        .flatten()
+        .collect())
 }
 
-fn blocked(queue: &OpenQueue) -> Option<Problem> {
-    let (stats, name) = (&queue.stats, queue.name());
-    // Go instances do not report their workers, so only progress shows that they serve the queue.
-    let is_moving = stats.instances > 0 && stats.running > 0 && stats.longest_wait < Some(LONG_WAIT);
-    let (tone, label, state, why) = if stats.is_paused {
-        (Tone::Warning, "Paused", "is paused", "Nothing starts until it is resumed.".to_owned())
-    } else if queue.backlog() == 0 {
+fn paused(queue: &OpenQueue) -> Option<Problem> {
+    queue.stats.is_paused.then(|| {
+        let detail = format!("{}. Nothing starts until it is resumed.", waiting(queue));
+        Problem::new(Tone::Warning, "Paused", format!("Queue {} is paused", queue.name()), detail)
+            .when(queue.stats.paused_since.map(|since| format!("for {}", span(since, queue.status.now))))
+    })
+}
+
+fn unserved(queue: &OpenQueue) -> Option<Problem> {
+    let stats = &queue.stats;
+    let unfinished = queue.backlog() + stats.running + stats.failing;
+    // Go instances do not report their workers, so running tasks may be in good hands.
+    let allowed = if stats.instances > 0 && stats.running > 0 { LONG_WAIT } else { HANDOVER };
+    if stats.queue_workers > 0 || unfinished == 0 || stats.oldest.is_some_and(|age| age < allowed) {
         return None;
-    } else if stats.queue_workers == 0 && !is_moving {
-        (
-            Tone::Critical,
-            "No workers",
-            "has no workers",
-            "Start an instance that serves this queue.".to_owned(),
-        )
-    } else {
-        let stalled = text::duration(stats.stalled.filter(|_| stats.waiting > 0 && stats.is_stalled())?);
-        let why = format!("Every worker is busy, and none has started a task for {stalled}.");
-        (Tone::Critical, "Stalled", "is stalled", why)
-    };
+    }
+    let tone = if stats.longest_wait >= Some(allowed) { Tone::Critical } else { Tone::Warning };
+    let detail =
+        format!("It has {}. Start an instance that serves it.", counted(unfinished, "unfinished task"));
+    let problem = Problem::new(tone, "No workers", format!("Queue {} has no workers", queue.name()), detail);
+    Some(problem.when(stats.oldest.map(|age| format!("waiting for {}", text::duration(age)))))
+}
+
+fn stalled(queue: &OpenQueue) -> Option<Problem> {
+    let time = queue.stats.stalled.filter(|_| queue.stats.waiting > 0 && queue.stats.is_stalled())?;
+    let detail = format!("{}. Every worker is still busy with an earlier one.", waiting(queue));
     let problem =
-        Problem::new(tone, label, format!("Queue {name} {state}"), format!("{}. {why}", waiting(queue)));
-    let paused = stats.paused_since.map(|since| format!("for {}", span(since, queue.status.now)));
-    Some(
-        problem
-            .when(paused.or(stats.longest_wait.map(|wait| format!("waiting for {}", text::duration(wait))))),
-    )
+        Problem::new(Tone::Critical, "Stalled", format!("Queue {} is stalled", queue.name()), detail);
+    Some(problem.when(Some(format!("for {}", text::duration(time)))))
+}
+
+fn overdue(queue: &OpenQueue) -> Option<Problem> {
+    let late =
+        queue.status.now.duration_since(queue.stats.next_due?).ok().filter(|late| *late >= LONG_WAIT)?;
+    let detail = match queue.stats.leader {
+        Some(_) => "The leader has not moved them to the queue. Check its log.",
+        None => "There is no leader to move them to the queue.",
+    };
+    let title = format!("Queue {} has overdue delayed tasks", queue.name());
+    let problem = Problem::new(Tone::Critical, "Overdue", title, detail).link(queue.link().tasks("delayed"));
+    Some(problem.when(Some(format!("for {}", text::duration(late)))))
 }
 
 fn behind(queue: &OpenQueue, history: &QueueHistory) -> Option<Problem> {
@@ -105,11 +123,13 @@ fn failing(queue: &OpenQueue, history: &QueueHistory) -> Result<Option<Problem>,
 
 fn dead_letters(queue: &OpenQueue) -> Result<Option<Problem>, Error> {
     let now = queue.status.now;
-    let last = queue.stats.last_dead_letter;
-    let Some(last) = last.filter(|at| now.duration_since(*at).unwrap_or_default() < NEW_DEAD_LETTER) else {
+    let is_new = |at| now.duration_since(at).unwrap_or_default() < NEW_DEAD_LETTER;
+    if !queue.stats.last_dead_letter.is_some_and(is_new) {
         return Ok(None);
-    };
-    Ok(queue.client.dead_letters(&DeadLetterFilter::all(), 1)?.pop().map(|letter| {
+    }
+    // The statistics include other groups that share the stream.
+    let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
+    Ok(queue.client.dead_letters(&own, 1)?.pop().map(|letter| {
         let task = letter.task.as_deref();
         let total = counted(queue.stats.dead_letters, "task");
         let detail = format!("{total} failed for good. The latest is {}:", text::task_name(task));
@@ -120,7 +140,7 @@ fn dead_letters(queue: &OpenQueue) -> Result<Option<Problem>, Error> {
             detail,
         )
         .quote(letter.error.map(|error| text::cause(&error, task)))
-        .when(Some(text::relative(last, now)))
+        .when(letter.failed_at.map(|at| text::relative(at, now)))
         .link(queue.link().to("dead"))
     }))
 }
