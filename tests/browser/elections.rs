@@ -42,7 +42,7 @@ fn terms_runs_and_shards_are_shown_and_only_the_confirmed_leader_resigns() {
 
     browser.click("Overview").click(&marked("feeds"));
     browser.reload_until(&[
-        &format!("{} Candidate 1", marked("reader")),
+        &format!("{} Active 1", marked("reader")),
         "Unheld 1",
         &marked("news"),
         &marked("sport"),

@@ -3,7 +3,7 @@
 use serde_json::json;
 use taskrunner::runner::{Context, Task};
 
-use crate::browser::Browser;
+use crate::browser::{Browser, TAB};
 use crate::marked;
 use crate::process::CAP;
 use crate::shop::{Shop, YEAR};
@@ -66,7 +66,8 @@ fn dead_letters_are_requeued_or_deleted_exactly_as_confirmed() {
     browser.open(&shop.queue_url()).click("Dead").wait_until("document.getElementById('live').hidden");
     browser.click("Delete all").shows(&["Delete 8 dead letters?"]).click("Go back");
 
-    browser.click_in_row("bounced", "Delete").shows(&["Delete 3 dead letters?", &marked("mail")]);
+    browser.click_in_row("bounced", "mail").shows(&["The latest 3 with this error"]);
+    browser.click("Delete").shows(&["Delete 3 dead letters?", &marked("mail")]);
     shop.dispatch("mail", "bounced");
     shop.wait_until(|stats| stats.dead_letters == 9);
     browser.click("Delete 3").shows(&["Deleted 3 dead letters.", "6 dead letters, grouped", "bounced"]);
@@ -146,7 +147,8 @@ fn a_limited_task_shows_what_holds_it_back() {
     browser.click("Limited 2").shows(&[&reason]).click("import").shows(&[&reason]);
     browser.click("Cancel").click("Cancel 1 task");
     shop.wait_until(|stats| stats.limited == 1);
-    browser.click("Waiting for task").shows(&["State Running"]);
+    browser.fill("id", "").press(&[TAB; 5]).shows(&["Updates on hold"]);
+    browser.click("Waiting for task").shows(&["State Running"]).click("Cancel").shows(&[&marked("import")]);
 }
 
 #[test]

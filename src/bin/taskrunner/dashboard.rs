@@ -8,6 +8,7 @@ mod actions;
 mod chart;
 mod error;
 mod link;
+mod outages;
 mod pages;
 mod problems;
 mod recent;
@@ -47,16 +48,24 @@ pub(crate) fn run(options: &DashboardOptions, out: &mut impl Write) -> Result<()
     };
     let mut signals =
         Signals::new([SIGINT, SIGTERM]).map_err(|error| io_error("cannot listen for signals", &error))?;
-    let dashboard = Dashboard::serve(options.server.store()?, &options.listen, &options.path_prefix, policy)?;
+    let server = text::server_name(&options.server.redis);
+    let dashboard =
+        Dashboard::serve(options.server.store()?, &server, &options.listen, &options.path_prefix, policy)?;
     let mode = if options.allow_changes { "changes allowed" } else { "read-only" };
-    print(out, format!("serving the dashboard ({mode}) at {}", dashboard.url()))?;
+    print(out, format!("serving the dashboard for {server} ({mode}) at {}", dashboard.url()))?;
     signals.forever().next();
     Ok(())
 }
 
 /// Serves a dashboard for the demo: changes are allowed, and there is no password.
 pub(crate) fn start(store: RedisStore, listen: &str) -> Result<Dashboard, CliError> {
-    Dashboard::serve(store, listen, "", Policy { password: None, hosts: Vec::new(), allows_changes: true })
+    Dashboard::serve(
+        store,
+        "demo",
+        listen,
+        "",
+        Policy { password: None, hosts: Vec::new(), allows_changes: true },
+    )
 }
 
 impl Dashboard {
@@ -64,7 +73,13 @@ impl Dashboard {
         &self.url
     }
 
-    fn serve(store: RedisStore, listen: &str, prefix: &str, mut policy: Policy) -> Result<Self, CliError> {
+    fn serve(
+        store: RedisStore,
+        name: &str,
+        listen: &str,
+        prefix: &str,
+        mut policy: Policy,
+    ) -> Result<Self, CliError> {
         let cannot_listen =
             |error: io::Error| usage(format!("--listen: cannot listen on {listen:?}: {error}"));
         let addresses: Vec<_> = listen.to_socket_addrs().map_err(cannot_listen)?.collect();
@@ -77,7 +92,7 @@ impl Dashboard {
         let listener = TcpListener::bind(&*addresses).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
         policy.hosts.extend(listen.rsplit_once(':').map(|(host, _)| host.to_owned()));
-        let site = Arc::new(Site::new(store, prefix, policy));
+        let site = Arc::new(Site::new(store, name, prefix, policy));
         let server = HttpServer::start(listener, WORKERS, move |request| site.handle(&request))
             .map_err(|error| io_error("cannot start the HTTP server", &error))?;
         // Browsers refuse 0.0.0.0.

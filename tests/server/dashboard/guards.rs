@@ -161,7 +161,7 @@ fn a_redis_that_hangs_is_reported_without_its_password() {
         assert!(answer.status == 503 && !answer.text.contains("hunter2"), "{answer:?}");
     }
     server.thaw();
-    dashboard.shows("/", &["no groups yet"]);
+    dashboard.shows("/", &["no groups yet", &format!("redis://{}", server.address())]);
 }
 
 #[test]
@@ -196,25 +196,12 @@ fn a_deletion_takes_no_more_than_its_confirmation_showed() {
             .text
     };
     let message = r#"{"task_name":"mail","payload":"for-ada"}"#;
-    for (id, group) in [("1-0", "shop"), ("2-0", "audit"), ("3-0", "shop")] {
-        server.command(&[
-            "XADD",
-            "shop:queue:dead",
-            id,
-            "payload",
-            message,
-            "id",
-            id,
-            "attempts",
-            "1",
-            "group",
-            group,
-            "error",
-            "bounced",
-        ]);
-    }
+    let [letter, ..] = [("1-0", "shop"), ("2-0", "audit"), ("3-0", "shop")].map(|(id, group)| {
+        let fields = ["payload", message, "id", id, "attempts", "1", "group", group, "error", "bounced"];
+        server.command(&[&["XADD", "shop:queue:dead", "*"], &fields[..]].concat()).text().to_owned()
+    });
     let page = dashboard.shows("/delete?group=shop&queue=queue", &["Delete 2 dead letters?"]);
-    dashboard.shows("/task?group=shop&queue=queue&id=9-9&letter=1-0", &["bounced", "for-ada"]);
+    dashboard.shows(&format!("/task?group=shop&queue=queue&id=9-9&letter={letter}"), &["bounced", "for-ada"]);
     assert_eq!(dashboard.get("/delete?group=shop&queue=queue&id=1-0").status, 400);
     assert!(confirm(page).contains("Deleted 2 dead letters"));
     assert_eq!(server.command(&["XLEN", "shop:queue:dead"]).int(), 1);

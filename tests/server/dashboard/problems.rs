@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use taskrunner::election::{Elector, RedisStore, RunLog, Shards, inspect};
+use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards, inspect};
 use taskrunner::runner::{Context, Task, TaskRunner};
 
 use super::process::{CAP, Dashboard};
@@ -36,6 +36,36 @@ fn a_job_is_a_problem_when_it_fails_or_is_overdue_but_not_between_runs() {
     dashboard.shows("/", &["Job backup is overdue", "db-2, has not started it", "for 2h 0m"]);
     log.start(&leadership, due).expect("it is stored");
     dashboard.shows("/", &["No problems"]);
+}
+
+#[test]
+fn a_running_job_is_a_problem_while_it_crash_loops_or_holds_up_its_schedule() {
+    let (server, dashboard) = safe_server();
+    let elector = Elector::builder(server.url(), "sync").start().expect("it starts");
+    let leadership = eventually(CAP, || elector.leadership().ok_or("it follows"));
+    let log = RunLog::open(&RedisStore::open(&server.url()).expect("a URL"), "sync").expect("it opens");
+    let term = format!("{{{}}}:term", log.status().expect("a status").lease.key);
+    let start = |due| log.start(&leadership, due).expect("it is stored");
+    let backdate_start = || {
+        let script = "redis.call('HSET', KEYS[1], 'last_run', \
+            (redis.call('HGET', KEYS[1], 'last_run'):gsub('%d+ %- running', '1 - running')))";
+        server.command(&["EVAL", script, "1", &term]);
+    };
+    log.finish(&start(None), RunOutcome::Failed, "exit status 3").expect("it is stored");
+    let run = start(None);
+    dashboard.shows("/", &["Job sync failed", "running again", "exit status 3"]);
+    backdate_start();
+    dashboard.shows("/", &["No problems"]);
+
+    log.finish(&run, RunOutcome::Interrupted, "").expect("it is stored");
+    let due = SystemTime::now();
+    log.set_due(&leadership, Some(due - Duration::from_secs(5)), Some(due)).expect("it is stored");
+    start(Some(due));
+    dashboard.shows("/", &["No problems"]);
+    backdate_start();
+    dashboard.shows("/", &["Job sync is still running"]);
+    elector.stop().expect("it stops");
+    dashboard.shows("/", &["was abandoned", "nobody is running the job now", ">started "]);
 }
 
 #[test]
@@ -177,5 +207,6 @@ fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
         .start()
         .expect("it starts");
     dashboard.shows("/", &["is backed up", "See queues"]);
+    dashboard.shows("/election?group=shop", &["./queue?group=shop"]);
     dashboard.shows("/", &["10 of 10 runs failed", "<code>no route</code>", "Queue shop / queue is stalled"]);
 }

@@ -19,20 +19,22 @@ pub(crate) struct Chart {
 
 impl Chart {
     pub(crate) fn all(history: &QueueHistory, waiting: u64) -> [Self; 3] {
-        let runs = |title, tone, outcome, value: fn(&HistoryPoint) -> Option<u64>| {
-            let total = history.points.iter().filter_map(value).fold(0, u64::saturating_add);
-            let headline = format!("{} {outcome}", text::counted(total, "run"));
-            let unit = match history.step.as_secs() / 60 {
-                1 => "per minute".to_owned(),
-                minutes => format!("per {minutes} minutes"),
-            };
-            Self::new(title, tone, headline, &unit, history, value)
+        let sum = |value: fn(&HistoryPoint) -> Option<u64>| {
+            history.points.iter().filter_map(value).fold(0, u64::saturating_add)
         };
-        let headline = format!("{} waiting now", text::number(waiting));
+        let (succeeded, failed) = (sum(|point| point.succeeded), sum(|point| point.failed));
+        let percent = 100.0 * failed as f64 / succeeded.saturating_add(failed).max(1) as f64;
+        let succeeded = format!("{} succeeded", text::counted(succeeded, "run"));
+        let failed = format!("{} failed ({percent:.1}%)", text::counted(failed, "run"));
+        let rate = match history.step.as_secs() / 60 {
+            1 => "per minute".to_owned(),
+            minutes => format!("per {minutes} minutes"),
+        };
+        let depth = format!("{} now", text::number(waiting));
         [
-            runs("Throughput", Tone::Good, "succeeded", |point| point.succeeded),
-            runs("Failures", Tone::Critical, "failed", |point| point.failed),
-            Self::new("Depth", Tone::Active, headline, "waiting", history, |point| point.depth),
+            Self::new("Throughput", Tone::Good, succeeded, &rate, history, |point| point.succeeded),
+            Self::new("Failures", Tone::Critical, failed, &rate, history, |point| point.failed),
+            Self::new("Depth", Tone::Active, depth, "waiting or limited", history, |point| point.depth),
         ]
     }
 

@@ -2,6 +2,8 @@
 
 use taskrunner::{election, runner};
 
+const OUTAGE: &str = "Redis is unavailable";
+
 pub(crate) struct PageError {
     pub(crate) status: &'static str,
     pub(crate) title: &'static str,
@@ -27,11 +29,11 @@ impl PageError {
     }
 
     pub(crate) fn is_outage(&self) -> bool {
-        self.status.starts_with("503")
+        self.title == OUTAGE
     }
 
     fn unavailable(detail: impl ToString) -> Self {
-        Self::new("503 Service Unavailable", "Redis is unavailable", detail)
+        Self::new("503 Service Unavailable", OUTAGE, detail)
     }
 
     pub(crate) fn failed(detail: impl ToString) -> Self {

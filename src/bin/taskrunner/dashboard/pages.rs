@@ -23,6 +23,7 @@ pub(crate) type PageResult = Result<Response, PageError>;
 pub(crate) struct Frame {
     pub(crate) visitor: Visitor,
     pub(crate) here: Link,
+    pub(crate) server_name: String,
     pub(crate) notice: Option<Notice>,
 }
 

@@ -1,6 +1,7 @@
 //! What is wrong, since when, and why. The guide's page on the dashboard lists these rules.
 
 mod groups;
+mod jobs;
 mod queues;
 
 use std::fmt;
@@ -67,6 +68,7 @@ impl Problem {
             "writes" => (Tone::Critical, "Redis cannot write to disk".to_owned()),
             subject => (Tone::Warning, format!("Redis has an unsafe {subject} setting")),
         };
+        let advice = advice.replace("(--strict", "(taskrunner run --strict");
         let detail = format!("{}. {}.", text::capitalized(&finding.text), text::capitalized(advice));
         Some(Self::new(tone, "Server", title, detail))
     }

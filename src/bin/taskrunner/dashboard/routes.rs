@@ -9,6 +9,7 @@ use super::access::{Access, Policy};
 use super::actions::Action;
 use super::error::PageError;
 use super::link::Link;
+use super::outages::Outages;
 use super::pages::{self, Frame, Notice, PageResult, dialogs};
 use super::recent::Recent;
 use super::source::Source;
@@ -25,6 +26,8 @@ const ASSETS: [(&str, &str, &str); 3] = [
 
 pub(crate) struct Site {
     prefix: String,
+    server_name: String,
+    outages: Outages,
     access: Access,
     source: Source,
     /// The results of actions. A URL carries only the key, so nobody can forge a result.
@@ -32,9 +35,11 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    pub(crate) fn new(store: RedisStore, prefix: &str, policy: Policy) -> Self {
+    pub(crate) fn new(store: RedisStore, server_name: &str, prefix: &str, policy: Policy) -> Self {
         Self {
             prefix: prefix.to_owned(),
+            server_name: server_name.to_owned(),
+            outages: Outages::new(),
             access: Access::new(policy),
             source: Source::new(store),
             notices: Recent::new(300, Duration::from_secs(600)),
@@ -61,13 +66,20 @@ impl Site {
         }
         let link = Link::parse(page, request.query.as_bytes());
         let notice = link.get("notice").and_then(|key| self.notices.get(key));
-        let frame = Frame { visitor: self.access.visitor(request), here: link.without("notice"), notice };
+        let frame = Frame {
+            visitor: self.access.visitor(request),
+            here: link.without("notice"),
+            notice,
+            server_name: self.server_name.clone(),
+        };
         if !request.is_read() {
             self.post(request, frame)
         } else if page == "metrics" {
             self.metrics(request, &frame)
         } else if frame.visitor.may_read {
-            self.later(move |site| site.get(&frame).unwrap_or_else(|error| dialogs::error(&frame, &error)))
+            self.later(move |site| {
+                site.outages.track(site.get(&frame)).unwrap_or_else(|error| dialogs::error(&frame, &error))
+            })
         } else {
             Reply::Now(dialogs::sign_in(&frame, None))
         }
@@ -157,9 +169,9 @@ impl Site {
                 Response::text(error.status, error.title).header("WWW-Authenticate", "Bearer"),
             );
         }
-        self.later(|site| match site.source.monitor.metrics() {
+        self.later(|site| match site.outages.track(site.source.monitor.metrics().map_err(PageError::from)) {
             Ok(text) => Response::metrics(text),
-            Err(error) => Response::text("503 Service Unavailable", error.to_string()),
+            Err(error) => Response::text("503 Service Unavailable", error.detail),
         })
     }
 

@@ -63,6 +63,18 @@ pub(crate) fn cause(error: &str, task: Option<&str>) -> String {
     excerpt(rest.map_or(error, |(_, rest)| rest.strip_prefix("failed: ").unwrap_or(rest)), 200)
 }
 
+/// A valid Redis URL without its login and options, which can hold passwords.
+pub(crate) fn server_name(url: &str) -> String {
+    let (address, options) = url.trim().split_once(['?', '#']).unwrap_or((url.trim(), ""));
+    // An `@` among the options leaves it unclear where the login ends.
+    let Some((scheme, rest)) = address.split_once("://").filter(|_| !options.contains('@')) else {
+        return "Redis".to_owned();
+    };
+    let database = options.split('&').find_map(|option| option.strip_prefix("db=")?.parse::<u16>().ok());
+    let database = database.map(|number| format!("?db={number}")).unwrap_or_default();
+    format!("{scheme}://{}{database}", rest.rsplit_once('@').map_or(rest, |(_, hosts)| hosts))
+}
+
 /// Indents JSON without parsing it, which would reorder keys and round large numbers.
 pub(crate) fn indented(json: &str) -> String {
     /// Deeper levels stay on one line, so that nesting cannot multiply the size.
@@ -94,6 +106,18 @@ pub(crate) fn indented(json: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_name_has_the_database_but_no_password() {
+        for (url, name) in [
+            ("redis://me:se@c/ret@db:1/2", "redis://db:1/2"),
+            ("unix:///socket?pass=secret&db=3", "unix:///socket?db=3"),
+            ("unix:///socket?pass=se@cret", "Redis"),
+            ("redis://:se?cret@db", "Redis"),
+        ] {
+            assert_eq!(server_name(url), name);
+        }
+    }
 
     #[test]
     fn digits_are_grouped_in_threes() {

@@ -29,11 +29,11 @@ function patch(old, fresh) {
   before.slice(after.length).forEach((node) => node.remove());
 }
 
-// Rows must not move under a selection, or under a mouse that is about to press one of their buttons.
+// Rows must not move under a selection, or while the mouse or the keyboard is on one of their buttons.
 function mayUpdate() {
   if (isPaused) return false;
-  const isAiming = matchMedia("(hover: hover)").matches && document.querySelector(".actions button:hover");
-  const isHeld = isAiming || !getSelection().isCollapsed;
+  const isAiming = matchMedia("(hover: hover)").matches && document.querySelector(".actions :is(a, button):hover");
+  const isHeld = isAiming || document.querySelector(".actions :focus-visible") || !getSelection().isCollapsed;
   toggle.textContent = isHeld ? "Updates on hold" : "Live";
   return !isHeld;
 }

@@ -26,6 +26,7 @@ struct ElectionPage<'a> {
     name: &'a str,
     status: &'a GroupStatus,
     problems: Vec<Problem>,
+    queues: Vec<String>,
     terms: &'a [TermRow<'a>],
     /// The terms of each instance.
     lanes: BTreeMap<&'a str, Vec<&'a TermRow<'a>>>,
@@ -66,9 +67,11 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     for row in &terms {
         lanes.entry(instance_name(&row.term.instance)).or_default().push(row);
     }
-    let problems = problems::of_election(name, status, history.terms.first());
+    let problems = problems::of_election(name, status, history.terms.first(), &history.runs);
+    // The overview reports queues that cannot be read.
+    let queues = source.monitor.queues(status).unwrap_or_default().into_keys().collect();
     let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
-    Ok(render("200 OK", &ElectionPage { frame, name, status, problems, terms: &terms, lanes, runs }))
+    Ok(render("200 OK", &ElectionPage { frame, name, status, problems, queues, terms: &terms, lanes, runs }))
 }
 
 /// The terms are newest first.

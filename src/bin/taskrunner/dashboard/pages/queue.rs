@@ -29,7 +29,11 @@ struct QueuePage<'a> {
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queue = source.queue(&frame.here)?;
     let shows_day = frame.here.get("span") == Some("day");
-    let history = queue.client.history(if shows_day { HistorySpan::Day } else { HistorySpan::Hour })?;
+    let mut history = queue.client.history(if shows_day { HistorySpan::Day } else { HistorySpan::Hour })?;
+    // The leader's last sample can be a minute old.
+    if let Some(current) = history.points.last_mut() {
+        current.depth = current.depth.max(Some(queue.backlog()));
+    }
     let mut problems = problems::of_group(source, &queue.group, &queue.status)?;
     problems.extend(problems::of_queue(&queue)?);
     let mut instances = queue.client.inspector().instances()?;

@@ -39,6 +39,12 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     Ok(render("200 OK", &TasksPage { frame, queue, state, name, first_page, page }))
 }
 
+impl TasksPage<'_> {
+    fn bulk_label(&self, verb: &str) -> String {
+        format!("{verb} all{}", if self.name.is_some() { " that match" } else { "" })
+    }
+}
+
 /// What a task's `due` time means in this state, or else its `since`.
 pub(crate) fn time_label(state: TaskState) -> &'static str {
     match state {

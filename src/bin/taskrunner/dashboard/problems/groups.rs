@@ -1,34 +1,39 @@
-//! The problems of elections, jobs and shards.
+//! The problems of elections and shards.
 
 use std::time::Duration;
 
 use taskrunner::election::{
-    Error, GroupKind, GroupStatus, Reason, RunOutcome, ShardsInspection, TermEnd, TermRecord, history,
+    Error, GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, ShardsInspection, TermEnd, TermRecord,
+    history,
 };
 
+use super::jobs::{failed, overdue, overrunning, running};
 use super::{HANDOVER, Problem, Tone};
 use crate::dashboard::link::Link;
 use crate::dashboard::source::Source;
 use crate::dashboard::text;
 use crate::record::{instance_name, span};
 
-/// Leaves time for a takeover with the default ttl of `taskrunner run`.
-const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
 
-/// Like [`of_election`], but reads the last term itself if that matters.
+/// Like [`of_election`], but reads the history itself if that matters.
 pub(crate) fn of_group(source: &Source, name: &str, status: &GroupStatus) -> Result<Vec<Problem>, Error> {
-    let problems = of_election(name, status, None);
-    if problems.is_empty() || status.lease.leader.is_some() {
+    let problems = of_election(name, status, None, &[]);
+    if running(status).is_none() && (problems.is_empty() || status.lease.leader.is_some()) {
         return Ok(problems);
     }
     let history = history(source.store(), name)?;
-    Ok(of_election(name, &history.status, history.terms.first()))
+    Ok(of_election(name, &history.status, history.terms.first(), &history.runs))
 }
 
 /// `last_term` tells why nobody leads, and since when.
-pub(crate) fn of_election(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Vec<Problem> {
+pub(crate) fn of_election(
+    name: &str,
+    status: &GroupStatus,
+    last_term: Option<&TermRecord>,
+    runs: &[RunRecord],
+) -> Vec<Problem> {
     let vacant_for = last_term.and_then(|term| status.now.duration_since(term.ended_at?).ok());
     let was_stopped = last_term.is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
     if was_stopped && vacant_for > Some(RETIRED_AFTER) {
@@ -37,7 +42,8 @@ pub(crate) fn of_election(name: &str, status: &GroupStatus, last_term: Option<&T
     let leaderless =
         leaderless(name, status, last_term).filter(|_| vacant_for.is_none_or(|time| time >= HANDOVER));
     let link = Link::new("election").with("group", name);
-    let problems = [failed(name, status), overdue(name, status).or(leaderless)];
+    let problems =
+        [failed(name, status, runs), overdue(name, status).or(leaderless), overrunning(name, status, runs)];
     problems.into_iter().flatten().map(|problem| problem.link(link.clone())).collect()
 }
 
@@ -69,36 +75,6 @@ pub(crate) fn of_shards(source: &Source, name: &str, found: &ShardsInspection) -
     vec![problem.link(Link::new("shards").with("group", name))]
 }
 
-fn failed(name: &str, status: &GroupStatus) -> Option<Problem> {
-    let run = status.last_run.as_ref()?;
-    let verb = match run.outcome {
-        RunOutcome::Failed => "failed",
-        RunOutcome::TimedOut => "timed out",
-        RunOutcome::Abandoned => "was cut off",
-        _ => return None,
-    };
-    let title = format!("Job {name} {verb} on {}", instance_name(&run.instance));
-    let quote = (!run.detail.is_empty()).then(|| text::excerpt(&run.detail, 200));
-    let detail = last_success(status) + if quote.is_some() { " This run ended with:" } else { "" };
-    let when = text::relative(run.ended_at.unwrap_or(run.started_at), status.now);
-    Some(Problem::new(Tone::Critical, "Job failed", title, detail).quote(quote).when(Some(when)))
-}
-
-fn overdue(name: &str, status: &GroupStatus) -> Option<Problem> {
-    let late = status.now.duration_since(status.next_due?).ok()?;
-    if late < OVERDUE_AFTER || status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running)
-    {
-        return None;
-    }
-    let why = match &status.lease.leader {
-        Some(leader) => format!("Its leader, {}, has not started it.", instance_name(&leader.id)),
-        None => "It has no leader to start it.".to_owned(),
-    };
-    let detail = format!("{why} {}", last_success(status));
-    let problem = Problem::new(Tone::Critical, "Overdue", format!("Job {name} is overdue"), detail);
-    Some(problem.when(Some(format!("for {}", text::duration(late)))))
-}
-
 fn leaderless(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Option<Problem> {
     // A job that cron starts has no leader between its runs.
     let is_between_runs = status.kind == Some(GroupKind::Job)
@@ -127,11 +103,4 @@ fn leaderless(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) 
         None => format!("last elected {}", text::relative(term.started_at, status.now)),
     });
     Some(Problem::new(Tone::Critical, "No leader", format!("Group {name} has no leader"), detail).when(when))
-}
-
-fn last_success(status: &GroupStatus) -> String {
-    match status.last_success {
-        Some(time) => format!("It last succeeded {}.", text::relative(time, status.now)),
-        None => "It has never succeeded.".to_owned(),
-    }
 }

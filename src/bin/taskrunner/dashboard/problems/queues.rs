@@ -158,9 +158,7 @@ fn unhandled(queue: &OpenQueue) -> Option<Problem> {
 }
 
 fn waiting(queue: &OpenQueue) -> String {
-    format!(
-        "{} {} waiting",
-        counted(queue.backlog(), "task"),
-        if queue.backlog() == 1 { "is" } else { "are" }
-    )
+    let verb = if queue.backlog() == 1 { "is" } else { "are" };
+    let limited = if queue.stats.limited > 0 { " or limited" } else { "" };
+    format!("{} {verb} waiting{limited}", counted(queue.backlog(), "task"))
 }
