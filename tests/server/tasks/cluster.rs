@@ -528,7 +528,7 @@ fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
     let cluster = Cluster::start();
     let mut groups = ["older", "newer"].map(|group| {
         let (work, runs) = noting::<String>();
-        let queue = Queue::new("shared", "queue").delete_on_ack(false);
+        let queue = Queue::new("older", "queue").delete_on_ack(false);
         let runner = TaskRunner::builder(cluster.url(), group)
             .queue(queue)
             .task("note", work)
@@ -543,4 +543,11 @@ fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
         runner.dispatch_after("note", group, Duration::from_millis(1)).expect("it is dispatched");
         while runs.recv_timeout(CAP).expect("its leader moves the delayed task").0 != *group {}
     }
+    // A group's own stream keeps the key that bars the leaders of older releases.
+    let key = "{older:queue}:token";
+    let token = groups[1].1.stats().expect("stats").leader.and_then(|leader| leader.token).expect("a token");
+    assert_eq!(
+        cluster.node(cluster.master_of(cluster.slot(key))).command(&["GET", key]).text(),
+        token.to_string()
+    );
 }
