@@ -111,6 +111,8 @@ impl QueueStore {
         let mut parts = DeadLetterParts::begin(connection, keys, filter, false)?;
         let mut requeue_all = || {
             while let Some(entries) = parts.next(connection)? {
+                let failures =
+                    self.stored_failures(connection, entries.iter().map(|entry| (entry, task_id(entry))))?;
                 let is_movable = |entry: &Entry| !self.keys.is_cluster && fits_script(entry);
                 let (moved, copied): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_movable);
                 requeue_by_script(connection, keys, &moved, &mut done)
@@ -122,6 +124,7 @@ impl QueueStore {
                     .map_err(|error| {
                         Error::call(format!("requeue dead letters in {:?}", keys.dead_letters), error)
                     })?;
+                self.forget_failures(connection, &failures, &done.duplicates)?;
             }
             Ok(())
         };

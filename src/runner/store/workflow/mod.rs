@@ -4,6 +4,7 @@ mod batches;
 mod follow_up;
 mod outbox;
 mod records;
+mod requeue;
 mod results;
 mod runs;
 

@@ -230,6 +230,7 @@ impl Model {
             Operation::Cancel(task) => return Outcome::Cancelled(self.cancel(task)),
             Operation::Requeue(task) if self.is_locked(&self.tasks[task].job) => return Outcome::Duplicate,
             Operation::Requeue(task) => {
+                self.results.remove(&task);
                 self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
                 return Outcome::Count(1);
             }

@@ -5,7 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use taskrunner::runner::{
-    Client, Completion, Context, ErrorKind, TaskResult, TaskState, TaskWithResult, TestClient,
+    Client, Completion, Context, DeadLetterFilter, ErrorKind, TaskResult, TaskState, TaskWithResult,
+    TestClient,
 };
 
 use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, step};
@@ -55,6 +56,11 @@ fn every_ending_has_its_result_on_a_server_a_cluster_and_the_test_client() -> Ta
         check_all_endings(&shop.client, || {
             shop.instance().task_with_result(echo(), run_echo).start().expect("it starts")
         })?;
+        let letters = shop.client.dead_letters(&DeadLetterFilter::all(), 10)?;
+        assert_eq!(shop.client.requeue(&DeadLetterFilter::all())?.tasks, 3);
+        for id in letters.into_iter().filter_map(|letter| letter.task_id) {
+            assert_eq!(shop.client.result_json(&id)?, None);
+        }
     }
     let client = TestClient::new();
     check_all_endings(&client, || eventually(CAP, || client.run_with_result(echo(), run_echo)))
