@@ -103,7 +103,7 @@ fn wait_beside(server: &Server, large: u64) -> f64 {
     let _runner = builder.task(per_key(), note).start().expect("it starts");
     thread::scope(|scope| {
         scope.spawn(|| {
-            assert!(per_key().dispatch_many(&client, (0..large).map(|_| 0)).iter().all(Result::is_ok))
+            assert!(per_key().dispatch_many(&client, (0..large).map(|_| 0)).iter().all(Result::is_ok));
         });
         let waits = (1..KEYS).map(|key| {
             thread::sleep(Duration::from_millis(2));

@@ -179,7 +179,7 @@ fn check_order(url: String, node: &Server) {
                 last[key] = Some(LastRun { position, pid, has_failed: None });
             }
             Note::Returned { key, has_failed } => {
-                last[key].as_mut().expect("it began").has_failed = Some(has_failed)
+                last[key].as_mut().expect("it began").has_failed = Some(has_failed);
             }
             Note::Killed(pid) => _ = killed.insert(pid),
             Note::StartedAt(_) => unreachable!("none was dispatched"),

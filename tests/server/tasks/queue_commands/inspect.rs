@@ -38,7 +38,7 @@ fn a_broken_queue_is_reported_and_hides_no_other() {
 fn held_back_tasks_are_shown_with_their_limit() {
     let shop = Shop::new();
     let client = crate::tasks::clients::connect(&shop.0.url(), "shop");
-    let task = taskrunner::runner::Task::new("hook").concurrency_by(1, String::clone);
+    let task = Task::new("hook").concurrency_by(1, String::clone);
     let [first, id] = ["acme\n"; 2].map(|customer| task.dispatch(&client, customer).expect("dispatched"));
     assert_has(&shop.text("stats"), &["hook: 1 at a time per key, 1 held back"]);
     for command in ["list --state limited".to_owned(), format!("show {id}")] {
@@ -64,7 +64,7 @@ fn one_failing_task_is_retried_by_its_id() {
     };
     let _runner = shop.instance().task("later", later).start().expect("it starts");
     let ids = [(); 2].map(|()| shop.dispatch("later null"));
-    ids.iter().for_each(|id| _ = shop.wait_for_state(id, "failing"));
+    ids.iter().for_each(|id| shop.wait_for_state(id, "failing"));
     assert_eq!(runs.try_iter().count(), 2);
     let (out, err) = shop.run(&format!("retry {} 1-0", ids[1])).exits(1);
     assert_has(&(out + &err), &["retried 1 task", "not waiting for a retry in this queue: 1-0"]);
