@@ -1,5 +1,6 @@
 //! `taskrunner queue`: inspects and manages a group's queues, using only the library's public API.
 
+mod batches;
 mod cancel;
 mod console;
 mod dead;
@@ -35,6 +36,7 @@ pub(crate) fn run(command: &QueueCommand, out: &mut impl Write) -> Result<(), Cl
         QueueCommand::Stats(options) => stats::run(options, console),
         QueueCommand::List(options) => list::run(options, console),
         QueueCommand::Show(options) => show::run(options, console),
+        QueueCommand::Batches(options) => batches::run(options, console),
         QueueCommand::Workers(options) => workers::run(options, console),
         QueueCommand::Dispatch(options) => dispatch::run(options, console),
         QueueCommand::Pause(options) => pause::pause(options, console),

@@ -49,6 +49,8 @@ pub struct BatchInfo {
     pub cancelled: u64,
     /// Whether the batch as a whole was cancelled.
     pub is_cancelled: bool,
+    /// Whether it was dropped without being sealed. Then its final task never runs.
+    pub is_abandoned: bool,
     /// Whether it is sealed and all its tasks have ended.
     pub is_finished: bool,
     /// The id of its final task, once that is enqueued.
@@ -85,15 +87,36 @@ impl BatchInfo {
             dead: u64,
             cancelled: u64,
             is_cancelled: bool,
+            is_abandoned: bool,
             is_finished: bool,
             final_task_id: Option<String>,
         }
         let stored: StoredBatch = serde_json::from_slice(json).ok()?;
         let total = stored.members.map(|members| members.saturating_add(stored.added));
-        let StoredBatch { id, succeeded, dead, cancelled, is_cancelled, is_finished, final_task_id, .. } =
-            stored;
+        let StoredBatch {
+            id,
+            succeeded,
+            dead,
+            cancelled,
+            is_cancelled,
+            is_abandoned,
+            is_finished,
+            final_task_id,
+            ..
+        } = stored;
         let queue = queue_of_batch(&id)?;
-        Some(Self { id, queue, total, succeeded, dead, cancelled, is_cancelled, is_finished, final_task_id })
+        Some(Self {
+            id,
+            queue,
+            total,
+            succeeded,
+            dead,
+            cancelled,
+            is_cancelled,
+            is_abandoned,
+            is_finished,
+            final_task_id,
+        })
     }
 }
 

@@ -106,6 +106,11 @@ fn url(server: &Server, port: u16) -> String {
     format!("redis{}://tasks:password@127.0.0.1:{port}", if is_cluster { "+cluster" } else { "" })
 }
 
+#[track_caller]
+fn expect_report(reports: &Receiver<String>, part: &str) {
+    eventually(CAP, || reports.try_iter().find(|report| report.contains(part)).ok_or(part));
+}
+
 fn step() -> Task<String> {
     Task::new("step").backoff(|_| HOUR)
 }

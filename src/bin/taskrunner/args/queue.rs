@@ -32,6 +32,10 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = inspect::SHOW_NOTES, mut_arg("queue", all_by_default))]
     Show(ShowOptions),
 
+    /// List the batches that have not finished
+    #[command(after_long_help = inspect::BATCHES_NOTES, mut_arg("queue", all_by_default))]
+    Batches(ListOptions),
+
     /// List the group's instances and the tasks they are running
     #[command(after_long_help = inspect::WORKERS_NOTES, mut_arg("queue", all_by_default))]
     Workers(QueueOptions),

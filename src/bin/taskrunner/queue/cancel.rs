@@ -8,6 +8,9 @@ use crate::args::queue::CancelOptions;
 use crate::lines::{Format, JsonObject, one_line};
 use crate::output::CliError;
 
+const BATCH_CANCELLED: &str = "cancelled; waiting members are skipped when their turn comes, or can be cancelled by id \
+    (see `queue list --batch`); the final task then runs if the batch is sealed";
+
 pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let (queue, mut missing) = (target.queue(), Vec::new());
@@ -16,7 +19,7 @@ pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<
         let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
         let cancellation = if is_batch { Ok(Cancellation::Requested) } else { target.client.cancel(id) };
         let (outcome, text) = match cancellation.map_err(write_error)? {
-            _ if is_batch => ("requested", "its members are cancelled; its final task still runs".to_owned()),
+            _ if is_batch => ("requested", BATCH_CANCELLED.to_owned()),
             Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),
             Cancellation::Requested => {
                 ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))

@@ -50,6 +50,7 @@ pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Resul
 struct Pages<'a> {
     inspector: &'a Inspector,
     task: Option<&'a str>,
+    batch: Option<&'a str>,
     /// The states and queues that are left to read, in order.
     sections: VecDeque<(TaskState, String)>,
     /// The library's cursor within the first section.
@@ -65,8 +66,13 @@ impl<'a> Pages<'a> {
         let states =
             TaskState::ALL.iter().filter(|state| options.states.is_empty() || options.states.contains(state));
         let sections = states.flat_map(|state| queues.iter().map(|queue| (*state, queue.clone()))).collect();
-        let mut pages =
-            Self { inspector: &target.inspector, task: options.task.as_deref(), sections, after: None };
+        let mut pages = Self {
+            inspector: &target.inspector,
+            task: options.task.as_deref(),
+            batch: options.batch.as_deref(),
+            sections,
+            after: None,
+        };
         if options.cursor.as_ref().is_some_and(|cursor| pages.seek(cursor).is_none()) {
             return Err(usage(
                 "--cursor does not belong to this listing; pass it with the same options as before",
@@ -89,7 +95,11 @@ impl<'a> Pages<'a> {
                 query = query.after(after);
             }
             let page = self.inspector.list(queue, &query).map_err(read_error)?;
-            tasks.extend(page.tasks);
+            tasks.extend(
+                page.tasks
+                    .into_iter()
+                    .filter(|task| self.batch.is_none() || task.batch.as_deref() == self.batch),
+            );
             self.after = page.next;
             if self.after.is_some() {
                 break;

@@ -2,7 +2,7 @@
 
 use taskrunner::runner::{BatchInfo, Completion, Progress};
 
-use crate::lines::JsonObject;
+use crate::lines::{JsonObject, one_line};
 
 /// Labels and their values. A row without a value is not printed.
 pub(super) type Rows = Vec<(&'static str, Option<String>)>;
@@ -35,12 +35,31 @@ pub(super) fn result(queue: &str, id: &str, result: &Completion<String>) -> (Jso
     )
 }
 
-pub(super) fn batch(batch: &BatchInfo) -> (JsonObject, Rows) {
-    let state = match batch.total {
+fn state(batch: &BatchInfo) -> &'static str {
+    match batch.total {
+        _ if batch.is_abandoned => "abandoned",
         _ if batch.is_finished => "finished",
         Some(_) => "sealed",
         None => "open",
-    };
+    }
+}
+
+fn ended(batch: &BatchInfo) -> u64 {
+    batch.succeeded + batch.dead + batch.cancelled
+}
+
+pub(super) fn batch_line(batch: &BatchInfo) -> String {
+    let total = batch.total.map(|total| format!(" of {total}")).unwrap_or_default();
+    one_line(&format!("{}  {:<9}  {}{total} tasks ended", batch.id, state(batch), ended(batch)))
+}
+
+pub(super) fn batch(batch: &BatchInfo) -> (JsonObject, Rows) {
+    let state = state(batch);
+    let waits_for =
+        (!batch.is_finished).then(|| match batch.total.map(|total| total.saturating_sub(ended(batch))) {
+            Some(left) => format!("{left} more; `queue list --batch {}` shows where they are", batch.id),
+            None => "its dispatcher to seal it; otherwise it expires without its final task".to_owned(),
+        });
     let json = JsonObject::new("queue", &*batch.queue)
         .field("id", &*batch.id)
         .field("state", state)
@@ -58,6 +77,7 @@ pub(super) fn batch(batch: &BatchInfo) -> (JsonObject, Rows) {
         ("succeeded", Some(batch.succeeded.to_string())),
         ("dead", Some(batch.dead.to_string())),
         ("cancelled", Some(batch.cancelled.to_string())),
+        ("waits for", waits_for),
         ("final task", batch.final_task_id.clone()),
     ];
     (json, rows)

@@ -98,6 +98,7 @@ impl TestQueue {
             (BatchChange::Cancel, Some(batch)) => batch.info.is_cancelled = true,
             (BatchChange::Abandon(_), Some(batch)) => {
                 (batch.is_sealed, batch.info.is_cancelled, batch.final_task) = (true, true, None);
+                batch.info.is_abandoned = true;
             }
         }
         drop(batches);

@@ -203,7 +203,7 @@ impl Client {
 
     /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the others are skipped when their
     /// turn comes, which for a failing one is after its backoff.
-    /// The final task still runs. Returns false if the batch has finished or does not exist.
+    /// The final task still runs if the batch is sealed. Returns false if the batch has finished or does not exist.
     ///
     /// # Errors
     ///
@@ -225,18 +225,26 @@ impl Client {
         }
     }
 
-    /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout, and at once
-    /// if it does not exist.
+    /// Lists up to `limit` unfinished batches whose final tasks are in this client's queue, in no particular order.
     ///
     /// # Errors
     ///
-    /// Those of [`batch_info`](Self::batch_info). An outage that ends before the timeout is waited out.
+    /// Those of [`batch_info`](Self::batch_info). It needs a server, and the command `ZSCAN`.
+    pub fn unfinished_batches(&self, limit: u32) -> Result<Vec<BatchInfo>, Error> {
+        self.with_store(|store, connection| store.unfinished_batches(connection, limit as usize))
+    }
+
+    /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout.
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`](ErrorKind::Lost) if there is no such batch, and those of [`batch_info`](Self::batch_info). An outage that
+    /// ends before the timeout is waited out.
     pub fn wait_for_batch(&self, id: &str, timeout: Duration) -> Result<Option<BatchInfo>, Error> {
-        let Some(client) = self.for_batch(id) else { return Ok(None) };
-        let read = || {
-            Ok(Some(client.batch_info(id)?).filter(|batch| batch.as_ref().is_none_or(|it| it.is_finished)))
-        };
-        Ok(client.wait_until(RecordName::Batch(id), timeout, read)?.flatten())
+        let missing = || Error::new(ErrorKind::Lost, format!("batch {id:?} has expired or never existed"));
+        let client = self.for_batch(id).ok_or_else(missing)?;
+        let read = || Ok(Some(client.batch_info(id)?.ok_or_else(missing)?).filter(|batch| batch.is_finished));
+        client.wait_until(RecordName::Batch(id), timeout, read)
     }
 
     /// Returns whether the batch was unfinished, or `None` if there is no such batch.

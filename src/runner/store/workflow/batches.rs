@@ -1,5 +1,9 @@
 //! Changing and reading a batch, in the queue of its final task.
 
+use std::collections::BTreeSet;
+
+use redis::{Value, cmd};
+
 use super::records::RecordName;
 use crate::redis::Request;
 use crate::runner::error::Error;
@@ -8,7 +12,7 @@ use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::ended::ENDED;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::queue::QueueStore;
-use crate::runner::store::reply::{malformed, text};
+use crate::runner::store::reply::{list, malformed, text, texts};
 use crate::runner::store::scripts::Script;
 
 const CHANGE_BATCH: Script = Script(&[ENDED, include_str!("../scripts/workflow/change_batch.lua")]);
@@ -59,6 +63,31 @@ impl QueueStore {
             self.forward_for_client(connection);
         }
         Ok(text(&reply).filter(|reply| *reply != "missing").map(|reply| reply == "done"))
+    }
+
+    pub(crate) fn unfinished_batches(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: usize,
+    ) -> Result<Vec<BatchInfo>, Error> {
+        let (key, mut cursor, mut ids) = (self.keys.expiries(), Some("0".to_owned()), BTreeSet::new());
+        while let Some(from) = cursor.filter(|_| ids.len() < limit) {
+            let reply = connection
+                .send(&key, cmd("ZSCAN").arg(&key).arg(from).arg(&["MATCH", "final:*", "COUNT", "5000"]));
+            let reply = reply.and_then(|reply| {
+                list(reply).and_then(|it| <[Value; 2]>::try_from(it).ok()).ok_or_else(malformed)
+            });
+            let [next, names] = reply
+                .map_err(|error| Error::call(format!("list the batches of queue {:?}", self.name), error))?;
+            ids.extend(
+                texts::<Vec<_>>(names)
+                    .iter()
+                    .filter_map(|name| name.strip_prefix("final:"))
+                    .map(str::to_owned),
+            );
+            cursor = text(&next).filter(|next| *next != "0").map(str::to_owned);
+        }
+        ids.iter().take(limit).filter_map(|id| self.read_batch(connection, id).transpose()).collect()
     }
 
     pub(crate) fn read_batch(

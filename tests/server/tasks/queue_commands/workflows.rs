@@ -3,7 +3,7 @@
 use serde_json::json;
 use taskrunner::runner::{Context, Task, TaskResult};
 
-use super::{CAP, HOUR, Shop, assert_has};
+use super::{CAP, HOUR, Shop, assert_has, column};
 use crate::support::eventually;
 
 #[test]
@@ -27,6 +27,10 @@ fn show_has_a_tasks_batch_progress_and_result_and_cancel_takes_a_batch() -> Task
     );
     assert_has(&shop.text(&format!("show {member}")), &[id, "1 of 4 (25%)", "checkpoint   \"page 2\""]);
     assert_eq!(show(id)["state"], "sealed");
+    shop.dispatch("outsider 1");
+    assert_has(&shop.text("batches"), &[id, "0 of 1 tasks ended"]);
+    assert_has(&shop.text(&format!("show {id}")), &["waits for    1 more"]);
+    assert_eq!(column(&shop.json(&format!("list --batch {id}")), "id"), json!([member]));
 
     assert_eq!(shop.json(&format!("cancel {id}"))[0]["outcome"], "requested");
     let last =
@@ -34,5 +38,6 @@ fn show_has_a_tasks_batch_progress_and_result_and_cancel_takes_a_batch() -> Task
     sleep.wait(runner.client(), &last, CAP)?;
     assert_has(&shop.text(&format!("show {id}")), &["finished, cancelled", "cancelled    1", &last]);
     assert_eq!(json!([show(&member)["state"], show(&last)["result"]]), json!(["cancelled", [0]]));
+    assert!(shop.json("batches").is_empty());
     Ok(())
 }

@@ -8,7 +8,7 @@ use taskrunner::runner::{
     TaskRunner, TaskState, TestClient,
 };
 
-use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, step};
+use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, expect_report, step};
 use crate::support::{Proxy, eventually};
 
 fn last() -> Task<u32> {
@@ -120,7 +120,7 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
     drop(batch);
     let _runner = shop.instance().task(step(), act).start()?;
     let info = shop.finished(&id);
-    assert_eq!((info.is_cancelled, info.dead, info.final_task_id), (true, 0, None));
+    assert_eq!((info.is_abandoned, info.dead, info.final_task_id), (true, 0, None));
     shop.reaches("XLEN", "shop:queue", 0);
     assert_eq!(shop.count("XLEN", "shop:queue:dead"), 0, "the member has run");
     Ok(())
@@ -133,11 +133,12 @@ fn a_batch_whose_dispatcher_died_expires_and_is_reported() -> TaskResult {
     assert!((86_000..=86_410).contains(&shop.count("TTL", RECORDS)));
     shop.server.command(&["ZUNIONSTORE", EXPIRIES, "1", EXPIRIES, "WEIGHTS", "0"]);
     let _runner = shop.instance().on_error(move |error| _ = report.send(error.to_string())).start()?;
-    while !reports.recv_timeout(CAP)?.contains(&format!("batch {} has expired", batch.id())) {}
+    expect_report(&reports, &format!("batch {} has expired", batch.id()));
     assert_eq!(batch.seal().map_err(|error| error.kind()), Err(ErrorKind::Lost));
-    let (client, id, (note, notes)) = (shop.client.clone(), batch.id().to_owned(), unbounded());
-    std::thread::spawn(move || note.send(client.wait_for_batch(&id, 2 * CAP)).ok());
-    assert_eq!(notes.recv_timeout(CAP)??, None);
+    assert_eq!(
+        shop.client.wait_for_batch(batch.id(), CAP).map_err(|error| error.kind()),
+        Err(ErrorKind::Lost)
+    );
     assert_eq!(
         [shop.count("EXISTS", RECORDS), shop.count("EXISTS", EXPIRIES), shop.count("XLEN", "shop:queue")],
         [0; 3]

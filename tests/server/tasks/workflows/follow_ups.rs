@@ -5,7 +5,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner, TaskState, TestClient};
 
-use super::{CAP, Gate, HOUR, Shop, act, step};
+use super::{CAP, Gate, HOUR, Shop, act, expect_report, step};
 use crate::support::Proxy;
 
 const OUTBOX: &str = "shop:queue:outbox:shop";
@@ -92,7 +92,7 @@ fn a_missing_permission_is_reported_and_neither_loses_nor_repeats_a_follow_up() 
             reports.try_iter().for_each(drop);
             set('-');
         });
-        while !reports.recv_timeout(CAP)?.contains("could not acknowledge 1 task") {}
+        expect_report(&reports, "could not acknowledge 1 task");
         set('+');
         shop.reaches("XLEN", "shop:other", done);
         assert_eq!(shop.count("XLEN", "shop:queue"), done, "without {command}");
@@ -164,7 +164,7 @@ fn a_limit_key_of_the_wrong_type_repeats_no_follow_up() -> TaskResult {
         .on_error(move |error| _ = report.send(error.to_string()))
         .start()?;
     step().dispatch(&shop.client, "")?;
-    while !reports.recv_timeout(CAP)?.contains("could not acknowledge") {}
+    expect_report(&reports, "could not acknowledge");
     shop.server.command(&["DEL", key]);
     runner.stop(CAP)?;
     assert_eq!(shop.count("XLEN", "shop:queue"), 2);

@@ -30,6 +30,15 @@ Exit status:
      error, or standard output was closed
   2  invalid option or URL";
 
+pub(super) const BATCHES_NOTES: &str = "\
+A batch belongs to the queue of its final task.
+
+Exit status:
+  0  success, even if there are none
+  1  the group or queue was not found, Redis timed out or returned an error,
+     or standard output was closed
+  2  invalid option or URL";
+
 pub(super) const WORKERS_NOTES: &str = "\
 Exit status:
   0  success, even if no instance is running
@@ -56,6 +65,10 @@ pub(crate) struct TaskListOptions {
     /// List only tasks with this name
     #[arg(long, value_name = "NAME")]
     pub(crate) task: Option<String>,
+
+    /// List only the tasks of this batch
+    #[arg(long, value_name = "ID")]
+    pub(crate) batch: Option<String>,
 
     /// Continue from the cursor that the previous page printed
     #[arg(long, value_name = "CURSOR")]
