@@ -76,6 +76,7 @@ fn pages(system: &System) -> Vec<(String, String)> {
         ("shards", "/shards?group=shards-0".to_owned()),
         ("queue", format!("/queue?{big}")),
         ("dead letters by cause", format!("/dead?{big}")),
+        ("dead letters of one cause", format!("/dead?{big}&task=job1&pattern=order+*:+HTTP+501")),
         ("queue, last day", format!("/queue?{big}&span=day")),
         ("confirm a requeue", format!("/requeue?{big}&task=job1&pattern=order+*:+HTTP+501")),
         ("confirm a purge", format!("/purge?{big}&state=waiting")),
