@@ -38,17 +38,22 @@ fn main() {
             .parse()
             .expect("a number")
     };
-    let rate = |backlog| drain(&server, &per_key(), backlog, 4 * unit);
+    let ours = || drain(emptied(&server), &per_key(), 4 * unit);
     report::setup(&server);
     report::header(&["figure", "baseline", "measured", "ratio (lowest to highest)"]);
-    let beside_peer = compare("tasks/s over 1,000 keys, against GroupMQ", 7, [&groupmq, &|| rate(4 * unit)]);
+    let beside_peer = compare("tasks/s over 1,000 keys, against GroupMQ", 7, [&groupmq, &ours]);
     let label = "tasks/s with 1 million held back, against 100,000";
-    let with_backlog = compare(label, 3, [&|| rate(10 * unit), &|| rate(100 * unit)]);
+    let large = Server::start();
+    fill(emptied(&server), &per_key(), 10 * unit);
+    fill(&large, &per_key(), 100 * unit);
+    let with_backlog =
+        compare(label, 5, [&|| drain(&server, &per_key(), unit), &|| drain(&large, &per_key(), unit)]);
+    drop(large);
     let label = "p99 wait in ms beside a key with 100,000 tasks, against none";
     let waits = compare(label, 3, [&|| wait_beside(&server, 0), &|| wait_beside(&server, 10 * unit)]);
     let metered = Task::new("nop").rate_limit(1_000_000, Duration::from_secs(1)).burst(1000);
     let [serial, metered] =
-        [Task::new("nop").concurrency(1), metered].map(|task| number(drain(&server, &task, unit, unit)));
+        [Task::new("nop").concurrency(1), metered].map(|task| number(drain(emptied(&server), &task, unit)));
     println!(
         "\nA single key runs {serial} tasks a second, and a rate limit checks {metered} starts a second."
     );
@@ -77,16 +82,24 @@ fn compare(label: &str, rounds: usize, trials: [&dyn Fn() -> f64; 2]) -> Vec<[f6
     pairs
 }
 
-fn empty_group(server: &Server) -> (Client, Builder) {
+fn emptied(server: &Server) -> &Server {
     server.command(&["FLUSHALL"]);
+    server
+}
+
+fn group(server: &Server) -> (Client, Builder) {
     let client = Client::builder(server.url(), "bench").connect().expect("a client");
     (client, TaskRunner::builder(server.url(), "bench").workers(10))
 }
 
-/// Tasks a second over the first `measured` of a backlog.
-fn drain(server: &Server, task: &Task<u64>, backlog: u64, measured: u64) -> f64 {
-    let (client, builder) = empty_group(server);
-    assert!(task.dispatch_many(&client, 0..backlog).iter().all(Result::is_ok));
+fn fill(server: &Server, task: &Task<u64>, count: u64) {
+    assert!(task.dispatch_many(&group(server).0, 0..count).iter().all(Result::is_ok));
+}
+
+/// Adds this many tasks to the backlog, and runs as many. Returns the tasks a second.
+fn drain(server: &Server, task: &Task<u64>, measured: u64) -> f64 {
+    fill(server, task, measured);
+    let (_, builder) = group(server);
     let from = Instant::now();
     let runner = builder.task(task, |_: &Context, _| Ok::<(), String>(())).start().expect("it starts");
     while runner.activity().done < measured {
@@ -98,7 +111,7 @@ fn drain(server: &Server, task: &Task<u64>, backlog: u64, measured: u64) -> f64 
 
 /// The p99 from dispatch to start of the other keys, in ms, while this many tasks of key 0 are dispatched and run.
 fn wait_beside(server: &Server, large: u64) -> f64 {
-    let ((client, builder), (began, starts)) = (empty_group(server), crossbeam_channel::unbounded());
+    let ((client, builder), (began, starts)) = (group(emptied(server)), crossbeam_channel::unbounded());
     let note = move |_: &Context, key| if key == 0 { Ok(()) } else { began.send(Instant::now()) };
     let _runner = builder.task(per_key(), note).start().expect("it starts");
     thread::scope(|scope| {

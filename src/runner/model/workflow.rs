@@ -12,6 +12,7 @@ const ID_ALPHABET: Alphabet = Alphabet::Rfc4648Lower { padding: false };
 
 /// How a [task with a result](crate::runner::TaskWithResult) has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Completion<R> {
     /// It returned this value.
     Succeeded(R),

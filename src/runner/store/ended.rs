@@ -11,6 +11,7 @@ pub(super) const ENDED: &str = concat!(
     include_str!("scripts/append_task.lua"),
     include_str!("limits/records.lua"),
     include_str!("limits/rules.lua"),
+    include_str!("limits/hand_over.lua"),
     include_str!("limits/opened.lua"),
     include_str!("scripts/workflow/records.lua"),
     include_str!("scripts/workflow/enqueue.lua"),

@@ -20,6 +20,7 @@ pub(super) fn result(queue: &str, id: &str, result: &Completion<String>) -> (Jso
         Completion::Succeeded(value) => ("succeeded", Some(&**value), None),
         Completion::Failed(error) => ("failed", None, Some(&**error)),
         Completion::Cancelled => ("cancelled", None, None),
+        _ => ("ended", None, None),
     };
     let json = JsonObject::new("queue", queue).field("id", id).field("state", state);
     let rows = [

@@ -156,6 +156,8 @@ local function open_limits(stream, at)
     return id
   end
 
+  self.new_id, self.first_check = new_id, first_check
+
   -- Adds a new task, and returns its id.
   function self.add(fields, list, id)
     local entry = new_id()
@@ -246,7 +248,7 @@ local function open_limits(stream, at)
 
   -- A caller that waits for the next timer itself passes `is_quiet`. Its changes are saved even if it has read no lane.
   function self.commit(is_quiet)
-    if not next(self.lanes) and not is_quiet then return end
+    if not (next(self.lanes) or self.has_changed or is_quiet) then return end
     self.check_access()
     -- A task only moves on to later positions, so each lane needs one visit.
     for position = 1, 4 do

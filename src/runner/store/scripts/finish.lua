@@ -8,7 +8,7 @@ local values, STEP = cmsgpack.unpack(ARGV[3]), 8
 -- Redis rolls nothing back, so a missing permission has to fail here. And after a script's first write, a server that is
 -- out of memory lets it finish.
 redis.call('XACK', stream, group, '0-0')
-local has_cancelled = redis.call('EXISTS', cancelled) == 1
+local has_cancelled, has_index = redis.call('EXISTS', cancelled) == 1, redis.call('EXISTS', KEYS[3]) == 1
 
 local pending, ended, unindexed, uncancelled = {}, {}, {}, {}
 for i = 1, #values, STEP do
@@ -22,7 +22,7 @@ for i = 1, #values, STEP do
   -- Otherwise an earlier call has done this and its reply was lost, or the entry was taken over.
   if row and row[2] == consumer and row[4] == deliveries then
     ended[#ended + 1], row[2] = id, false
-    if task_id ~= id then unindexed[#unindexed + 1] = task_id .. ' ' .. id end
+    if has_index and task_id ~= id then unindexed[#unindexed + 1] = task_id .. ' ' .. id end
     if has_cancelled and redis.call('ZSCORE', cancelled, task_id) then
       outcome, uncancelled[#uncancelled + 1] = 'cancelled', task_id
     end
