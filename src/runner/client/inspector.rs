@@ -110,7 +110,7 @@ impl Inspector {
         self.with_queue(queue, |queue, connection| queue.find(connection, id, deadline))
     }
 
-    /// Reads one page of tasks. It examines at most 10,000, so continue until [`TaskPage::next`] is `None`.
+    /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`.
     ///
     /// # Errors
     ///

@@ -243,7 +243,7 @@ fn a_cursor_skips_and_repeats_nothing_when_earlier_tasks_disappear() {
 #[test]
 fn a_filtered_page_examines_a_bounded_number_of_tasks() {
     let shop = Shop::new();
-    shop.dispatch("other", "wait", 10_001);
+    shop.dispatch("other", "wait", 5001);
     let jobs = shop.dispatch("job", "wait", 5);
     let query = TaskQuery::new(Waiting).task("job").limit(2);
     let first = shop.inspector.list("queue", &query).expect("a page");

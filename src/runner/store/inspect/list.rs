@@ -16,7 +16,7 @@ const LIST: Script = Script(&[STREAMS, SETS, include_str!("../scripts/inspect/li
 /// How many calls one page takes at most.
 const MAX_STEPS: usize = 10;
 /// How many tasks a call reads when a filter may reject most of them.
-const FILTERED_STEP: usize = 1000;
+const FILTERED_STEP: usize = 500;
 
 impl InspectedQueue {
     pub(crate) fn list(
