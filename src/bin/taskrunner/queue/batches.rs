@@ -20,7 +20,7 @@ pub(super) fn run(options: &ListOptions, console: &mut Console<'_>) -> Result<()
     match options.target.format {
         Format::Json => console.print(found.iter().map(|batch| workflow::batch(batch).0.end()))?,
         Format::Text if found.is_empty() && options.limit > 0 => {
-            console.print(["no unfinished batches".to_owned()])?
+            console.print(["no unfinished batches".to_owned()])?;
         }
         Format::Text => console.print(found.iter().map(workflow::batch_line))?,
     }
