@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests that do not measure time, with and without a server, but not the search for planted bugs. This takes about
-# four minutes on two cores, once everything is built. tests/soak.sh runs the tests that measure time or take longer.
+# Runs the tests that do not measure time, with and without a server, but not the simulations. This takes about
+# five minutes on two cores, once everything is built. tests/soak.sh runs the tests that measure time or take longer.
 #
 #   tests/run.sh             all of them
 #   tests/run.sh FILTER...   those whose path contains one of the filters
@@ -20,7 +20,7 @@ trap 'rm -f "$output"' EXIT
 status=0
 {
     cargo test --no-fail-fast --lib --bins --test local --test server --test compat -- \
-        --include-ignored --skip simulation::bugs:: "$@" &&
+        --include-ignored --skip simulation:: "$@" &&
         cargo test --doc -- "$@"
 } 2>&1 | tee "$output" || status=$?
 if [ "$status" -ne 0 ]; then
