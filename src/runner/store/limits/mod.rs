@@ -9,11 +9,14 @@
 //! | `limits` | hash | for each limit in use: the numbers in force, when they were last declared, and counts |
 //! | `limit-lanes` | hash | for each lane: its permits, its held-back tasks and its recent starts, as numbers |
 //! | `limit-tasks` | hash | for each task: its lanes and permits, and its entry's id or, while held back, its fields |
-//! | `limit-held` | sorted set | the held-back tasks in lexical order: lane, first entry id, task id |
+//! | `limit-held` | sorted set | the held-back tasks in lexical order: lane, time of dispatch or arrival, task id |
 //! | `limit-timers` | sorted set | lanes, by when their rate allows the next task |
 //! | `limit-checks` | sorted set | admitted tasks, by when to check that they still exist |
 //!
 //! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
+//!
+//! `rules.lua` has the rules and `records.lua` the records. For speed, `hand_over.lua` repeats both for a task with a single
+//! concurrency limit, so change them together. `row.lua` and `moved.lua` also decode records by position.
 
 mod admit;
 mod dispatch;
