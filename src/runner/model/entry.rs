@@ -88,9 +88,17 @@ impl Entry {
 
     /// Whether this very entry was admitted under exactly these limits.
     pub(crate) fn is_admitted(&self, lanes: &LaneList) -> bool {
-        let admitted =
-            self.permit().and_then(|permit| permit.strip_prefix(self.id.as_bytes())?.strip_prefix(b"\n"));
-        admitted == Some(lanes.as_str().as_bytes())
+        self.admitted_lanes() == Some(lanes.as_str().as_bytes())
+    }
+
+    /// The name of the lane that has admitted this very entry, if there is just one.
+    pub(crate) fn only_lane(&self) -> Option<&[u8]> {
+        let line = self.admitted_lanes()?.strip_suffix(b"\n").filter(|line| !line.contains(&b'\n'))?;
+        line.splitn(4, |byte| *byte == b' ').nth(3)
+    }
+
+    fn admitted_lanes(&self) -> Option<&[u8]> {
+        self.permit()?.strip_prefix(self.id.as_bytes())?.strip_prefix(b"\n")
     }
 
     /// The entry as it is handed back unused: this delivery does not count.

@@ -36,7 +36,9 @@ impl<'a> Retried<'a> {
     pub(crate) fn parse(field: &'a [u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(field).ok()?.splitn(3, ' ');
         let (first_id, attempts, group) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
-        (!first_id.is_empty()).then_some(Self { first_id, attempts, group })
+        // Scripts end an id at any white space.
+        let is_id = !first_id.is_empty() && !first_id.contains(char::is_whitespace);
+        is_id.then_some(Self { first_id, attempts, group })
     }
 
     pub(crate) fn to_field(self) -> String {

@@ -10,6 +10,7 @@ pub(super) const ENDED: &str = concat!(
     include_str!("scripts/index.lua"),
     include_str!("scripts/append_task.lua"),
     include_str!("limits/records.lua"),
+    include_str!("limits/line.lua"),
     include_str!("limits/rules.lua"),
     include_str!("limits/hand_over.lua"),
     include_str!("limits/opened.lua"),

@@ -29,6 +29,23 @@ pub(crate) struct FinishRequest<'a> {
     pub(crate) effects: &'a Effects,
 }
 
+impl FinishRequest<'_> {
+    fn pack_effects(&self, queue: &str, values: &mut Packer) {
+        let Self { entry, ending, effects, .. } = *self;
+        let (tag, follow_ups) = (entry.tag().with_result_ms(effects.result_ms), &effects.follow_ups);
+        if ending == Ending::Succeeded && tag.is_empty() && follow_ups.is_empty() {
+            values.text_or_false(None::<&str>);
+            return;
+        }
+        values.list(3 + usize::from(!follow_ups.is_empty())).text(ending.as_str());
+        values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
+        if !follow_ups.is_empty() {
+            values.list(follow_ups.len());
+            follow_ups.iter().for_each(|task| task.pack_follow_up(queue, values));
+        }
+    }
+}
+
 pub(crate) struct Finished {
     /// One for each lock in order, or none if the locks must be released separately.
     pub(crate) unlocked: Confirmations,
@@ -67,18 +84,14 @@ impl QueueStore {
         tasks.sort_by_cached_key(|task| {
             (task.consumer, task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number)))
         });
-        let mut values = Packer::default();
-        values.list(8 * tasks.len());
-        for FinishRequest { entry, consumer, ending, effects, .. } in tasks {
-            values.text(&*entry.id).text(consumer).number(entry.deliveries);
-            values.text(entry.task_id()).text(ending.as_str());
-            let tag = entry.tag().with_result_ms(effects.result_ms);
-            values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
-            match effects.follow_ups.len() {
-                0 => values.number(0),
-                count => values.list(count),
-            };
-            effects.follow_ups.iter().for_each(|task| task.pack_follow_up(&self.name, &mut values));
+        let (mut values, mut previous) = (Packer::default(), None);
+        values.list(6 * tasks.len());
+        for task in &tasks {
+            let FinishRequest { entry, consumer, .. } = *task;
+            let next_consumer = (previous.replace(consumer) != Some(consumer)).then_some(consumer);
+            values.text(&*entry.id).text_or_false(next_consumer).number(entry.deliveries);
+            values.text(entry.task_id()).text_or_false(entry.only_lane());
+            task.pack_effects(&self.name, &mut values);
         }
         let mut eval = keys.eval_ending(FINISH, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
         eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(values.0);

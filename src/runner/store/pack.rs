@@ -18,6 +18,15 @@ impl Packer {
         self
     }
 
+    /// A nil would leave a hole in a Lua list.
+    pub(super) fn text_or_false(&mut self, text: Option<impl AsRef<[u8]>>) -> &mut Self {
+        match text {
+            Some(text) => _ = self.text(text),
+            None => _ = rmp::encode::write_bool(&mut self.0, false),
+        }
+        self
+    }
+
     pub(super) fn number(&mut self, number: u32) -> &mut Self {
         rmp::encode::write_uint(&mut self.0, number.into()).ok();
         self

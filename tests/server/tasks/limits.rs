@@ -2,6 +2,7 @@
 
 mod deploys;
 mod inspect;
+mod lines;
 mod rates;
 
 use std::time::Duration;
@@ -112,6 +113,21 @@ impl Fleet {
             stats => Err(format!("{stats:?} {:?}", self.bench.errors)),
         });
         self.runs.1.try_recv().expect_err("no other run");
+    }
+
+    /// Dispatches tasks of one key and runs the first, which passes its permit to the second. That one stays in the queue.
+    fn hand_over_once(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
+        let (ids, (began, has_begun)) = (self.send(task, payloads), bounded(1));
+        let until_stopped = move |context: &Context, _| {
+            let sent = began.send(());
+            context.cancelled().recv().ok();
+            sent
+        };
+        let runner = self.bench.builder().workers(1).task(task, until_stopped).start().expect("it starts");
+        has_begun.recv_timeout(CAP).expect("it runs");
+        runner.stop(CAP).expect("stopped");
+        self.holds_back(ids.len() as u64 - 2);
+        ids
     }
 
     #[track_caller]

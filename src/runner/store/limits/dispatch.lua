@@ -6,12 +6,13 @@
 local limits, ids, lock_at = open_limits(KEYS[1], #KEYS - 5), {}, 2
 -- Changes nothing, but a server that is out of memory refuses it.
 redis.call('ZADD', limits.keys.held, 'XX', '0', '')
-limits.check_access()
-for i, task in ipairs(cmsgpack.unpack(ARGV[1])) do
+local tasks = cmsgpack.unpack(ARGV[1])
+local next_id = limits.entry_ids(#tasks)
+for i, task in ipairs(tasks) do
   local fields, lanes, value, lasts = unpack(task)
   local lock = value and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
   if lock and lock ~= KEYS[lock_at] then fields[2] = with_lock(fields[2], lock) end
-  ids[i] = (lock or not value) and limits.add(fields, lanes)
+  ids[i] = (lock or not value) and limits.add(fields, lanes, next_id())
   if lock then redis.call('SET', lock, value, 'PX', lasts) end
   if value then lock_at = lock_at + 2 end
 end

@@ -9,8 +9,8 @@ use crate::runner::store::index::STREAMS;
 use crate::runner::store::reply::{pairs, text};
 use crate::runner::store::scripts::Script;
 
-/// Defines `limited_row`.
-pub(crate) const ROW: &str = include_str!("row.lua");
+/// Defines `limit_records` and `limited_row`.
+pub(crate) const ROW: &str = concat!(include_str!("records.lua"), include_str!("row.lua"));
 pub(crate) const LIST_LIMITED: Script = Script(&[ROW, include_str!("list.lua")]);
 pub(crate) const PURGE_LIMITED: Script = Script(&[ENDED, STREAMS, include_str!("purge.lua")]);
 

@@ -1,11 +1,33 @@
--- Reads one step of the held-back tasks. Its arguments and its reply are those of scripts/inspect/list.lua.
--- KEYS: the held-back tasks, the limits' keys.
+-- Reads one step of the held-back tasks, lane by lane. Its arguments and its reply are those of scripts/inspect/list.lua.
+-- KEYS: the lanes that hold tasks back, the limits' keys.
+-- The cursor has the lane, the last task that was read, and the next one in its line, if any.
+local records = limit_records({limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4]})
 local rows, most, bytes_left = {}, tonumber(ARGV[4]), 1048576
-for count, member in ipairs(redis.call('ZRANGE', KEYS[1], '(' .. ARGV[3], '+', 'BYLEX', 'LIMIT', 0, most)) do
-  local row = limited_row(KEYS[2], KEYS[3], KEYS[4], string.match(member, '^.* (.*)'))
-  local fields = row and row[2][2] or {}
-  for i, text in ipairs(fields) do fields[i], bytes_left = string.sub(text, 1, 1048576), bytes_left - #text end
-  rows[#rows + 1] = row or nil
-  if count == most or bytes_left <= 0 then return {member, rows} end
+local name, previous, following = cmsgpack.unpack(ARGV[3])
+
+local function held_back(id)
+  local task = id and records.task(id)
+  return task and task.fields and task.lanes[task.passed + 1] == name and task
+end
+
+local task
+if following then
+  -- If both have left the line, it has most likely moved past them.
+  previous = held_back(previous)
+  task = held_back(previous and previous.after or following) or not previous and held_back(records.lane(name).first)
+end
+for count = 1, most do
+  if not task then
+    name = redis.call('ZRANGE', KEYS[1], '(' .. (name or ''), '+', 'BYLEX', 'LIMIT', 0, 1)[1]
+    if not name then break end
+    task = held_back(records.lane(name).first)
+  end
+  if task then
+    rows[#rows + 1] = limited_row(records, task)
+    local fields = rows[#rows][2][2]
+    for i, text in ipairs(fields) do fields[i], bytes_left = string.sub(text, 1, 1048576), bytes_left - #text end
+  end
+  if count == most or bytes_left <= 0 then return {cmsgpack.pack(name, task and task.id, task and task.after), rows} end
+  task = task and held_back(task.after)
 end
 return {false, rows}

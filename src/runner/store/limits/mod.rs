@@ -7,16 +7,19 @@
 //! | key | type | content |
 //! |---|---|---|
 //! | `limits` | hash | for each limit in use: the numbers in force, when they were last declared, and counts |
-//! | `limit-lanes` | hash | for each lane: its permits, its held-back tasks and its recent starts, as numbers |
-//! | `limit-tasks` | hash | for each task: its lanes and permits, and its entry's id or, while held back, its fields |
-//! | `limit-held` | sorted set | the held-back tasks in lexical order: lane, time of dispatch or arrival, task id |
+//! | `limit-lanes` | hash | for each lane: its permits, the ends of its *line* of held-back tasks, and its recent starts |
+//! | `limit-tasks` | hash | for each task: its lanes and permits, and its entry's id or its fields and neighbours in a line |
+//! | `limit-held` | sorted set | the lanes that have a line, in lexical order |
 //! | `limit-timers` | sorted set | lanes, by when their rate allows the next task |
 //! | `limit-checks` | sorted set | admitted tasks, by when to check that they still exist |
 //!
 //! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
 //!
-//! `rules.lua` has the rules and `records.lua` the records. For speed, `hand_over.lua` repeats both for a task with a single
-//! concurrency limit, so change them together. `row.lua` and `moved.lua` also decode records by position.
+//! `rules.lua` has the rules, `line.lua` the lines and `records.lua` the records.
+//!
+//! The last task that a concurrency lane has admitted is its *holder*, if it has no other lane. The lane's record then
+//! names its entry, and `limit-checks` lists the lane instead of the task. So `hand_over.lua` can pass the permit on by
+//! rewriting one record, which takes half the time. It and `moved.lua` also decode records by position.
 
 mod admit;
 mod dispatch;
@@ -31,7 +34,7 @@ use super::keys::QueueKeys;
 use super::scripts::Script;
 
 /// Defines `open_limits`.
-const RULES: &str = concat!(include_str!("records.lua"), include_str!("rules.lua"));
+const RULES: &str = concat!(include_str!("records.lua"), include_str!("line.lua"), include_str!("rules.lua"));
 
 impl QueueKeys {
     /// It exists while any limit is in use.

@@ -1,18 +1,27 @@
 -- Deletes one step of the held-back tasks. Its arguments and its reply are those of scripts/inspect/purge.lua.
--- KEYS: the held-back tasks, and those of ended.lua.
--- The cursor starts with how many are left of the initial number, so that new tasks do not prolong the purge.
-local left, after = string.match(ARGV[3] == '' and redis.call('ZCARD', KEYS[1]) .. ' ' or ARGV[3], '^(%d+) (.*)$')
-local members = redis.call('ZRANGE', KEYS[1], '(' .. after, '+', 'BYLEX', 'LIMIT', 0, math.min(left, 1000))
-local count, messages, bytes_left = 0, {}, 1048576
-for _, member in ipairs(members) do
-  left, after = left - 1, member
-  local fields = cancel_held_back(string.match(member, '^.* (.*)'))
+-- KEYS: the lanes that hold tasks back, and those of ended.lua.
+-- The cursor has how many are left of the initial number, so that new tasks do not prolong the purge, and the last lane
+-- that was emptied.
+local limits, left, emptied = used_limits(), cmsgpack.unpack(ARGV[3])
+if not limits then return {false, 0, {}} end
+if not left then
+  left, emptied = 0, ''
+  for name in pairs(to_map(redis.call('HGETALL', limits.keys.limits))) do left = left + limits.limit(name).waiting end
+end
+local count, messages, bytes_left, lane = 0, {}, 1048576, nil
+for _ = 1, 1000 do
+  local name = lane and lane.name or redis.call('ZRANGE', KEYS[1], '(' .. emptied, '+', 'BYLEX', 'LIMIT', 0, 1)[1]
+  if not name then left = 0 end
+  if left == 0 or bytes_left <= 0 then break end
+  lane = limits.lane(name)
+  local fields = lane.first and cancel_held_back(lane.first)
   if fields then
-    count, bytes_left = count + 1, bytes_left - size_of(fields)
+    count, left, bytes_left = count + 1, left - 1, bytes_left - size_of(fields)
     local message = to_map(fields).payload
     if string.find(message, '"unique"%s*:%s*true') then table.insert(messages, string.sub(message, 1, 1048576)) end
-    if bytes_left <= 0 then break end
+  else
+    emptied, lane = name, nil
   end
 end
 finish_ended()
-return {#members > 0 and left .. ' ' .. after, count, messages}
+return {left > 0 and cmsgpack.pack(left, emptied), count, messages}

@@ -1,5 +1,11 @@
 -- The records of a queue's limits, as mod.rs describes them. Each is read once, changed in memory, and written by `save`.
 
+-- When a permit is first checked, in µs.
+local FIRST_CHECK = 1000000
+-- Larger fields are stored apart from their task's record, which is rewritten whenever a neighbour changes.
+local INLINE_BYTES = 1024
+local EMPTY_LANE = '   0 '
+
 local function call_in_parts(command, key, values)
   for i = 1, #values, 2000 do redis.call(command, key, unpack(values, i, math.min(i + 1999, #values))) end
 end
@@ -8,6 +14,8 @@ local function push_pair(list, first, second)
   local count = #list
   list[count + 1], list[count + 2] = first, second
 end
+
+local function to_score(micros) return string.format('%.0f', math.ceil(micros)) end
 
 -- The name of a lane's limit, and its position.
 local function limit_of_lane(name)
@@ -24,10 +32,20 @@ local function read_numbers(numbers)
   return period / count, tonumber(burst)
 end
 
+local function size_of_fields(fields)
+  if type(fields) ~= 'table' then return type(fields) == 'string' and #fields or fields end
+  local size = 0
+  for i = 1, #fields do size = size + #fields[i] end
+  return size
+end
+
 local function limit_records(keys)
   local time = redis.call('TIME')
-  local now, limits, lanes, tasks = time[1] * 1000000 + time[2], {}, {}, {}
-  local self = {now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks}
+  local now, limits, lanes, tasks, large_fields = time[1] * 1000000 + time[2], {}, {}, {}, {}
+  -- `checks` has the new time of each check that changes, or false to remove it.
+  local checks, first_check = {}, to_score(now + FIRST_CHECK)
+  local self = {keys = keys, now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks, checks = checks,
+    first_check = first_check}
 
   function self.limit(name)
     if limits[name] then return limits[name] end
@@ -40,41 +58,67 @@ local function limit_records(keys)
 
   function self.limit_of(lane) return lanes[lane] and lanes[lane].limit or self.limit((limit_of_lane(lane))) end
 
-  -- A lane's `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
-  -- `latest` is the task that got its last permit.
+  -- `first` and `last` are the ends of the lane's line, and `latest` is the task that got its last permit. If that
+  -- task is the lane's holder, `entry` is its entry's id.
+  -- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
   function self.lane(name)
     if lanes[name] then return lanes[name] end
     local limit_name, position = limit_of_lane(name)
     local limit, stored = self.limit(limit_name), redis.call('HGET', keys.lanes, name)
-    local admitted, waiting, spent, at, timer, latest = 0, 0, 0, now, 0, nil
-    if stored then
-      admitted, waiting, spent, at, timer, latest = cmsgpack.unpack(stored)
-    else
-      limit.users = limit.users + 1
+    if not stored then limit.users = limit.users + 1 end
+    local entry, first, latest, admitted, last, timer, spent, at =
+      string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)')
+    local lane = {name = name, limit = limit, position = position, admitted = tonumber(admitted), spent = 0,
+      entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last,
+      latest = latest ~= '' and latest, timer = tonumber(timer) or 0, was_listed = first ~= ''}
+    if at ~= '' and limit.interval > 0 then
+      lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
     end
-    if limit.interval == 0 then
-      spent = 0
-    else
-      spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
-    end
-    lanes[name] = {name = name, limit = limit, position = position, admitted = admitted, waiting = waiting,
-      spent = spent, timer = timer, latest = latest}
-    table.insert(self.lanes_at[position], lanes[name])
-    return lanes[name]
+    lanes[name] = lane
+    table.insert(self.lanes_at[position], lane)
+    return lane
   end
 
   -- A task has a permit of each of the first `passed` lanes, but no longer of a rate once it has started. Only a
-  -- held-back task has `fields`, and perhaps `last`, which follow the field `permit`.
-  function self.task(id)
-    local task = tasks[id]
-    if task ~= nil then return task end
+  -- held-back task has `fields`: their list, the message alone if that implies the rest, or their size if stored apart.
+  local function read_task(id)
     local stored = redis.call('HGET', keys.tasks, id)
     if not stored then return false end
-    local entry, first_entry, names, passed, has_started, fields, last, arrival = cmsgpack.unpack(stored)
-    task = {id = id, entry = entry, first_entry = first_entry, lanes = names, passed = passed,
-      has_started = has_started, fields = fields, last = last, arrival = arrival}
-    tasks[id] = task
+    local entry, first_entry, passed, has_started, before, after, fields, a, b, c, d = cmsgpack.unpack(stored)
+    return {id = id, entry = entry or id, first_entry = first_entry or id, passed = passed, has_started = has_started,
+      before = before, after = after, fields = fields, lanes = {a, b, c, d}}
+  end
+
+  -- A holder's own record may still say that it is held back. Loading it makes it an ordinary admitted task.
+  function self.task(id)
+    if tasks[id] ~= nil then return tasks[id] end
+    local task = read_task(id)
+    local lane = task and #task.lanes == 1 and self.lane(task.lanes[1])
+    if lane and lane.entry and lane.latest == id then
+      task.entry, task.passed, task.fields, task.before, task.after, lane.entry = lane.entry, 1, nil, nil, nil, nil
+      checks[lane.name], checks[id] = false, first_check
+    end
+    tasks[id] = task or nil
     return task
+  end
+
+  -- Reads a task that is in a line, and does not save it.
+  function self.peek(id)
+    if tasks[id] ~= nil then return tasks[id] end
+    return read_task(id)
+  end
+
+  function self.list_fields(id, fields)
+    if type(fields) == 'number' then fields = cmsgpack.unpack(redis.call('HGET', keys.tasks, id .. ' ')) end
+    return type(fields) == 'string' and {'payload', fields, 'retry', id .. ' 0 '} or fields
+  end
+
+  -- Removes a task's fields, and returns their list.
+  function self.take_fields(task)
+    local fields = task.fields
+    if type(fields) == 'number' then large_fields[task.id .. ' '] = false end
+    task.fields = nil
+    return self.list_fields(task.id, fields)
   end
 
   local function save(key, records, encode)
@@ -87,21 +131,46 @@ local function limit_records(keys)
     call_in_parts('HDEL', key, removed)
   end
 
+  -- Sets the members that have a score, and removes those that have false.
+  function self.save_scores(key, scores)
+    local kept, removed = {}, {}
+    for name, score in pairs(scores) do
+      if score then push_pair(kept, score, name) else removed[#removed + 1] = name end
+    end
+    call_in_parts('ZADD', key, kept)
+    call_in_parts('ZREM', key, removed)
+  end
+
+  local function encode_task(task)
+    local id, fields = task.id, task.fields
+    local size = size_of_fields(fields or 0)
+    if size > INLINE_BYTES and type(fields) ~= 'number' then large_fields[id .. ' '], fields = fields, size end
+    return cmsgpack.pack(task.entry ~= id and task.entry, task.first_entry ~= id and task.first_entry, task.passed,
+      task.has_started, task.before, task.after, fields, unpack(task.lanes))
+  end
+
+  local function encode_lane(lane)
+    local times = (lane.timer > 0 or lane.spent > 0) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
+    return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '') .. string.format(' %d ', lane.admitted)
+      .. (lane.last or '') .. (times or '')
+  end
+
   function self.save()
-    save(keys.tasks, tasks, function(task)
-      return cmsgpack.pack(task.entry, task.first_entry, task.lanes, task.passed, task.has_started, task.fields,
-        task.last, task.arrival)
-    end)
+    save(keys.tasks, tasks, encode_task)
+    save(keys.tasks, large_fields, cmsgpack.pack)
+    local listed = {}
     save(keys.lanes, lanes, function(lane)
-      if lane.admitted > 0 or lane.waiting > 0 or lane.spent > 0 then
-        return cmsgpack.pack(lane.admitted, lane.waiting, lane.spent, now, lane.timer, lane.latest)
-      end
+      if lane.was_listed ~= (lane.first and true or false) then listed[lane.name] = not lane.was_listed and '0' end
+      if lane.admitted > 0 or lane.first or lane.spent > 0 then return encode_lane(lane) end
       lane.limit.users = lane.limit.users - 1
     end)
     save(keys.limits, limits, function(limit)
       limit.interval, limit.burst = nil, nil
       return limit.users > 0 and cjson.encode(limit)
     end)
+    self.save_scores(keys.held, listed)
+    self.save_scores(keys.checks, checks)
   end
   return self
 end
+

@@ -9,24 +9,36 @@ local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 local search = ARGV[2] ~= '' and cmsgpack.unpack(ARGV[2]) or {missing = {}, pass = 1, rank = -1}
 local missing, bytes_left = search.missing, 1048576
 
+local function age_of(entry) return math.abs(now - 1000 * string.match(entry, '%d+')) end
+
+local function check_task(id)
+  local task = limits.task(id)
+  if not task or task.fields then
+    limits.checks[id] = false
+    return
+  end
+  local pending = queue.open(task.entry)
+  local waiting = pending and not pending[1] and redis.call('XRANGE', queue.key, task.entry, task.entry)[1]
+  if waiting or pending and pending[1] then
+    limits.check_after(task, now + math.min(age_of(task.entry) / 2, LONGEST_PAUSE))
+  else
+    missing[id] = task.entry
+    if not search.after or is_before(task.entry, search.after) then search.after = task.entry end
+  end
+  bytes_left = bytes_left - size_of(waiting and waiting[2] or {})
+end
+
+-- A holder is checked under its lane's name, which stays listed while the permit passes from task to task.
+local function check_holder(lane)
+  local is_new = lane.entry and age_of(lane.entry) < FIRST_CHECK
+  limits.checks[lane.name] = is_new and limits.first_check or false
+  if lane.entry and not is_new then check_task(lane.latest) end
+end
+
 if ARGV[2] == '' then
-  for _, id in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', string.format('%.0f', now), 'BYSCORE', 'LIMIT', 0, STEP)) do
-    local task = limits.task(id)
-    if task and not task.fields then
-      local pending = queue.open(task.entry)
-      local waiting = pending and not pending[1] and redis.call('XRANGE', queue.key, task.entry, task.entry)[1]
-      if waiting or pending and pending[1] then
-        local age = math.abs(now - 1000 * string.match(task.entry, '%d+'))
-        limits.check_after(task, now + math.min(age / 2, LONGEST_PAUSE))
-      else
-        missing[id] = task.entry
-        if not search.after or is_before(task.entry, search.after) then search.after = task.entry end
-      end
-      bytes_left = bytes_left - size_of(waiting and waiting[2] or {})
-      if bytes_left <= 0 then break end
-    else
-      limits.stop_checking(id)
-    end
+  for _, name in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, STEP)) do
+    if string.find(name, '^[^\t]*\t[13]"') then check_holder(limits.lane(name)) else check_task(name) end
+    if bytes_left <= 0 then break end
   end
 end
 for id, entry in pairs(missing) do

@@ -48,11 +48,12 @@ end
 local stored = redis.call('XRANGE', stream, entry, entry)[1]
 -- Whoever reclaims a deleted entry reports it.
 if not stored then return {'gone', false} end
-task.fields, task.last = {}, {unpack(ARGV, 9)}
+task.fields = {}
 for i = 1, tonumber(ARGV[8]), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
-limits.stop_checking(id)
+for i = 9, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
+limits.checks[id] = false
 limits.commit(true)
 redis.call('XACK', stream, group, entry)
 if deletes then redis.call('XDEL', stream, entry) end

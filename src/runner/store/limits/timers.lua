@@ -11,13 +11,13 @@ for i = 1, #stored, 2 do
   local numbers = list and string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2))
   if list then limits.declare(name, numbers or '', 'worker') end
   while limit.revisit_from and visited < MOST do
-    local member = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
-    limit.revisit_from = member and limits.lane(string.match(member, '^(.*")%d+ %S+$')).name .. '~'
+    limit.revisit_from = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
+    if limit.revisit_from then limits.lane(limit.revisit_from) end
     visited = visited + 1
   end
   has_more = has_more or limit.revisit_from
 end
-local due = redis.call('ZRANGE', keys.timers, '-inf', string.format('%.0f', limits.now), 'BYSCORE', 'LIMIT', 0, MOST)
+local due = redis.call('ZRANGE', keys.timers, '-inf', to_score(limits.now), 'BYSCORE', 'LIMIT', 0, MOST)
 -- Set for a lane that has lost its record too, so that its timer is cleared.
 for _, name in ipairs(due) do limits.lane(name).timer = limits.now end
 limits.commit(true)

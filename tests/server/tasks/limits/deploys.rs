@@ -86,6 +86,32 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 }
 
 #[test]
+fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    fleet.hand_over_once(&task, "a1 a2 a3");
+    fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    let _runner = fleet.start(&task);
+    fleet.starts(["a3"]);
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn a_lowered_limit_keeps_the_permit_of_a_task_that_ends() {
+    let fleet = Fleet::new();
+    let _old = fleet.start(&per_key(2));
+    fleet.send(&per_key(2), "a1 a2 a3");
+    let [_a1, a2] = fleet.starts(["a1", "a2"]);
+    let _new = fleet.start(&per_key(1));
+    let limit = || fleet.client.stats().expect("stats").limits.remove(0);
+    eventually(CAP, || (limit().count == 1).then_some(()).ok_or("not lowered"));
+    // A worker would send a task that was admitted by mistake back.
+    fleet.client.inspector().pause(STREAM).expect("paused");
+    drop(a2);
+    eventually(CAP, || (limit().admitted == 1).then_some(()).ok_or("both permits are in use"));
+    assert_eq!(limit().limited, 1);
+}
+
+#[test]
 fn what_an_older_worker_has_run_is_charged_to_the_rate() {
     let (fleet, task) = (Fleet::new(), plain().rate_limit(1, HOUR));
     fleet.send(&task, "a1 a2");

@@ -86,8 +86,10 @@ function find.queue()
     if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
     return lacks_some(score_at(retries, 0), soon) and soon
   end
-  local held_back, admitted = limited_row(KEYS[5], KEYS[6], KEYS[7], wanted)
-  return held_back or look_up_entry(queue, KEYS[2], admitted) or score and look_up_member('failing', retries, score, prefix)
+  local limits = limit_records({limits = KEYS[5], lanes = KEYS[6], tasks = KEYS[7]})
+  local limited = limits.task(wanted)
+  if limited and limited.fields then return limited_row(limits, limited) end
+  return look_up_entry(queue, KEYS[2], limited and limited.entry) or score and look_up_member('failing', retries, score, prefix)
     or scan_stream(queue, KEYS[2]) or scan_set('failing', retries, matches, scan_to)
 end
 

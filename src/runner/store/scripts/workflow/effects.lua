@@ -54,7 +54,7 @@ end
 function workflow.ended(task_id, outcome, tag, detail)
   if workflow.has_records == nil then workflow.has_records = redis.pcall('EXISTS', records.hash) == 1 end
   if workflow.has_records and task_id then workflow.runs[#workflow.runs + 1] = 'run:' .. task_id end
-  if type(tag) == 'table' then tag = workflow.tag_of(tag) end
+  if tag and type(tag) == 'table' then tag = workflow.tag_of(tag) end
   if not tag or tag == '' then return end
   local lasts, counts = workflow.parse(tag)
   if counts then counts[outcome] = (counts[outcome] or 0) + 1 end

@@ -1,0 +1,107 @@
+//! The order of a key's held-back tasks, however they arrive and leave.
+
+use std::collections::VecDeque;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use taskrunner::runner::{Cancellation, TaskQuery, TaskState};
+
+use super::{Fleet, per_key, plain};
+use crate::tasks::STREAM;
+
+/// The ids on a page of held-back tasks, and the query for the next page.
+fn page(fleet: &Fleet, query: TaskQuery) -> (Vec<String>, Option<TaskQuery>) {
+    let page = fleet.client.inspector().list(STREAM, &query).expect("a page");
+    (page.tasks.into_iter().map(|task| task.id).collect(), page.next.map(|next| query.after(next)))
+}
+
+fn held_back(fleet: &Fleet) -> Vec<String> {
+    let (mut ids, mut next) = (Vec::new(), Some(TaskQuery::new(TaskState::Limited).limit(3)));
+    while let Some(query) = next {
+        let listed;
+        (listed, next) = page(fleet, query);
+        ids.extend(listed);
+    }
+    ids
+}
+
+#[test]
+fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_line_whole() {
+    let by_initial = |count| plain().concurrency_by(count, |payload| payload[..1].to_owned());
+    for (seed, task, limit) in
+        [(1, by_initial(1), 1), (2, by_initial(2), 2), (3, by_initial(1).concurrency(3), 1)]
+    {
+        let (fleet, mut random) = (Fleet::new(), StdRng::seed_from_u64(seed));
+        let _runner = fleet.start(&task);
+        let (mut line, mut running) = (VecDeque::new(), Vec::new());
+        for step in 0.. {
+            match random.random_range(if step < 120 { 0..6 } else { 3..6 }) {
+                0..3 => {
+                    let payload = format!("a{step}{}", "x".repeat(2000 * random.random_range(0..2)));
+                    let mut dispatch = task.prepare(&fleet.client);
+                    if random.random() {
+                        dispatch = dispatch.header("trace", "7");
+                    }
+                    line.push_back((dispatch.send(&payload).expect("dispatched").id().to_owned(), payload));
+                }
+                3 if !line.is_empty() => {
+                    let (id, _) = line.remove(random.random_range(0..line.len())).expect("in range");
+                    assert_eq!(fleet.client.cancel(&id).expect("cancelled"), Cancellation::Removed);
+                }
+                _ if !running.is_empty() => drop(running.swap_remove(random.random_range(0..running.len()))),
+                _ if step >= 120 => break,
+                _ => {}
+            }
+            if running.len() < limit
+                && let Some(expected) = line.pop_front()
+            {
+                let run = fleet.next();
+                assert_eq!((run.id.clone(), run.payload.clone()), expected, "seed {seed}, step {step}");
+                running.push(run);
+            }
+            assert!(held_back(&fleet).iter().eq(line.iter().map(|(id, _)| id)), "seed {seed}, step {step}");
+            fleet.holds_back(line.len() as u64);
+        }
+        fleet.leaves_nothing();
+    }
+}
+
+#[test]
+fn a_task_that_reaches_its_line_late_takes_its_place_by_its_dispatch() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    fleet.send(&task, "a0");
+    // They wait in the stream while the others join the line: before all, near each end, and after all.
+    let mut ids = Vec::new();
+    for others in [3, 300, 3, 0] {
+        ids.extend(fleet.send(&plain(), "a1"));
+        (0..others).for_each(|_| ids.extend(fleet.send(&task, "a2")));
+    }
+    let _runner = fleet.start(&task);
+    let _running = fleet.starts(["a0"]);
+    fleet.holds_back(310);
+    assert_eq!(held_back(&fleet), ids);
+}
+
+#[test]
+fn a_list_goes_on_after_the_tasks_at_its_cursor_have_left() {
+    for (cancelled, expected) in [(2..3, 3..6), (3..4, 4..7), (0..5, 5..8)] {
+        let fleet = Fleet::new();
+        let ids = fleet.send(&per_key(1), "a0 a1 a2 a3 a4 a5 a6 b0 b1 b2");
+        let ids = [&ids[1..7], &ids[8..]].concat();
+        let (first, next) = page(&fleet, TaskQuery::new(TaskState::Limited).limit(3));
+        assert_eq!(first, ids[..3]);
+        ids[cancelled].iter().for_each(|id| _ = fleet.client.cancel(id).expect("cancelled"));
+        assert_eq!(page(&fleet, next.expect("more")).0, ids[expected]);
+    }
+}
+
+#[test]
+fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (ids, inspector) = (fleet.hand_over_once(&task, "a1 a2 a3"), fleet.client.inspector());
+    let find = |id: &String| inspector.task(STREAM, id).expect("looked up").expect("found");
+    assert_eq!(find(&ids[1]).state, TaskState::Waiting);
+    assert_eq!(find(&ids[2]).waits_for.as_ref(), Some(&ids[1]));
+    assert_eq!(fleet.client.cancel(&ids[1]).expect("cancelled"), Cancellation::Removed);
+    assert_eq!(find(&ids[2]).state, TaskState::Waiting);
+}
