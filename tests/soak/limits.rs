@@ -74,8 +74,9 @@ fn serves_as_an_instance_if_asked_to() {
         })
         .task(metered(), move |_, ()| append(&starts, &Note::StartedAt(now_us())))
         .task(busy(), |context, until| context.sleep(Duration::from_micros(until.saturating_sub(now_us()))));
-    let _runner = builder.start().expect("it starts");
+    let runner = builder.start().expect("it starts");
     io::stdin().read_line(&mut String::new()).expect("its input ends with the test");
+    runner.stop(CAP).expect("it stops");
 }
 
 struct Fleet {
@@ -107,6 +108,12 @@ impl Fleet {
         append(self.notes.as_file(), &Note::Killed(pid)).expect("it is noted");
     }
 
+    fn stop_oldest(&mut self) {
+        let mut process = self.processes.remove(0);
+        drop(process.0.stdin.take());
+        assert!(process.wait().success());
+    }
+
     fn finish(mut self) -> Vec<Note> {
         self.processes.clear();
         let text = fs::read_to_string(self.notes.path()).expect("text");
@@ -123,28 +130,55 @@ impl Fleet {
 #[test]
 fn on_a_server_1000_keys_keep_their_order_while_processes_are_killed() {
     let server = Server::start();
-    check_order(server.url(), &server);
+    assert!(check_order(server.url(), || &server, Fleet::kill_oldest) > 0, "no kill met a running task");
 }
 
 #[test]
 fn on_a_cluster_1000_keys_keep_their_order_while_processes_are_killed() {
     let cluster = Cluster::start();
-    check_order(cluster.url(), cluster.node(cluster.master_of(cluster.slot("shop:queue"))));
+    let repeated = check_order(cluster.url(), || primary_of_queue(&cluster), Fleet::kill_oldest);
+    assert!(repeated > 0, "no kill met a running task");
 }
 
-fn check_order(url: String, node: &Server) {
+#[test]
+fn through_graceful_stops_and_planned_failovers_1000_keys_keep_their_order_and_no_run_is_repeated() {
+    let cluster = Cluster::start();
+    let repeated = check_order(
+        cluster.url(),
+        || primary_of_queue(&cluster),
+        |fleet| {
+            // The nodes of one shard are three apart.
+            let replica = cluster.node((cluster.master_of(cluster.slot("shop:queue")) + 3) % 9);
+            assert_eq!(replica.command(&["CLUSTER", "FAILOVER"]).text(), "OK");
+            fleet.stop_oldest();
+            eventually(CAP, || {
+                (primary_of_queue(&cluster).port() == replica.port()).then_some(()).ok_or("a replica")
+            });
+            cluster.wait_until_whole();
+        },
+    );
+    assert_eq!(repeated, 0);
+}
+
+fn primary_of_queue(cluster: &Cluster) -> &Server {
+    cluster.node(cluster.master_of(cluster.slot("shop:queue")))
+}
+
+/// Calls `disturb` every 2 s, and replaces the processes that it ends. Returns how many runs a kill has repeated.
+fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(&mut Fleet)) -> u32 {
     const KEYS: usize = 1000;
-    let (kills, mut fleet) = (rounds(20, 2), Fleet::new(url));
-    let per_key = 5 * kills;
+    let (count, mut fleet) = (rounds(20, 2), Fleet::new(url));
+    let per_key = 5 * count;
     fleet.fill();
-    for round in 0..kills {
+    for round in 0..count {
         let tasks = (5 * round..5 * round + 5).flat_map(|position| (0..KEYS).map(move |key| (key, position)));
         let from = std::time::Instant::now();
         assert!(ordered().dispatch_many(&fleet.client, tasks).iter().all(Result::is_ok));
         thread::sleep((2 * SECOND).saturating_sub(from.elapsed()));
-        fleet.kill_oldest();
+        disturb(&mut fleet);
         fleet.fill();
     }
+    let node = node();
     eventually(CAP, || {
         let keys = node.command(&["KEYS", "*shop:queue?*"]);
         let of_queue = [":queues", ":history", ":reclaim:", ":token"];
@@ -188,10 +222,10 @@ fn check_order(url: String, node: &Server) {
     for run in last {
         assert_eq!(run.map(|run| (run.position + 1, run.has_failed)), Some((per_key, Some(false))));
     }
-    assert!(repeated > 0, "no kill met a running task");
     eprintln!(
-        "{per_key} tasks for each of {KEYS} keys, {kills} kills: in order, and {repeated} runs were repeated"
+        "{per_key} tasks for each of {KEYS} keys, {count} rounds: in order, and {repeated} runs were repeated"
     );
+    repeated
 }
 
 #[test]

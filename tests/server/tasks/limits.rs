@@ -293,6 +293,26 @@ fn invalid_limits_are_refused_by_producers_and_workers() {
 }
 
 #[test]
+fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() {
+    let (fleet, task, (work, runs)) = (Fleet::new(), per_key(1), super::noting::<u8>());
+    let runner = fleet.start_with(fleet.bench.builder().task("free", work), &task);
+    fleet.send(&task, "a1 a2");
+    let _running = fleet.starts(["a1"]);
+    let mut monitor = fleet.bench.server.admin();
+    monitor.command(&["MONITOR"]);
+    let id = runner.dispatch("free", &7).expect("dispatched");
+    runs.recv_timeout(CAP).expect("it runs");
+    let lines = std::iter::repeat_with(|| monitor.read().expect("a command").text().to_owned());
+    // A stalled machine adds a heartbeat, whose script has XCLAIM.
+    let mut about_it =
+        lines.filter(|line| line.contains(&id) && !line.contains("XCLAIM") && !line.contains(" lua] "));
+    for expected in ["] \"XACK\"", "] \"XDEL\""] {
+        let line = about_it.next().expect("endless");
+        assert!(line.contains(expected), "{line}");
+    }
+}
+
+#[test]
 fn a_full_server_refuses_new_tasks_and_still_drains_those_held_back() {
     let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
     let _runner = fleet.start(&task);
