@@ -18,7 +18,7 @@ use crate::support::{Campaign, eventually};
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 
 /// Every subcommand that connects and then exits. `_` stands for the options under test.
-const SUBCOMMANDS: [&str; 22] = [
+const SUBCOMMANDS: [&str; 23] = [
     "status _",
     "resign _",
     "check _",
@@ -31,6 +31,7 @@ const SUBCOMMANDS: [&str; 22] = [
     "queue pause _",
     "queue resume _",
     "queue purge --queue q --yes _",
+    "queue admit --all _",
     "queue failing _",
     "queue delayed _",
     "queue retry --all _",

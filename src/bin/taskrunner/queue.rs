@@ -1,5 +1,6 @@
 //! `taskrunner queue`: inspects and manages a group's queues, using only the library's public API.
 
+mod admit;
 mod batches;
 mod cancel;
 mod console;
@@ -42,6 +43,7 @@ pub(crate) fn run(command: &QueueCommand, out: &mut impl Write) -> Result<(), Cl
         QueueCommand::Pause(options) => pause::pause(options, console),
         QueueCommand::Resume(options) => pause::resume(options, console),
         QueueCommand::Purge(options) => purge::run(options, console),
+        QueueCommand::Admit(options) => admit::run(options, console),
         QueueCommand::Failing(options) => failing::list(options, console),
         QueueCommand::Retry(options) => failing::retry(options, console),
         QueueCommand::Delayed(options) => delayed::run(options, console),

@@ -166,6 +166,20 @@ impl Inspector {
         self.with_queue(queue, |queue, connection| queue.purge(connection, states, &mut progress))
     }
 
+    /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it after a rollback to a
+    /// release without limits, which cannot see them. Returns how many it moved, and passes the number so far to
+    /// `progress` after each step of up to 1,000.
+    ///
+    /// Workers without the limits then run these tasks as fast as they can, in parallel. Workers that have the limits
+    /// hold them back again, possibly in another order.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks.
+    pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
+        self.with_queue(queue, |queue, connection| queue.store.admit_all(connection, &mut progress))
+    }
+
     fn with_queue<T>(
         &self,
         name: &str,

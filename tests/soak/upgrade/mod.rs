@@ -9,12 +9,15 @@ mod ledger;
 
 use std::env;
 use std::error::Error;
+use std::ops::Range;
 use std::process::Command;
+use std::time::Duration;
 
 use fleet::Fleet;
 use instance::GROUP;
-use ledger::Build;
+use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, resign};
+use taskrunner::runner::{Client, Task};
 
 use crate::support::{Server, cluster, rounds};
 
@@ -35,6 +38,40 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
         create_users(node, "+asking ~{example_tasks:default*");
     }
     roll_forward_and_back(&format!("redis-cluster://{}", nodes[0].address()), true);
+}
+
+#[test]
+fn tasks_that_a_rollback_leaves_held_back_run_after_another_upgrade_or_once_they_are_admitted() {
+    let server = Server::start();
+    create_users(&server, "");
+    let mut fleet = Fleet::new(&server.url());
+    let client = Client::builder(server.url(), GROUP).connect().expect("a client");
+    let task = Task::new("plain").concurrency_by(1, |(key, _): &(u32, Duration)| key.to_string());
+    let unfinished = |ledger: &Ledger, numbers: Range<u64>| {
+        numbers.filter(|n| !ledger.is_finished(&("plain".into(), format!("{}-{n}", n % 10)))).count()
+    };
+    fleet.add(Build::Released);
+    for numbers in [0..100, 100..200] {
+        let payloads = numbers.clone().map(|n| (n as u32 % 10, Duration::from_nanos(n)));
+        assert!(task.dispatch_many(&client, payloads).iter().all(Result::is_ok));
+        // The release runs the first task of each key, and cannot see the others.
+        fleet
+            .wait(|ledger| (unfinished(ledger, numbers.clone()) == 90).then_some(()).ok_or("the first ones"));
+        if numbers.start > 0 {
+            assert_eq!(client.inspector().admit_all("queue", |_| {}).expect("admitted"), 90);
+            fleet.wait(|ledger| (unfinished(ledger, 0..200) == 0).then_some(()).ok_or("stranded"));
+        }
+        fleet.add(Build::Current);
+        fleet.wait(|ledger| {
+            match (unfinished(ledger, numbers.clone()), server.command(&["KEYS", "*:limit*"])) {
+                (0, keys) if keys.list().is_empty() => Ok(()),
+                left => Err(left),
+            }
+        });
+        fleet.add(Build::Released);
+        (0..2).for_each(|_| fleet.stop_oldest());
+    }
+    fleet.ledger.check_duplicates(false);
 }
 
 /// The entry point of the current build's instances. Does nothing in any other process.

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-pub(crate) use self::control::{CancelOptions, PauseOptions, PurgeOptions, RetryOptions};
+pub(crate) use self::control::{AdmitOptions, CancelOptions, PauseOptions, PurgeOptions, RetryOptions};
 pub(crate) use self::dead::{DeadChangeOptions, DeadCommand, DeadLetterOptions, DeadListOptions};
 pub(crate) use self::dispatch::DispatchOptions;
 pub(crate) use self::inspect::{ShowOptions, StatsOptions, TaskListOptions};
@@ -56,6 +56,10 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = control::PURGE_NOTES)]
     #[command(mut_arg("queue", |queue| queue.required(true).help("The queue's name; the default queue is called `queue`")))]
     Purge(PurgeOptions),
+
+    /// Move the tasks that limits hold back into the queue, after a rollback
+    #[command(after_long_help = control::ADMIT_NOTES)]
+    Admit(AdmitOptions),
 
     /// List failed tasks that are waiting for a retry, soonest first
     #[command(after_long_help = QUEUE_NOTES)]

@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal};
 
 use serde_json::{Map, Value};
-use taskrunner::runner::{Error, ErrorKind, Stats, TaskQuery, TaskState};
+use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
 
 use super::console::Console;
 use super::list::PAGE;
-use super::target::{Target, read_error, write_error};
+use super::target::{Target, read_error, unfinished_error};
 use super::text::counted;
 use crate::args::queue::PurgeOptions;
 use crate::lines::{Format, JsonObject};
@@ -38,12 +38,7 @@ pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(
     }
     console.begin("deleting tasks");
     let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
-    let count = purged.map_err(|error| match error.kind() {
-        ErrorKind::Transient | ErrorKind::Unknown => {
-            CliError::Runtime(format!("{error}; run the command again to finish"))
-        }
-        _ => write_error(error),
-    })?;
+    let count = purged.map_err(unfinished_error)?;
     console.print([match format {
         Format::Json => JsonObject::new("deleted", count).field("queue", target.queue()).end(),
         Format::Text => format!("deleted {} from {}", counted(count, "task"), target.describe()),

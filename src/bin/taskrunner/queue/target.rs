@@ -207,5 +207,18 @@ fn shell_word(text: &str) -> String {
 fn is_in_use(stats: &Stats) -> bool {
     // Go and older releases store delayed tasks without a queue, so those can show up under a mistyped name.
     let has_delayed = stats.delayed > 0 && stats.queue == DEFAULT_QUEUE;
-    has_delayed || stats.has_group || stats.is_paused || stats.length + stats.failing + stats.dead_letters > 0
+    has_delayed
+        || stats.has_group
+        || stats.is_paused
+        || stats.length + stats.limited + stats.failing + stats.dead_letters > 0
+}
+
+/// For a change that is made in steps, and is safe to repeat.
+pub(super) fn unfinished_error(error: Error) -> CliError {
+    match error.kind() {
+        ErrorKind::Transient | ErrorKind::Unknown => {
+            CliError::Runtime(format!("{error}; run the command again to finish"))
+        }
+        _ => write_error(error),
+    }
 }

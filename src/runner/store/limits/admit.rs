@@ -1,4 +1,4 @@
-//! What an instance does for limits: asking whether a task may start, running the timers, and repairing permits.
+//! Admitting tasks: asking whether one may start, running the timers, repairing permits, and overriding the limits.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use crate::runner::store::scripts::Script;
 const START: Script = Script(&[RULES, include_str!("start.lua")]);
 const TIMERS: Script = Script(&[RULES, include_str!("timers.lua")]);
 const REPAIR: Script = Script(&[RULES, STREAMS, include_str!("repair.lua")]);
+const ADMIT_ALL: Script = Script(&[RULES, include_str!("admit_all.lua")]);
 
 /// Whether a fetched task may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +83,27 @@ impl QueueStore {
         let (visited, timer): (u64, Option<u64>) =
             self.call_limits(connection, &eval, "admit tasks under")?;
         Ok((visited > 0, timer.map(Duration::from_micros)))
+    }
+
+    /// Moves as many held-back tasks to the stream as there are at first, whatever their limits. Returns how many.
+    pub(crate) fn admit_all(
+        &self,
+        connection: &mut BoundedConnection,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<u64, Error> {
+        let (eval, mut admitted, mut total) =
+            (self.keys.eval_limits(ADMIT_ALL, &[&self.keys.stream]), 0, None);
+        loop {
+            let (before, after): (u64, u64) = self.call_limits(connection, &eval, "admit all tasks under")?;
+            if after >= before {
+                return Ok(admitted);
+            }
+            admitted += before - after;
+            progress(admitted);
+            if admitted >= *total.get_or_insert(before) {
+                return Ok(admitted);
+            }
+        }
     }
 
     /// Does one step of releasing the permits of tasks that no longer exist. Returns whether there is more to do.

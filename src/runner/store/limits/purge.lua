@@ -4,10 +4,7 @@
 -- that was emptied.
 local limits, left, emptied = used_limits(), cmsgpack.unpack(ARGV[3])
 if not limits then return {false, 0, {}} end
-if not left then
-  left, emptied = 0, ''
-  for name in pairs(to_map(redis.call('HGETALL', limits.keys.limits))) do left = left + limits.limit(name).waiting end
-end
+if not left then left, emptied = limits.count_held_back(), '' end
 local count, messages, bytes_left, lane = 0, {}, 1048576, nil
 for _ = 1, 1000 do
   local name = lane and lane.name or redis.call('ZRANGE', KEYS[1], '(' .. emptied, '+', 'BYLEX', 'LIMIT', 0, 1)[1]

@@ -58,6 +58,12 @@ local function limit_records(keys)
 
   function self.limit_of(lane) return lanes[lane] and lanes[lane].limit or self.limit((limit_of_lane(lane))) end
 
+  function self.count_held_back()
+    local count, stored = 0, redis.call('HGETALL', keys.limits)
+    for i = 1, #stored, 2 do count = count + self.limit(stored[i]).waiting end
+    return count
+  end
+
   -- `first` and `last` are the ends of the lane's line, and `latest` is the task that got its last permit. If that
   -- task is the lane's holder, `entry` is its entry's id.
   -- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use taskrunner::runner::{Client, Retry, TaskRunner};
+use taskrunner::runner::{Client, Retry, TaskRunner, TaskState};
 
 use super::{CAP, Fleet, HOUR, per_key, plain};
 use crate::support::eventually;
@@ -20,6 +20,31 @@ fn removing_a_limit_releases_what_it_held_back() {
     (1..600).for_each(|_| drop(fleet.next()));
     fleet.client.retry_now(None).expect("retried");
     fleet.starts(["00"]);
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn admitting_all_moves_each_held_back_task_to_the_queue_once_and_in_the_order_of_its_key() {
+    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    // More than one step takes, and one that is stored apart.
+    let mut payloads = Vec::from_iter((0..2500).map(|number| format!("{number:04}")));
+    payloads.push("x".repeat(5000));
+    let ids = fleet.send(&task, &payloads.join(" "));
+    let (inspector, mut steps) = (fleet.client.inspector(), Vec::new());
+    assert_eq!(inspector.admit_all(STREAM, |count| steps.push(count)).expect("admitted"), 2500);
+    assert!(steps.len() > 2 && steps.is_sorted(), "{steps:?}");
+    assert_eq!(inspector.admit_all(STREAM, |_| {}).expect("nothing to do"), 0);
+
+    let mut runs = Vec::new();
+    for entry in fleet.bench.server.command(&["XRANGE", STREAM, "-", "+"]).list() {
+        let fields = entry.list()[1].list();
+        let message: serde_json::Value = serde_json::from_str(fields[1].text()).expect("a message");
+        let id = fields.last().and_then(|retry| retry.text().strip_suffix(" 0 ")).expect("no attempt");
+        runs.push((message["payload"].as_str().expect("text").to_owned(), id.to_owned()));
+    }
+    runs.sort_by_key(|(payload, _)| super::key(payload));
+    assert!(runs.into_iter().eq(payloads.into_iter().zip(ids)));
+    inspector.purge(STREAM, &[TaskState::Waiting], |_| {}).expect("purged");
     fleet.leaves_nothing();
 }
 

@@ -49,6 +49,22 @@ fn a_purge_needs_a_named_queue_and_a_confirmation() {
 }
 
 #[test]
+fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
+    let shop = Shop::new();
+    let client = taskrunner::runner::Client::builder(shop.0.url(), "shop").connect().expect("a client");
+    let task = Task::<u32>::new("mail").concurrency(1);
+    for task in [task.clone(), task.queue("urgent")] {
+        assert!(task.dispatch_many(&client, 1..=3).iter().all(Result::is_ok));
+    }
+    shop.run("admit").exits(2);
+    shop.run("admit --all --queue typo").exits(1);
+    let (out, notes) = shop.run("admit --all").exits(0);
+    assert_has(&(out + &notes), &["admitted 2 tasks", "hold tasks back: --queue urgent"]);
+    assert_eq!(shop.json("admit --all --queue urgent"), [json!({"admitted": 2, "queue": "urgent"})]);
+    assert_eq!(column(&shop.json("list --state waiting"), "payload"), json!([1, 2, 3, 1, 2, 3]));
+}
+
+#[test]
 fn purging_another_queue_spares_the_delayed_tasks_of_an_older_producer() {
     let (shop, task) = (Shop::new(), r#"{"id":"a","task":"mail","time":4102444800,"payload":1}"#);
     shop.0.command(&["ZADD", "taskrunner:shop:delayed_tasks", "4102444800", task]);

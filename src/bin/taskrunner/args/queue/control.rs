@@ -1,4 +1,4 @@
-//! The options of `taskrunner queue pause`, `purge`, `cancel` and `retry`.
+//! The options of `taskrunner queue pause`, `purge`, `admit`, `cancel` and `retry`.
 
 use taskrunner::runner::TaskState;
 
@@ -26,6 +26,18 @@ Exit status:
   1  the purge was not confirmed, the group or queue does not exist, Redis
      timed out or returned an error, or standard output was closed
   2  invalid option or URL, or there is no terminal and --yes is missing";
+
+pub(super) const ADMIT_NOTES: &str = "\
+Go instances and older releases cannot see held-back tasks. After this command
+they run them as fast as they can, in parallel. Workers that have the limits
+hold the tasks back again, possibly in another order. If this command is
+interrupted, run it again to finish.
+
+Exit status:
+  0  success, even if no task was held back
+  1  the group or queue does not exist, Redis timed out or returned an error,
+     or standard output was closed
+  2  invalid option or URL, or --all is missing";
 
 pub(super) const CANCEL_NOTES: &str = "\
 Exit status:
@@ -67,6 +79,16 @@ pub(crate) struct PurgeOptions {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
+
+    #[command(flatten)]
+    pub(crate) target: QueueOptions,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct AdmitOptions {
+    /// Admit all held-back tasks, whatever their limits
+    #[arg(long, required = true)]
+    all: bool,
 
     #[command(flatten)]
     pub(crate) target: QueueOptions,

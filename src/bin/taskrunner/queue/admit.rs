@@ -1,0 +1,22 @@
+//! `taskrunner queue admit`.
+
+use super::console::Console;
+use super::target::{Target, unfinished_error};
+use super::text::counted;
+use crate::args::queue::AdmitOptions;
+use crate::lines::{Format, JsonObject};
+use crate::output::CliError;
+
+pub(super) fn run(options: &AdmitOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    target.require()?;
+    console.begin("admitting tasks");
+    let admitted = target.inspector.admit_all(target.queue(), |count| console.advance(count));
+    let count = admitted.map_err(unfinished_error)?;
+    console.print([match options.target.format {
+        Format::Json => JsonObject::new("admitted", count).field("queue", target.queue()).end(),
+        Format::Text => format!("admitted {} to {}", counted(count, "task"), target.describe()),
+    }])?;
+    target.note_other_queues(console, "hold tasks back", |stats| stats.limited > 0);
+    Ok(())
+}
