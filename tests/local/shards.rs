@@ -108,11 +108,12 @@ fn a_shard_runs_only_where_its_name_is_known() {
 #[test]
 fn with_one_shard_per_instance_the_others_stand_by() {
     let store = MemoryStore::new();
-    let running = [(); 2].map(|()| {
-        let instance = start(feeds(&store, 2).max_per_instance(1));
-        holds(&instance, 1);
-        instance
-    });
+    // Each publishes its shard before the next starts. An instance that contends for a lease whose term it never hears of
+    // tries again only after `wait`.
+    let first = start(feeds(&store, 2).max_per_instance(1));
+    reports(&first, "shards_unheld", 1);
+    let running = [first, start(feeds(&store, 2).max_per_instance(1))];
+    reports(&running[0], "shards_unheld", 0);
     let standby = start(feeds(&store, 2).max_per_instance(1));
     reports(&standby, "shard_members", 3);
     assert!(standby.held().is_empty());
