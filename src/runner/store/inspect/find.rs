@@ -33,7 +33,7 @@ impl InspectedQueue {
         id: &str,
         deadline: Instant,
     ) -> Result<TaskLookup, Error> {
-        if id.is_empty() {
+        if id.is_empty() || id.contains(char::is_whitespace) {
             return Ok(TaskLookup::NotFound);
         }
         let (keys, score) = (&self.store.keys, delayed_score(id));

@@ -3,16 +3,15 @@
 -- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
 -- unique, the value of its lock and for how many ms that lasts.
 -- Returns each task's id, or nil if its lock is held.
-local limits, ids, lock_at = open_limits(KEYS[1], #KEYS - 5), {}, 2
+local limits, tasks, lock_at = open_limits(KEYS[1], #KEYS - 5), cmsgpack.unpack(ARGV[1]), 2
 -- Changes nothing, but a server that is out of memory refuses it.
 redis.call('ZADD', limits.keys.held, 'XX', '0', '')
-local tasks = cmsgpack.unpack(ARGV[1])
-local next_id = limits.entry_ids(#tasks)
+local ids = limits.task_ids(#tasks)
 for i, task in ipairs(tasks) do
   local fields, lanes, value, lasts = unpack(task)
   local lock = value and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
   if lock and lock ~= KEYS[lock_at] then fields[2] = with_lock(fields[2], lock) end
-  ids[i] = (lock or not value) and limits.add(fields, lanes, next_id())
+  ids[i] = (lock or not value) and limits.add(fields, lanes, ids[i])
   if lock then redis.call('SET', lock, value, 'PX', lasts) end
   if value then lock_at = lock_at + 2 end
 end

@@ -1,5 +1,5 @@
 -- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in
--- the line, which becomes the holder. The rules would have the same result, but here only the lane's record changes.
+-- the line, which becomes the holder. The rules would have the same result, but here no task's record is rewritten.
 -- Takes the lane, the entry and the id of each task that has ended, and appends the ids that it has not handled to `others`.
 local function hand_over(limits, names, entries, ids, others)
   local keys, call, match, decode = limits.keys, redis.call, string.match, cmsgpack.unpack
@@ -18,7 +18,7 @@ local function hand_over(limits, names, entries, ids, others)
     local _, _, _, _, _, second, fields, _, other_lane = decode(record or '')
     if fields and not other_lane then
       if type(fields) == 'number' then bytes_left, removed[#removed + 1] = bytes_left - fields, first .. ' ' end
-      next_entry = next_entry or limits.entry_ids(0)
+      next_entry = next_entry or limits.entry_ids()
       entry, count, removed[#removed + 1] = next_entry(), count + 1, ids[i]
       limits.append(entry, limits.list_fields(first, fields), entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
       lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rest

@@ -12,7 +12,8 @@ local function is_older(task, other)
   return tonumber(ms) < tonumber(other_ms)
 end
 
--- The ids of the two tasks between which this one was dispatched. Beyond the search, it goes behind that place.
+-- The ids of the two tasks between which this one was dispatched. If those are out of reach, it goes `REACH` places from
+-- the back.
 local function find_place(records, lane, task)
   local front, back, behind = lane.first, lane.last, nil
   for _ = 1, REACH do

@@ -12,9 +12,9 @@ end
 
 local task
 if following then
+  task, previous = held_back(following), held_back(previous)
   -- If both have left the line, it has most likely moved past them.
-  previous = held_back(previous)
-  task = held_back(previous and previous.after or following) or not previous and held_back(records.lane(name).first)
+  task = task or held_back(previous and previous.after or not previous and records.lane(name).first)
 end
 for count = 1, most do
   if not task then

@@ -17,9 +17,12 @@
 //!
 //! `rules.lua` has the rules, `line.lua` the lines and `records.lua` the records.
 //!
-//! The last task that a concurrency lane has admitted is its *holder*, if it has no other lane. The lane's record then
-//! names its entry, and `limit-checks` lists the lane instead of the task. So `hand_over.lua` can pass the permit on by
-//! rewriting one record, which takes half the time. It and `moved.lua` also decode records by position.
+//! The last task that a concurrency lane has admitted is the lane's *holder*, if it has no other lane. The lane's record
+//! then names its entry, and `limit-checks` lists the lane instead of the task. So `hand_over.lua` can pass the permit on
+//! in half the time that the rules take, and leaves the new holder's own record stale. Any other script that loads a
+//! holder makes it an ordinary admitted task, as the repair does after a second.
+//!
+//! `hand_over.lua` and `moved.lua` decode records by position, so change them together with `records.lua`.
 
 mod admit;
 mod dispatch;

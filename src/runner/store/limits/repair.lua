@@ -37,7 +37,8 @@ end
 
 if ARGV[2] == '' then
   for _, name in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, STEP)) do
-    if string.find(name, '^[^\t]*\t[13]"') then check_holder(limits.lane(name)) else check_task(name) end
+    -- A lane's name has a tab, and an id has none.
+    if string.find(name, '\t', 1, true) then check_holder(limits.lane(name)) else check_task(name) end
     if bytes_left <= 0 then break end
   end
 end

@@ -135,22 +135,30 @@ local function open_limits(stream, at)
     self.check_after(task, due_ms * 1000)
   end
 
-  -- Returns a function that gives the ids of the next entries. They are chosen here, since a permit names its entry.
-  -- No other entry will get one of the first `reserved`.
-  function self.entry_ids(reserved)
+  -- Keeps the stream from giving this id, or for '*' its next one, to any entry.
+  local function use_up(id)
     self.check_access()
-    local function use_up(id)
-      id = redis.call('XADD', stream, id, 'payload', '')
-      redis.call('XDEL', stream, id)
-      return id
-    end
+    id = redis.call('XADD', stream, id, 'payload', '')
+    redis.call('XDEL', stream, id)
+    return id
+  end
+
+  -- Returns a function that gives the ids of the next entries. They are chosen here, since a permit names its entry.
+  function self.entry_ids()
     local ms, number = string.match(use_up('*'), '(%d+%-)(%d+)')
-    if reserved > 1 then use_up(ms .. string.format('%d', number + reserved - 1)) end
-    number = number - math.min(reserved, 1)
     return function()
       number = number + 1
       return string.format('%s%d', ms, number)
     end
+  end
+
+  -- Returns this many ids for new tasks, which no entry has or will get.
+  function self.task_ids(count)
+    if count == 1 then return {use_up('*')} end
+    local ids, next_id = {}, self.entry_ids()
+    for i = 1, count do ids[i] = next_id() end
+    use_up(ids[count])
+    return ids
   end
 
   -- Other scripts expect the message first and `retry` last.
@@ -160,7 +168,7 @@ local function open_limits(stream, at)
 
   -- Adds a new task, whose message is its first field, and returns its id.
   function self.add(fields, list, id)
-    id = id or self.entry_ids(1)()
+    id = id or use_up('*')
     local task = self.new_task(id, id)
     if fields[3] then push_pair(fields, 'retry', id .. ' 0 ') end
     task.fields = fields[3] and fields or fields[2]
@@ -186,7 +194,7 @@ local function open_limits(stream, at)
 
   -- Returns the arguments of `append` for each admitted task.
   local function make_entries()
-    local entries, next_entry = {}, admitted[1] and self.entry_ids(0)
+    local entries, next_entry = {}, admitted[1] and self.entry_ids()
     for i, task in ipairs(admitted) do
       task.entry = next_entry()
       local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
@@ -234,6 +242,8 @@ local function open_limits(stream, at)
   -- Redis rolls nothing back, so a missing permission or a wrong type has to fail before the first change.
   function self.check_access()
     if self.is_checked then return end
+    redis.call('HDEL', keys.tasks, '')
+    redis.call('HSET', keys.tasks, '', '')
     redis.call('HDEL', keys.tasks, '')
     redis.call('XDEL', stream, '0-0')
     redis.call('ZRANGE', keys.timers, '1', '0')

@@ -2,7 +2,7 @@
 -- Loading it must run no command: a purge in another slot includes it without those keys, and ends no task.
 
 -- The ids of tasks that may have permits; and the lanes, entries and ids of those that may be holders.
-local maybe_limited, held_lanes, holder_entries, holder_ids = {}, {}, {}, {}
+local maybe_limited, holder_lanes, holder_entries, holder_ids = {}, {}, {}, {}
 
 -- Call this for each task before removing it. It may fail, and writes nothing that a second call would repeat.
 -- `outcome` is 'succeeded', 'dead' or 'cancelled'. `fields` are the entry's names and values, or just its workflow tag.
@@ -11,8 +11,8 @@ local function task_ended(task_id, outcome, fields, detail, lane, entry)
   workflow.ended(task_id, outcome, fields, detail)
   if not (opened_limits or used_limits()) then return end
   if lane then
-    local at = #held_lanes + 1
-    held_lanes[at], holder_entries[at], holder_ids[at] = lane, entry, task_id
+    local at = #holder_lanes + 1
+    holder_lanes[at], holder_entries[at], holder_ids[at] = lane, entry, task_id
   else
     maybe_limited[#maybe_limited + 1] = task_id
   end
@@ -31,7 +31,7 @@ end
 local function finish_ended()
   workflow.commit()
   if not opened_limits then return end
-  if held_lanes[1] then hand_over(opened_limits, held_lanes, holder_entries, holder_ids, maybe_limited) end
+  if holder_lanes[1] then hand_over(opened_limits, holder_lanes, holder_entries, holder_ids, maybe_limited) end
   for _, id in ipairs(maybe_limited) do opened_limits.task_ended(id) end
   opened_limits.commit()
 end

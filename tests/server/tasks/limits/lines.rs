@@ -70,16 +70,22 @@ fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_li
 fn a_task_that_reaches_its_line_late_takes_its_place_by_its_dispatch() {
     let (fleet, task) = (Fleet::new(), per_key(1));
     fleet.send(&task, "a0");
-    // They wait in the stream while the others join the line: before all, near each end, and after all.
+    // They wait in the stream while the others join the line: before all, near each end, out of reach, and after all.
     let mut ids = Vec::new();
-    for others in [3, 300, 3, 0] {
+    for others in [3, 150, 150, 3, 0] {
         ids.extend(fleet.send(&plain(), "a1"));
         (0..others).for_each(|_| ids.extend(fleet.send(&task, "a2")));
     }
     let _runner = fleet.start(&task);
     let _running = fleet.starts(["a0"]);
-    fleet.holds_back(310);
-    assert_eq!(held_back(&fleet), ids);
+    fleet.holds_back(311);
+    let mut line = held_back(&fleet);
+    let out_of_reach = ids.remove(155);
+    let at = line.iter().position(|id| *id == out_of_reach).expect("it is held back");
+    line.remove(at);
+    // The two last ones may have arrived after it.
+    assert!((100..=102).contains(&(line.len() - at)), "at {at}");
+    assert_eq!(line, ids);
 }
 
 #[test]
@@ -104,4 +110,12 @@ fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
     assert_eq!(find(&ids[2]).waits_for.as_ref(), Some(&ids[1]));
     assert_eq!(fleet.client.cancel(&ids[1]).expect("cancelled"), Cancellation::Removed);
     assert_eq!(find(&ids[2]).state, TaskState::Waiting);
+}
+
+#[test]
+fn a_large_task_is_not_found_under_the_name_of_its_fields() {
+    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(1));
+    let sent = task.prepare(&fleet.client).header("trace", "7").send_many(["a1".into(), "b".repeat(2000)]);
+    let name = format!("{} ", sent[1].as_ref().expect("dispatched").id());
+    assert_eq!(fleet.client.inspector().task(STREAM, &name).expect("looked up"), None);
 }
