@@ -28,6 +28,7 @@ mod workflow;
 use std::io::Write;
 
 use self::console::Console;
+pub(crate) use self::limits::stranded;
 use crate::args::queue::{DeadCommand, QueueCommand};
 use crate::output::CliError;
 

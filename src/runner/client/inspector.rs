@@ -110,7 +110,8 @@ impl Inspector {
         self.with_queue(queue, |queue, connection| queue.find(connection, id, deadline))
     }
 
-    /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`.
+    /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`. Tasks that
+    /// change between two pages can be missed or repeated.
     ///
     /// # Errors
     ///
@@ -170,12 +171,13 @@ impl Inspector {
     /// release without limits, which cannot see them. Returns how many it moved, and passes the number so far to
     /// `progress` after each step of up to 1,000.
     ///
-    /// Workers without the limits then run these tasks as fast as they can, in parallel. Workers that have the limits
-    /// hold them back again, possibly in another order.
+    /// Workers then run these tasks as fast as they can, in any order. Roll back the producers first, or some tasks may
+    /// remain.
     ///
     /// # Errors
     ///
-    /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks.
+    /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. It is refused while a worker
+    /// that has the limits runs, and for 3 s after that.
     pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
         self.with_queue(queue, |queue, connection| queue.store.admit_all(connection, &mut progress))
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -108,6 +108,9 @@ pub struct LimitInfo {
     pub limited: u64,
     /// How many tasks it has let through that have not ended or, for a rate limit, started.
     pub admitted: u64,
+    /// When it was last declared, by the server's clock. Instances that have the task do so every second, so an old time
+    /// means that none is left to admit held-back tasks.
+    pub declared_at: SystemTime,
 }
 
 impl LimitInfo {
@@ -118,7 +121,13 @@ impl LimitInfo {
     }
 
     /// Reads a limit's name and numbers, as a line of a [`LaneList`] has them.
-    pub(crate) fn parse(name: &str, numbers: &str, limited: u64, admitted: u64) -> Option<Self> {
+    pub(crate) fn parse(
+        name: &str,
+        numbers: &str,
+        limited: u64,
+        admitted: u64,
+        declared_at: SystemTime,
+    ) -> Option<Self> {
         let (task, position) = name.split_once('\t')?;
         let [count, micros, burst] = Vec::from_iter(numbers.split(' ')).try_into().ok()?;
         let period = Some(Duration::from_micros(micros.parse().ok()?)).filter(|period| !period.is_zero());
@@ -130,6 +139,7 @@ impl LimitInfo {
             burst: period.and(burst.parse().ok()),
             limited,
             admitted,
+            declared_at,
         })
     }
 }

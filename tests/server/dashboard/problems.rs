@@ -210,3 +210,20 @@ fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
     dashboard.shows("/election?group=shop", &["./queue?group=shop"]);
     dashboard.shows("/", &["10 of 10 runs failed", "<code>no route</code>", "Queue shop / queue is stalled"]);
 }
+
+#[test]
+fn held_back_tasks_are_a_problem_once_no_worker_has_declared_their_limit_for_a_minute() {
+    let (server, dashboard) = safe_server();
+    let runner = TaskRunner::builder(server.url(), "shop").start().expect("it starts");
+    assert!(
+        Task::<u32>::new("mail")
+            .concurrency(1)
+            .dispatch_many(runner.client(), 1..=3)
+            .iter()
+            .all(Result::is_ok)
+    );
+    let backdate = r#"redis.call('HSET', KEYS[1], ARGV[1],
+        (redis.call('HGET', KEYS[1], ARGV[1]):gsub('"declared":%d+', '"declared":1')))"#;
+    server.command(&["EVAL", backdate, "1", "shop:queue:limits:shop", "mail\t3"]);
+    dashboard.shows("/", &["Queue shop / queue is stuck", "held-back tasks of mail"]);
+}

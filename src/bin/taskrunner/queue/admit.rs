@@ -17,6 +17,10 @@ pub(super) fn run(options: &AdmitOptions, console: &mut Console<'_>) -> Result<(
         Format::Json => JsonObject::new("admitted", count).field("queue", target.queue()).end(),
         Format::Text => format!("admitted {} to {}", counted(count, "task"), target.describe()),
     }])?;
+    if let Ok(left @ 1..) = target.client.stats().map(|stats| stats.limited) {
+        let tasks = counted(left, "task");
+        console.note(&format!("still held back: {tasks}; roll back the producers, and run this again"));
+    }
     target.note_other_queues(console, "hold tasks back", |stats| stats.limited > 0);
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! The part of `taskrunner queue stats` that lists every queue and explains why its tasks are not running.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
 
 use super::console::Console;
+use super::limits::stranded;
 use super::target::{Target, options_for};
 use super::text::{UNREADABLE, short};
 use crate::lines::one_line;
@@ -129,6 +130,11 @@ fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Ve
     if let Some(late) = too_long(stats.next_due.and_then(|due| due.elapsed().ok())) {
         let text = format!("is stuck: a delayed task was due {late} ago");
         add("stuck", &text, "check that the group has a leader, and read its log");
+    }
+    if let Some(limit) = stranded(stats, SystemTime::now()) {
+        let text = format!("is stuck: its workers cannot see the held-back tasks of {:?}", limit.task);
+        let admit = format!("`queue admit --all {}`", options_for(&stats.queue));
+        add("stuck", &text, &format!("upgrade a worker, or run {admit}"));
     }
     if let Some(task) = unhandled {
         let text = format!("has tasks that no instance can run, such as {task:?}");

@@ -94,7 +94,14 @@ impl QueueStore {
         let (eval, mut admitted, mut total) =
             (self.keys.eval_limits(ADMIT_ALL, &[&self.keys.stream]), 0, None);
         loop {
-            let (before, after): (u64, u64) = self.call_limits(connection, &eval, "admit all tasks under")?;
+            let counts: Option<(u64, u64)> = self.call_limits(connection, &eval, "admit all tasks under")?;
+            let (before, after) = counts.ok_or_else(|| {
+                Error::options(format!(
+                    "could not admit the tasks of queue {:?}: a worker that has their limits is running, or was within \
+                     the last 3 s, and would hold them back again; roll back or stop all such workers first",
+                    self.name,
+                ))
+            })?;
             if after >= before {
                 return Ok(admitted);
             }

@@ -1,15 +1,22 @@
 -- Moves one step of the held-back tasks to the stream, without permits.
 -- KEYS: stream, the limits' keys.
--- Returns how many tasks were held back before and after.
-local limits, tasks_left, bytes_left, before = open_limits(KEYS[1], 2), 1000, 1048576, '+'
+-- Returns how many tasks were held back before and after; or nil, without a change, if an instance still has a limit.
+local limits, tasks_left, bytes_left, cursor = open_limits(KEYS[1], 2), 1000, 1048576, '+'
+-- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
+local DECLARED_WITHIN_MS = 3000
+for _, limit in ipairs(limits.all_limits()) do
+  local is_recent = math.abs(limits.now / 1000 - limit.declared) < DECLARED_WITHIN_MS
+  if is_recent and limit.source == 'worker' and limit.numbers ~= '' then return false end
+end
+
 local count = limits.count_held_back()
 limits.check_access()
 while tasks_left > 0 and bytes_left > 0 do
-  -- Backwards, since a task in a later lane is ahead of those that wait for its key.
-  local name = redis.call('ZRANGE', limits.keys.held, before, '-', 'BYLEX', 'REV', 'LIMIT', 0, 1)[1]
+  -- In reverse lexical order, so that later positions come first: a task there is ahead of those that wait for its key.
+  local name = redis.call('ZRANGE', limits.keys.held, cursor, '-', 'BYLEX', 'REV', 'LIMIT', 0, 1)[1]
   if not name then break end
   local lane = limits.lane(name)
-  before, tasks_left = '(' .. name, tasks_left - 1
+  cursor, tasks_left = '(' .. name, tasks_left - 1
   while lane.first and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
     local fields = limits.remove(limits.task(lane.first))
     redis.call('XADD', KEYS[1], '*', unpack(fields))

@@ -1,5 +1,7 @@
 //! Reading limits, and listing and purging the tasks that they hold back.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use redis::Value;
 use serde::Deserialize;
 
@@ -19,6 +21,8 @@ struct StoredLimit {
     numbers: String,
     waiting: u64,
     admitted: u64,
+    /// In Unix ms.
+    declared: u64,
 }
 
 impl StoredLimit {
@@ -30,7 +34,8 @@ impl StoredLimit {
 /// Takes the name of a limit or of one of its lanes. `None` if the limit was removed.
 pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
     let stored = StoredLimit::parse(record)?;
-    LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted)
+    let declared_at = UNIX_EPOCH.checked_add(Duration::from_millis(stored.declared))?;
+    LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted, declared_at)
 }
 
 /// Reads the hash of limits. Returns the number of held-back tasks, and the limits that are in force.

@@ -58,9 +58,15 @@ local function limit_records(keys)
 
   function self.limit_of(lane) return lanes[lane] and lanes[lane].limit or self.limit((limit_of_lane(lane))) end
 
+  function self.all_limits()
+    local all, stored = {}, redis.call('HGETALL', keys.limits)
+    for i = 1, #stored, 2 do all[#all + 1] = self.limit(stored[i]) end
+    return all
+  end
+
   function self.count_held_back()
-    local count, stored = 0, redis.call('HGETALL', keys.limits)
-    for i = 1, #stored, 2 do count = count + self.limit(stored[i]).waiting end
+    local count = 0
+    for _, limit in ipairs(self.all_limits()) do count = count + limit.waiting end
     return count
   end
 

@@ -49,6 +49,18 @@ fn admitting_all_moves_each_held_back_task_to_the_queue_once_and_in_the_order_of
 }
 
 #[test]
+fn admitting_all_is_refused_until_the_workers_that_have_the_limit_are_gone() {
+    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    let (runner, inspector) = (fleet.start(&task), fleet.client.inspector());
+    fleet.send(&task, "a1 a2 a3");
+    fleet.starts(["a1"]);
+    let error = inspector.admit_all(STREAM, |_| {}).expect_err("refused");
+    assert!(error.to_string().contains("a worker that has their limits is running"), "{error}");
+    runner.stop(CAP).expect("stopped");
+    assert_eq!(eventually(CAP, || inspector.admit_all(STREAM, |_| {})), 2);
+}
+
+#[test]
 fn the_strictest_limit_of_a_live_instance_applies() {
     let (fleet, [slow, fast]) =
         (Fleet::new(), [HOUR, Duration::from_millis(1)].map(|period| plain().rate_limit(1, period)));
@@ -121,7 +133,7 @@ fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() 
 }
 
 #[test]
-fn a_lowered_limit_keeps_the_permit_of_a_task_that_ends() {
+fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
     let fleet = Fleet::new();
     let _old = fleet.start(&per_key(2));
     fleet.send(&per_key(2), "a1 a2 a3");
@@ -129,7 +141,7 @@ fn a_lowered_limit_keeps_the_permit_of_a_task_that_ends() {
     let _new = fleet.start(&per_key(1));
     let limit = || fleet.client.stats().expect("stats").limits.remove(0);
     eventually(CAP, || (limit().count == 1).then_some(()).ok_or("not lowered"));
-    // A worker would send a task that was admitted by mistake back.
+    // Paused, or a worker would hide a wrong admission by holding the task back again.
     fleet.client.inspector().pause(STREAM).expect("paused");
     drop(a2);
     eventually(CAP, || (limit().admitted == 1).then_some(()).ok_or("both permits are in use"));
@@ -197,6 +209,20 @@ fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permis
     let _never_allowed = fleet.start(&task);
     run(15);
     assert_eq!(format!("{:?}", fleet.bench.errors.lock().expect("no panic")), "[]");
+}
+
+#[test]
+fn a_call_that_may_not_write_records_changes_nothing() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (ids, inspector) = (fleet.send(&task, "a1 a2 a3 a4"), fleet.client.inspector());
+    fleet.bench.server.command(&["ACL", "SETUSER", "default", "-hset"]);
+    fleet.client.cancel(&ids[1]).expect_err("denied");
+    inspector.purge(STREAM, &[TaskState::Limited], |_| {}).expect_err("denied");
+    inspector.admit_all(STREAM, |_| {}).expect_err("denied");
+    fleet.bench.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+    let _runner = fleet.start(&task);
+    assert_eq!([(); 4].map(|()| fleet.next().id)[..], ids);
+    fleet.leaves_nothing();
 }
 
 #[test]

@@ -65,6 +65,27 @@ fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
 }
 
 #[test]
+fn stats_report_held_back_tasks_that_no_worker_can_see() {
+    let shop = Shop::new();
+    let runner = shop.instance().start().expect("it starts");
+    assert!(
+        Task::<u32>::new("mail")
+            .concurrency(1)
+            .dispatch_many(runner.client(), 1..=3)
+            .iter()
+            .all(Result::is_ok)
+    );
+    assert!(!shop.text("stats").contains("queue admit"));
+    let backdate = r#"redis.call('HSET', KEYS[1], ARGV[1],
+        (redis.call('HGET', KEYS[1], ARGV[1]):gsub('"declared":%d+', '"declared":1')))"#;
+    shop.0.command(&["EVAL", backdate, "1", "shop:queue:limits:shop", "mail\t3"]);
+    eventually(CAP, || match shop.text("stats") {
+        text if text.contains("is stuck") && text.contains("`queue admit --all --queue queue`") => Ok(()),
+        text => Err(text),
+    });
+}
+
+#[test]
 fn purging_another_queue_spares_the_delayed_tasks_of_an_older_producer() {
     let (shop, task) = (Shop::new(), r#"{"id":"a","task":"mail","time":4102444800,"payload":1}"#);
     shop.0.command(&["ZADD", "taskrunner:shop:delayed_tasks", "4102444800", task]);

@@ -29,14 +29,13 @@ Exit status:
 
 pub(super) const ADMIT_NOTES: &str = "\
 Go instances and older releases cannot see held-back tasks. After this command
-they run them as fast as they can, in parallel. Workers that have the limits
-hold the tasks back again, possibly in another order. If this command is
-interrupted, run it again to finish.
+they run them as fast as they can, in any order. Roll back all producers and
+workers first. If this command is interrupted, run it again to finish.
 
 Exit status:
   0  success, even if no task was held back
-  1  the group or queue does not exist, Redis timed out or returned an error,
-     or standard output was closed
+  1  a worker still has the limits, the group or queue does not exist, Redis
+     timed out or returned an error, or standard output was closed
   2  invalid option or URL, or --all is missing";
 
 pub(super) const CANCEL_NOTES: &str = "\

@@ -17,8 +17,10 @@ const MIN_FAILURES: u64 = 10;
 
 /// The most urgent comes first.
 pub(crate) fn of_queue(queue: &OpenQueue) -> Result<Vec<Problem>, Error> {
-    let (mut backlog, mut failures) =
-        (paused(queue).or_else(|| unserved(queue)).or_else(|| stalled(queue)), None);
+    let (mut backlog, mut failures) = (
+        paused(queue).or_else(|| unserved(queue)).or_else(|| stranded(queue)).or_else(|| stalled(queue)),
+        None,
+    );
     if queue.backlog() + queue.stats.failing > 0 {
         let history = queue.client.history(HistorySpan::Hour)?;
         backlog = backlog.or_else(|| behind(queue, &history));
@@ -52,6 +54,16 @@ fn unserved(queue: &OpenQueue) -> Option<Problem> {
         format!("It has {}. Start an instance that serves it.", counted(unfinished, "unfinished task"));
     let problem = Problem::new(tone, "No workers", format!("Queue {} has no workers", queue.name()), detail);
     Some(problem.when(stats.oldest.map(|age| format!("waiting for {}", text::duration(age)))))
+}
+
+fn stranded(queue: &OpenQueue) -> Option<Problem> {
+    let limit = crate::queue::stranded(&queue.stats, queue.status.now)?;
+    let detail = format!(
+        "No worker can see the held-back tasks of {}. Upgrade one, or run taskrunner queue admit.",
+        limit.task
+    );
+    let problem = Problem::new(Tone::Critical, "Stuck", format!("Queue {} is stuck", queue.name()), detail);
+    Some(problem.when(Some(format!("for {}", span(limit.declared_at, queue.status.now)))))
 }
 
 fn stalled(queue: &OpenQueue) -> Option<Problem> {
