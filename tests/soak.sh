@@ -20,7 +20,7 @@ list='
 timing       5  deadlines, takeovers, handovers and stops, measured
 failover    11  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
-limits       7  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
+limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos        2  ten candidates, one server, and random faults of all kinds
 shards       3  shards while processes join, stop, freeze, die and are cut off
