@@ -163,8 +163,8 @@ local function limit_records(keys)
 
   local function encode_lane(lane)
     local times = (lane.timer > 0 or lane.spent > 0) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
-    return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '') .. string.format(' %d ', lane.admitted)
-      .. (lane.last or '') .. (times or '')
+    return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '')
+      .. string.format(' %d ', lane.admitted) .. (lane.last or '') .. (times or '')
   end
 
   function self.save()

@@ -11,9 +11,8 @@ for i = 1, #stored, 2 do
   local numbers = list and string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2))
   if list then limits.declare(name, numbers or '', 'worker') end
   while limit.revisit_from and visited < MOST do
-    limit.revisit_from = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
-    if limit.revisit_from then limits.lane(limit.revisit_from) end
-    visited = visited + 1
+    local lane = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
+    limit.revisit_from, visited = lane and limits.lane(lane).name, visited + 1
   end
   has_more = has_more or limit.revisit_from
 end
