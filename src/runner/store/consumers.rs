@@ -96,7 +96,7 @@ fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<
     let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
     for (stream, entries) in streams {
         let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
-        all[index] = list(entries)?.into_iter().map(Entry::from_value).collect::<Option<_>>()?;
+        all[index] = list(entries)?.into_iter().map(Entry::from_delivery).collect::<Option<_>>()?;
     }
     Some(all)
 }

@@ -101,7 +101,7 @@ impl QueueStore {
         claimed.iter().for_each(|one| _ = eval.arg(&*one.id));
         let (entries, cancelled) = self.with_cancelled(connection, connection.call_limit(), &eval)?;
         let entries = list(entries).ok_or_else(malformed)?.into_iter().map(|value| {
-            let entry = Entry::from_value(value)?;
+            let entry = Entry::from_delivery(value)?;
             let one = claimed.iter().find(|one| one.id == entry.id)?;
             Some(Entry { deliveries: one.deliveries, has_waited: one.has_waited, ..entry })
         });

@@ -109,11 +109,25 @@ impl Entry {
         }
         Some(Self { id: text(&id)?.into(), fields, deliveries: 1, has_waited: false })
     }
+
+    /// The same for an entry that will be acknowledged. The server would refuse every batch with an invalid id in it.
+    pub(super) fn from_delivery(value: Value) -> Option<Self> {
+        let is_number = |part: &str| part.parse::<u64>().is_ok();
+        let is_id = |id: &str| id.split_once('-').is_some_and(|(ms, n)| is_number(ms) && is_number(n));
+        Self::from_value(value).filter(|entry| is_id(&entry.id))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_delivery_with_an_invalid_id_is_refused() {
+        let entry = |id: &str| Value::Array(vec![Value::BulkString(id.into()), Value::Array(Vec::new())]);
+        let read = ["1-0", "1-", "1x0", "1$-0"].map(|id| Entry::from_delivery(entry(id)).is_some());
+        assert_eq!(read, [true, false, false, false]);
+    }
 
     #[test]
     fn entries_are_read_as_servers_write_them() {

@@ -338,12 +338,13 @@ fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() 
         .task("note", note)
         .start()
         .expect("it starts");
-    bench.add("payload", r#"{"task_name":"note","payload":7}"#);
     // Not every answer is changed.
     let mut errors = (0..100).filter_map(|_| runner.dispatch("note", &1).err());
     errors.next().expect("an answer that cannot be read");
     proxy.pass();
     proxy.reset_all();
+    // Only now, since no client can tell that a byte within a message has changed.
+    bench.add("payload", r#"{"task_name":"note","payload":7}"#);
     eventually(CAP, || match noted.try_recv() {
         Ok((7, _)) => Ok(()),
         other => Err(other),
