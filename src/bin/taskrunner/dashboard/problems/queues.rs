@@ -59,7 +59,7 @@ fn unserved(queue: &OpenQueue) -> Option<Problem> {
 fn stranded(queue: &OpenQueue) -> Option<Problem> {
     let limit = crate::queue::stranded(&queue.stats, queue.status.now)?;
     let detail = format!(
-        "No worker can see the held-back tasks of {}. Upgrade one, or run taskrunner queue admit.",
+        "No worker can see the held-back tasks of {}. Upgrade one, or run taskrunner queue admit --all.",
         limit.task
     );
     let problem = Problem::new(Tone::Critical, "Stuck", format!("Queue {} is stuck", queue.name()), detail);
