@@ -21,10 +21,10 @@ use server::Server;
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{Client, Context, Retry, Stats, TaskQuery, TaskRunner, TaskState};
 
+use crate::report::STAGE_LIMIT;
+
 const LIMIT_MS: f64 = 20.0;
 const SAMPLES: usize = 50;
-/// The limit for each stage of the set-up.
-const CAP: Duration = Duration::from_secs(300);
 
 fn main() {
     let count = if report::is_quick() { 20_000 } else { 1_000_000 };
@@ -70,7 +70,7 @@ impl Backlog {
         let server = Server::start();
         let client = Client::builder(server.url(), "bench")
             .task("job")
-            .call_limit(CAP)
+            .call_limit(STAGE_LIMIT)
             .connect()
             .expect("valid options");
         Self { server, client, ids: Vec::new(), ended: "0-1".to_owned() }
@@ -115,15 +115,15 @@ impl Backlog {
 
     /// Runs an instance on which every task fails.
     fn run_until(&self, is_done: impl Fn(&Stats) -> bool) {
-        let fail = |_: &Context, _: u32| Err(Retry::after(10 * CAP, "the mail server is down"));
+        let fail = |_: &Context, _: u32| Err(Retry::after(10 * STAGE_LIMIT, "the mail server is down"));
         let runner =
             TaskRunner::builder(self.server.url(), "bench").task("job", fail).start().expect("it starts");
         let began = Instant::now();
         while !is_done(&self.client.stats().expect("the server answers")) {
-            assert!(began.elapsed() < CAP, "the runner is stuck");
+            assert!(began.elapsed() < STAGE_LIMIT, "the runner is stuck");
             thread::sleep(Duration::from_millis(100));
         }
-        runner.stop(CAP).expect("it stops");
+        runner.stop(STAGE_LIMIT).expect("it stops");
     }
 
     /// Prints a row, and returns its highest median.

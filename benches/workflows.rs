@@ -10,15 +10,16 @@ mod report;
 #[path = "../tests/support/server.rs"]
 mod server;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use report::{median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Client, Completion, Context, Task, TaskRunner};
 
+use crate::report::STAGE_LIMIT;
+
 const GROUP: &str = "bench";
-const CAP: Duration = Duration::from_secs(300);
 
 fn main() -> Result<()> {
     let is_quick = report::is_quick();
@@ -44,13 +45,13 @@ fn main() -> Result<()> {
 
 /// The ms from each dispatch until the caller has its result, one call at a time.
 fn round_trips(calls: u32) -> Result<Vec<f64>> {
-    let (server, double) = (Server::start(), Task::<u32>::new("double").returning::<u32>(CAP));
+    let (server, double) = (Server::start(), Task::<u32>::new("double").returning::<u32>(STAGE_LIMIT));
     let runner = TaskRunner::builder(server.url(), GROUP);
     let _runner = runner.task_with_result(&double, |_: &Context, value| anyhow::Ok(2 * value)).start()?;
     let client = Client::builder(server.url(), GROUP).connect()?;
     let call = |value| {
         let began = Instant::now();
-        let result = double.wait(&client, &double.dispatch(&client, &value)?, CAP)?;
+        let result = double.wait(&client, &double.dispatch(&client, &value)?, STAGE_LIMIT)?;
         ensure!(result == Some(Completion::Succeeded(2 * value)), "{value} gave {result:?}");
         Ok(began.elapsed().as_secs_f64() * 1e3)
     };
@@ -66,7 +67,7 @@ fn micros_per_member(size: u32) -> Result<f64> {
     batch.seal()?;
     let _runner =
         TaskRunner::builder(server.url(), GROUP).task(task, |_: &Context, _| anyhow::Ok(())).start()?;
-    let finished = client.wait_for_batch(batch.id(), CAP)?.context("the batch did not finish")?;
+    let finished = client.wait_for_batch(batch.id(), STAGE_LIMIT)?.context("the batch did not finish")?;
     ensure!(finished.succeeded == u64::from(size), "{finished:?}");
     Ok(began.elapsed().as_secs_f64() * 1e6 / f64::from(size))
 }

@@ -15,15 +15,18 @@ mod system;
 
 use std::convert::Infallible;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use report::{median, number, percentile};
 use server::Server;
-use system::{CAP, System};
+use server::process::Process;
+use system::System;
 use taskrunner::runner::{Context, TaskRunner, TaskState};
+
+use crate::report::STAGE_LIMIT;
 
 const PAGE_LIMIT_MS: f64 = 200.0;
 const MEMORY_LIMIT_MB: f64 = 50.0;
@@ -123,12 +126,12 @@ fn throughput(server: &Server, dashboard: &Dashboard, pairs: usize) -> Vec<[f64;
         let (first, second) = (trial(is_open_first), trial(!is_open_first));
         if is_open_first { [second, first] } else { [first, second] }
     }));
-    runner.stop(CAP).expect("it stops");
+    runner.stop(STAGE_LIMIT).expect("it stops");
     rates
 }
 
 struct Dashboard {
-    process: Child,
+    process: Process,
     port: u16,
 }
 
@@ -136,12 +139,9 @@ impl Dashboard {
     fn start(server: &Server) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
         command.args(["dashboard", "--allow-changes", "--listen", "127.0.0.1:0", "--redis", &server.url()]);
-        let mut dashboard =
-            Self { process: command.stdout(Stdio::piped()).spawn().expect("it starts"), port: 0 };
+        let mut dashboard = Self { process: Process::spawn(command.stdout(Stdio::piped())), port: 0 };
         let mut line = String::new();
-        BufReader::new(dashboard.process.stdout.as_mut().expect("a pipe"))
-            .read_line(&mut line)
-            .expect("a line");
+        BufReader::new(dashboard.process.take_stdout()).read_line(&mut line).expect("a line");
         let port = line.trim_end_matches(['\n', '/']).rsplit(':').next();
         dashboard.port = port.and_then(|port| port.parse().ok()).expect("the line ends with the URL");
         dashboard
@@ -157,17 +157,10 @@ impl Dashboard {
 
     fn peak_memory_mb(&self) -> f64 {
         let status =
-            fs::read_to_string(format!("/proc/{}/status", self.process.id())).expect("it is running");
+            fs::read_to_string(format!("/proc/{}/status", self.process.pid())).expect("it is running");
         let kb = status
             .lines()
             .find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse::<f64>().ok());
         kb.expect("a size") * 1024.0 / 1e6
-    }
-}
-
-impl Drop for Dashboard {
-    fn drop(&mut self) {
-        // This fails only if it has exited already.
-        self.process.kill().and_then(|()| self.process.wait()).ok();
     }
 }

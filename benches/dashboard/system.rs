@@ -7,10 +7,8 @@ use std::{iter, thread};
 use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards, groups};
 use taskrunner::runner::{Client, Context, Retry, TaskRunner};
 
+use crate::report::STAGE_LIMIT;
 use crate::server::Server;
-
-/// The limit for each stage.
-pub(crate) const CAP: Duration = Duration::from_secs(120);
 
 /// Adds 1,000 letters with the fields and index entries that a runner writes, spread over 20 causes.
 const ADD_LETTERS: &str = r#"for i = ARGV[1], ARGV[1] + 999 do
@@ -52,7 +50,7 @@ impl System {
         let shards = Vec::from_iter((0..10).map(|number| {
             let names = (0..32).map(|shard| format!("shard-{shard}"));
             Shards::builder(store.clone(), format!("shards-{number}"), names)
-                .ttl(CAP)
+                .ttl(STAGE_LIMIT)
                 .start()
                 .expect("it starts")
         }));
@@ -62,7 +60,7 @@ impl System {
 }
 
 pub(crate) fn client(server: &Server, group: &str) -> Client {
-    Client::builder(server.url(), group).task("job").call_limit(CAP).connect().expect("valid options")
+    Client::builder(server.url(), group).task("job").call_limit(STAGE_LIMIT).connect().expect("valid options")
 }
 
 /// Returns the last task's id.
@@ -74,24 +72,29 @@ pub(crate) fn dispatch(client: &Client, count: usize) -> String {
 /// Leaves tasks waiting, delayed, failing and dead, so that the overview can skip nothing.
 fn add_queue(store: &RedisStore, group: &str) {
     let fail = |_: &Context, is_final: bool| -> Result<(), _> {
-        Err(if is_final { Retry::never("invalid") } else { Retry::after(10 * CAP, "down") })
+        Err(if is_final { Retry::never("invalid") } else { Retry::after(10 * STAGE_LIMIT, "down") })
     };
     let builder = TaskRunner::builder(store.clone(), group).task("fail", fail);
     let runner =
         builder.task("job", |_: &Context, _: u32| Ok::<_, Infallible>(())).start().expect("it starts");
     runner.dispatch("fail", &true).expect("an id");
     for _ in 0..100 {
-        runner.dispatch("fail", &false).and(runner.dispatch_after("job", &7, 10 * CAP)).expect("an id");
+        runner
+            .dispatch("fail", &false)
+            .and(runner.dispatch_after("job", &7, 10 * STAGE_LIMIT))
+            .expect("an id");
     }
     wait_until(|| runner.is_leader() && runner.stats().expect("stats").length == 0);
-    runner.stop(CAP).expect("it stops");
+    runner.stop(STAGE_LIMIT).expect("it stops");
     dispatch(&Client::builder(store.clone(), group).task("job").connect().expect("valid options"), 100);
 }
 
 fn add_election(store: &RedisStore, group: &str, runs: usize) {
     let elector = Elector::builder(store.clone(), group).start().expect("it starts");
-    let (leadership, log) =
-        (elector.wait_for_leadership(CAP).expect("it leads"), RunLog::open(store, group).expect("a log"));
+    let (leadership, log) = (
+        elector.wait_for_leadership(STAGE_LIMIT).expect("it leads"),
+        RunLog::open(store, group).expect("a log"),
+    );
     for _ in 0..runs {
         log.start(&leadership, None)
             .and_then(|run| log.finish(&run, RunOutcome::Succeeded, ""))
@@ -102,7 +105,7 @@ fn add_election(store: &RedisStore, group: &str, runs: usize) {
 fn wait_until(is_done: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < CAP, "the set-up is stuck");
+        assert!(began.elapsed() < STAGE_LIMIT, "the set-up is stuck");
         thread::sleep(Duration::from_millis(5));
     }
 }

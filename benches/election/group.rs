@@ -4,12 +4,13 @@ use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::candidate::{self, Kind, unix_ms};
 use crate::server::Server;
+use crate::server::process::Process;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -20,7 +21,7 @@ pub(crate) struct Group<'a> {
     command: Command,
     /// The output of all candidates.
     output: BufReader<UnixStream>,
-    candidates: Vec<Candidate>,
+    candidates: Vec<Process>,
     /// Whether the newest candidate has yet to make its first attempt.
     is_starting: bool,
     lease_key: String,
@@ -61,7 +62,7 @@ impl<'a> Group<'a> {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.candidates.iter().map(|candidate| candidate.0.id()).collect()
+        self.candidates.iter().map(|candidate| candidate.pid()).collect()
     }
 
     /// Kills the leader with SIGKILL.
@@ -79,7 +80,7 @@ impl<'a> Group<'a> {
     pub(crate) fn stop_leader(&mut self) -> f64 {
         let mut leader = self.take_leader();
         let stopped_at = unix_ms();
-        drop(leader.0.stdin.take());
+        leader.close_stdin();
         self.settle();
         assert!(stopped_at < self.promoted_at, "a follower was promoted before the leader stopped");
         self.promoted_at - stopped_at
@@ -91,22 +92,22 @@ impl<'a> Group<'a> {
         static STARTING: Mutex<()> = Mutex::new(());
         while self.candidates.len() < self.size {
             let _turn = STARTING.lock().expect("no other group has failed");
-            self.candidates.push(Candidate(self.command.spawn().expect("a candidate starts")));
+            self.candidates.push(Process::spawn(&mut self.command));
             self.is_starting = true;
             self.settle();
         }
         // Followers that start together would poll together, and each winner leaves a gap in the schedule. Both would
         // be unfair to polling, so spread the followers again.
         if self.kind == Kind::Polling {
-            for follower in self.candidates.iter_mut().filter(|it| Some(it.0.id()) != self.leader) {
-                follower.0.stdin.as_mut().expect("a pipe").write_all(b"\n").expect("the follower runs");
+            for follower in self.candidates.iter_mut().filter(|it| Some(it.pid()) != self.leader) {
+                follower.stdin().write_all(b"\n").expect("the follower runs");
             }
         }
     }
 
-    fn take_leader(&mut self) -> Candidate {
+    fn take_leader(&mut self) -> Process {
         let pid = self.leader.take();
-        let index = self.candidates.iter().position(|candidate| Some(candidate.0.id()) == pid);
+        let index = self.candidates.iter().position(|candidate| Some(candidate.pid()) == pid);
         self.candidates.swap_remove(index.expect("a candidate leads"))
     }
 
@@ -127,16 +128,5 @@ impl<'a> Group<'a> {
                 _ => panic!("unexpected line from a candidate: {line}"),
             }
         }
-    }
-}
-
-/// A process that is killed when dropped.
-struct Candidate(Child);
-
-impl Drop for Candidate {
-    fn drop(&mut self) {
-        // It may have exited already.
-        self.0.kill().ok();
-        self.0.wait().ok();
     }
 }

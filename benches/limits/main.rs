@@ -19,8 +19,9 @@ use report::{median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Builder, Client, Context, Task, TaskRunner};
 
+use crate::report::STAGE_LIMIT;
+
 const KEYS: u64 = 1000;
-const CAP: Duration = Duration::from_secs(300);
 
 fn per_key() -> Task<u64> {
     Task::new("nop").concurrency_by(1, |number: &u64| (number % KEYS).to_string())
@@ -103,7 +104,7 @@ fn drain(server: &Server, task: &Task<u64>, measured: u64) -> f64 {
     let from = Instant::now();
     let runner = builder.task(task, |_: &Context, _| Ok::<(), String>(())).start().expect("it starts");
     while runner.activity().done < measured {
-        assert!(from.elapsed() < CAP, "{:?}", runner.activity());
+        assert!(from.elapsed() < STAGE_LIMIT, "{:?}", runner.activity());
         thread::sleep(Duration::from_millis(2));
     }
     measured as f64 / from.elapsed().as_secs_f64()
@@ -122,7 +123,7 @@ fn wait_beside(server: &Server, large: u64) -> f64 {
             thread::sleep(Duration::from_millis(2));
             let from = Instant::now();
             per_key().dispatch(&client, &key).expect("it is dispatched");
-            (starts.recv_timeout(CAP).expect("it starts") - from).as_secs_f64() * 1e3
+            (starts.recv_timeout(STAGE_LIMIT).expect("it starts") - from).as_secs_f64() * 1e3
         });
         percentile(&Vec::from_iter(waits), 99)
     })

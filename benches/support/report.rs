@@ -2,9 +2,13 @@
 
 #![allow(dead_code, reason = "not every benchmark uses all of it")]
 
+use std::time::Duration;
 use std::{env, fs, process, thread};
 
 use crate::server::Server;
+
+/// The limit for each stage of a benchmark.
+pub(crate) const STAGE_LIMIT: Duration = Duration::from_secs(300);
 
 /// Whether `--quick` was given. Exits on an unknown argument, rather than starting a run that takes minutes.
 pub(crate) fn is_quick() -> bool {

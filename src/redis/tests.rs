@@ -26,6 +26,7 @@ use rustix::net::{self as sys, AddressFamily, SocketAddrUnix, SocketFlags, Socke
 pub(crate) use super::subscription::message;
 use super::*;
 use crate::clock::Instant;
+pub(crate) use crate::server::wait::CAP;
 
 /// What a bounded wait may take beyond its time limit on a machine that is busy with the other tests. The
 /// peers hold still for longer, so a wait without a bound shows.
@@ -36,9 +37,6 @@ pub(crate) const SHORT: Duration = Duration::from_millis(150);
 
 /// The time limit of one that is meant to succeed.
 pub(crate) const LONG: Duration = Duration::from_secs(20);
-
-/// How long a server waits for a client that does not do its part, so that the test fails and does not hang.
-pub(crate) const CAP: Duration = Duration::from_secs(40);
 
 pub(crate) const HELLO: &[u8] = b"%2\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n";
 pub(crate) const VACANT: &[u8] = b"*1\r\n$6\r\nvacant\r\n";

@@ -233,8 +233,8 @@ pub(crate) fn run_in_parallel<A: Send, B>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::wait::CAP;
 
-    const CAP: Duration = Duration::from_secs(20);
     const SHORT: Duration = Duration::from_millis(20);
 
     #[test]

@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::process::CAP;
-use crate::support::eventually;
+use crate::support::{CAP, eventually};
 use crate::webdriver::Session;
 
 pub(crate) const TAB: &str = "\u{e004}";

@@ -4,8 +4,8 @@ use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards};
 
 use crate::browser::Browser;
 use crate::marked;
-use crate::process::{CAP, Dashboard};
-use crate::support::{Server, eventually};
+use crate::process::Dashboard;
+use crate::support::{CAP, Server, eventually};
 
 #[test]
 fn terms_runs_and_shards_are_shown_and_only_the_confirmed_leader_resigns() {

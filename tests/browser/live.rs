@@ -23,7 +23,7 @@ fn an_open_page_follows_changes_and_outages_and_keeps_the_keyboard_focus() {
     browser.shows(&["Redis is unavailable"]);
     server.restart();
     browser.shows(&["billing"]);
-    dashboard.process.0.kill().expect("it runs");
+    dashboard.process.kill();
     browser.shows(&["The dashboard is not responding", "billing"]);
 }
 

@@ -5,8 +5,8 @@ use taskrunner::runner::{Context, Task};
 
 use crate::browser::{Browser, TAB};
 use crate::marked;
-use crate::process::CAP;
 use crate::shop::{Shop, YEAR};
+use crate::support::CAP;
 
 #[test]
 fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {

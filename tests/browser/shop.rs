@@ -8,8 +8,8 @@ use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{Builder, Context, Queue, Schedule, Stats, Task, TaskRunner};
 
 use crate::marked;
-use crate::process::{CAP, Dashboard};
-use crate::support::{Server, eventually};
+use crate::process::Dashboard;
+use crate::support::{CAP, Server, eventually};
 
 pub(crate) const YEAR: Duration = Duration::from_secs(365 * 86400);
 

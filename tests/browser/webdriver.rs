@@ -6,15 +6,13 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use rustix::process::{Signal, geteuid};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::CAP;
-use crate::support::command_line::Process;
-use crate::support::eventually;
 use crate::support::server::free_port;
+use crate::support::{CAP, Process, eventually};
 
 pub(crate) struct Session {
     driver: Process,
@@ -28,8 +26,8 @@ impl Session {
         let (port, profile) = (free_port(), TempDir::new().expect("a directory"));
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={port}")).env("TMPDIR", profile.path()).process_group(0);
-        let driver = command.stdout(Stdio::null()).spawn().expect("tests/browser.sh installs chromedriver");
-        let mut session = Self { driver: Process(driver), port, id: String::new(), _profile: profile };
+        let driver = Process::spawn(command.stdout(Stdio::null()));
+        let mut session = Self { driver, port, id: String::new(), _profile: profile };
         eventually(CAP, || TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
         let mut args = vec![
             "--headless",
@@ -76,7 +74,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // The group includes the browser, and may have ended already.
-        kill_process_group(Pid::from_child(&self.driver.0), Signal::KILL).ok();
+        // The group includes the browser.
+        self.driver.signal_group(Signal::KILL);
     }
 }

@@ -13,8 +13,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Builder, Demotion, Elector, ErrorKind, Event, Leadership, MemoryStore, Reason};
 
-use crate::support::electors::{CAP, MS, leads, promoted, quick, renews, steady, wait_for_errors};
-use crate::support::eventually;
+use crate::support::electors::{MS, leads, promoted, quick, renews, steady, wait_for_errors};
+use crate::support::{CAP, eventually};
 
 #[test]
 fn hooks_are_called_in_the_order_of_events() {

@@ -5,9 +5,8 @@ mod run;
 
 use std::process::{Command, Output};
 
-use crate::support::Campaign;
 use crate::support::command_line::{self, queue_fails, refused};
-use crate::support::electors::CAP;
+use crate::support::{CAP, Campaign, run};
 use crate::typed_input::nowhere;
 
 /// The program, kept away from the default Redis in case it accepts what it should reject.
@@ -129,13 +128,13 @@ fn help_and_version_are_no_errors() {
         (&["demo", "--help"], "no server"),
         (&["--version"], env!("CARGO_PKG_VERSION")),
     ] {
-        let output: Output = taskrunner(args).output().expect("it starts");
+        let output: Output = run(&mut taskrunner(args));
         assert_eq!(output.status.code(), Some(0), "{args:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(part), "{args:?}: {output:?}");
         assert!(output.stderr.is_empty(), "{args:?}: {output:?}");
     }
     // Without any argument the program fails and prints its usage.
-    let output = taskrunner(&[]).output().expect("it starts");
+    let output = run(&mut taskrunner(&[]));
     assert_eq!((output.status.code(), output.stdout.is_empty()), (Some(2), true), "{output:?}");
 }
 
@@ -203,7 +202,7 @@ fn the_help_says_what_each_is_for() {
     for command in
         [&["queue", "--help"][..], &["queue", "stats", "--help"], &["queue", "dead", "list", "--help"]]
     {
-        let output = Command::new(env!("CARGO_BIN_EXE_taskrunner")).args(command).output().expect("it runs");
+        let output = run(Command::new(env!("CARGO_BIN_EXE_taskrunner")).args(command));
         let help = String::from_utf8(output.stdout).expect("UTF-8");
         assert!(output.status.success() && help.contains("queue"), "{help}");
     }

@@ -2,20 +2,15 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::eventually;
-use crate::support::server::signal;
+use crate::support::Process;
 
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(30);
-
-/// A demo that is killed if its test fails.
 struct Demo {
-    child: Child,
+    process: Process,
     stdout: BufReader<ChildStdout>,
 }
 
@@ -26,13 +21,8 @@ impl Demo {
         command.arg0("taskrunner").arg("demo").env_remove("RUST_LOG").stdin(Stdio::null());
         // Nobody listens there: the demo must not look for a server.
         command.env("REDIS_URL", "redis://127.0.0.1:1/");
-        let mut child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program can be started");
-        let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
-        Self { child, stdout }
+        let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+        Self { stdout: BufReader::new(process.take_stdout()), process }
     }
 
     /// The next line; `None` at the end.
@@ -40,19 +30,6 @@ impl Demo {
         let mut text = String::new();
         self.stdout.read_line(&mut text).expect("a pipe can be read");
         (!text.is_empty()).then_some(text)
-    }
-
-    #[track_caller]
-    fn wait(&mut self) -> ExitStatus {
-        eventually(CAP, || self.child.try_wait().expect("a child can be waited for").ok_or("it runs"))
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        // It has ended unless the test fails.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 
@@ -99,10 +76,10 @@ fn the_demo_shows_a_crash_a_clean_stop_and_who_leads_then() {
         lines.extend(Line::parse(&line));
         all += &line;
     }
-    let status = demo.wait();
+    let status = demo.process.wait();
     let took = from.elapsed();
     let mut stderr = String::new();
-    demo.child.stderr.take().expect("a pipe").read_to_string(&mut stderr).expect("text");
+    demo.process.take_stderr().read_to_string(&mut stderr).expect("text");
     assert_eq!((status.code(), stderr.as_str()), (Some(0), ""));
     assert!((Duration::from_secs(7)..Duration::from_secs(20)).contains(&took), "{took:?}");
 
@@ -135,8 +112,8 @@ fn a_signal_ends_the_demo_at_once() {
     assert!(demo.line().is_some_and(|line| line.starts_with("Three candidates")));
     let from = Instant::now();
     // Not SIGINT: a shell makes its background jobs ignore it, and the children of this process inherit that.
-    signal(demo.child.id(), Signal::TERM);
-    let status = demo.wait();
+    demo.process.signal(Signal::TERM);
+    let status = demo.process.wait();
     assert_eq!(status.signal(), Some(Signal::TERM.as_raw()), "{status}");
     assert!(from.elapsed() < Duration::from_secs(5), "it took {:?}", from.elapsed());
 }

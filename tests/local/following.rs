@@ -3,8 +3,8 @@
 use crossbeam_channel::unbounded;
 use taskrunner::election::{Builder, Elector, ErrorKind, MemoryStore, inspect};
 
-use crate::support::electors::{CAP, LONG, MS, follows, leads};
-use crate::support::eventually;
+use crate::support::electors::{LONG, MS, follows, leads};
+use crate::support::{CAP, eventually};
 
 fn api(store: &MemoryStore) -> Builder {
     Elector::builder(store.clone(), "api").ttl(LONG).wait(LONG)

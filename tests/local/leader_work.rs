@@ -11,8 +11,8 @@ use taskrunner::election::{
     Builder, Elector, ErrorKind, Leadership, MemoryStore, Reason, Role, WorkResult, once_per,
 };
 
-use crate::support::electors::{CAP, MS, demotion, follows, leads, next, quick, slow, steady};
-use crate::support::eventually;
+use crate::support::electors::{MS, demotion, follows, leads, next, quick, slow, steady};
+use crate::support::{CAP, eventually};
 
 /// The token, beginning and end of each run of the leader work.
 type WorkLog = Arc<Mutex<Vec<(u64, Instant, Instant)>>>;

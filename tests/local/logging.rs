@@ -7,8 +7,8 @@ use std::time::Duration;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use taskrunner::election::{Elector, ErrorKind, MemoryStore};
 
-use crate::support::electors::{CAP, MS, demotion, leads, next, renews};
-use crate::support::{eventually, in_own_process};
+use crate::support::electors::{MS, demotion, leads, next, renews};
+use crate::support::{CAP, eventually, in_own_process};
 
 /// Records what the library logs.
 struct Kept(Mutex<Vec<(Level, String)>>);

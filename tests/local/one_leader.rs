@@ -13,7 +13,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Elector, ErrorKind, Event, Leadership, MemoryStore, Strict};
 
-use crate::support::electors::{CAP, MS, follows, leads, promoted, renews, strict_builder};
+use crate::support::CAP;
+use crate::support::electors::{MS, follows, leads, promoted, renews, strict_builder};
 
 /// Seen in other libraries: the id was the host's name, and all instances on one host led at once.
 #[test]

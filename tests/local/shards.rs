@@ -7,10 +7,10 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::election::{ErrorKind, MemoryStore, Shards, ShardsBuilder, inspect_shards};
 
-use crate::support::electors::{CAP, MS};
-use crate::support::process::{expect_no_threads_of_ours, our_threads};
+use crate::support::electors::MS;
+use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
 use crate::support::warnings::warnings;
-use crate::support::{eventually, in_own_process};
+use crate::support::{CAP, eventually, in_own_process};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

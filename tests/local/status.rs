@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use taskrunner::election::{Elector, ErrorKind, MemoryStore, RenewErrorPolicy, Role, inspect, join_metrics};
 
-use crate::support::command_line::{Process, taskrunner};
-use crate::support::electors::{CAP, MS, follows, leads, slow};
-use crate::support::eventually;
-use crate::support::process::{freeze, thaw};
+use crate::support::command_line::taskrunner;
+use crate::support::electors::{MS, follows, leads, slow};
+use crate::support::{CAP, Process, eventually};
 
 #[test]
 fn status_tells_what_this_instance_is_doing() {
@@ -61,15 +60,15 @@ fn a_call_in_which_the_process_was_stopped_has_its_limit_all_the_same() {
     silent.set_nonblocking(true).expect("a socket");
     let url = format!("redis://{}/", silent.local_addr().expect("it is bound"));
     let mut command = taskrunner(&["status", "--group", "example", "--redis", &url]);
-    let mut asking = Process(command.stderr(Stdio::null()).spawn().expect("it starts"));
+    let mut asking = Process::spawn(command.stderr(Stdio::null()));
     let (mut connection, _) = eventually(CAP, || silent.accept());
     connection.set_nonblocking(false).expect("a socket");
     connection.set_read_timeout(Some(CAP)).expect("a socket");
     // The process has sent its request, and waits for the answer from now on.
     assert_ne!(connection.read(&mut [0; 16]).expect("it asks"), 0);
-    freeze(asking.0.id());
+    asking.freeze();
     thread::sleep(LIMIT);
-    thaw(asking.0.id());
+    asking.thaw();
     let from = Instant::now();
     assert_eq!(asking.wait().code(), Some(1));
     assert!(from.elapsed() < LIMIT / 2, "{:?} after its limit", from.elapsed());

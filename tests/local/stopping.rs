@@ -18,12 +18,12 @@ use taskrunner::election::{Elector, Error, ErrorKind, Event, MemoryStore, Reason
 use taskrunner::runner;
 use taskrunner::runner::TaskRunner;
 
-use crate::support::electors::{CAP, MS, leads, steady};
+use crate::support::electors::{MS, leads, steady};
 use crate::support::leaks::{CYCLES, counts, expect_counts, expect_flat, short_lease};
-use crate::support::process::expect_no_threads_of_ours;
+use crate::support::procfs::expect_no_threads_of_ours;
 use crate::support::server::free_port;
 use crate::support::warnings::warnings;
-use crate::support::{eventually, in_own_process, unique_group};
+use crate::support::{CAP, eventually, in_own_process, unique_group};
 
 /// An elector that several threads stop at the same moment.
 struct Stoppable {

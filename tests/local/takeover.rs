@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use taskrunner::election::{Event, MemoryStore};
 
-use crate::support::electors::{CAP, follows, leads, slow};
-use crate::support::eventually;
+use crate::support::electors::{follows, leads, slow};
+use crate::support::{CAP, eventually};
 
 #[test]
 fn a_release_wakes_the_next_one_at_once() {

@@ -11,9 +11,8 @@ use std::thread;
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
 
 use crate::support::command_line::{fails, refused, taskrunner};
-use crate::support::electors::CAP;
 use crate::support::http::get;
-use crate::support::{Campaign, eventually};
+use crate::support::{CAP, Campaign, eventually, run};
 
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 
@@ -70,7 +69,7 @@ fn command(line: &str, typed: &[&str]) -> Command {
 /// Everything that a command prints, which never includes the password.
 #[track_caller]
 fn printed(command: &mut Command) -> String {
-    let output = command.output().expect("it starts");
+    let output = run(command);
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
     assert!(!text.contains("hunter2") && !text.contains("panicked"), "{command:?}: {text}");
     text

@@ -11,9 +11,9 @@ use taskrunner::election::{
     Builder, Elector, Event, Inspection, Reason, RedisStore, RenewErrorPolicy, inspect,
 };
 
-use crate::support::electors::{CAP, MS, builder, leads, long_lease, next};
-use crate::support::process::memory_kb;
-use crate::support::{Proxy, Server, eventually, in_own_process, unique_group};
+use crate::support::electors::{MS, builder, leads, long_lease, next};
+use crate::support::procfs::memory_kb;
+use crate::support::{CAP, Proxy, Server, eventually, in_own_process, unique_group};
 
 #[test]
 fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {

@@ -9,9 +9,9 @@ use taskrunner::runner::TaskRunner;
 
 use crate::logins::{rights, set_user};
 use crate::support::command_line::{fails, nowhere, taskrunner};
-use crate::support::electors::{CAP, MS, builder, follows, key_of, leads, long_lease, term_of};
+use crate::support::electors::{MS, builder, follows, key_of, leads, long_lease, term_of};
 use crate::support::warnings::warnings;
-use crate::support::{Replicas, Reply, Server, eventually, in_own_process, unique_group};
+use crate::support::{CAP, Replicas, Reply, Server, eventually, in_own_process, run, unique_group};
 
 /// A server that keeps leases in a restart.
 const SAFE: [&str; 2] = ["--appendonly", "yes"];
@@ -147,7 +147,7 @@ fn the_command_shows_the_problems_first_and_exits_with_3() {
     let server = Server::with(&SAFE);
     let run = |format: &str| {
         let args = ["check", "--group", "example", "--redis", &server.url(), "--format", format];
-        let output = taskrunner(&args).output().expect("it starts");
+        let output = run(&mut taskrunner(&args));
         assert!(output.stderr.is_empty(), "{output:?}");
         (output.status.code(), String::from_utf8(output.stdout).expect("text"))
     };

@@ -12,10 +12,9 @@ use serde_json::Value;
 use taskrunner::election::{self, RedisStore};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
 
-use crate::support::command_line::{Process, fails, nowhere, queue, queue_fails, taskrunner};
-use crate::support::electors::CAP;
-use crate::support::server::signal;
-use crate::support::{Campaign, Reply, Server, eventually, unique_group};
+use crate::support::command_line::{fails, nowhere, queue, queue_fails, taskrunner};
+use crate::support::process::signal;
+use crate::support::{CAP, Campaign, Process, Reply, Server, eventually, run, unique_group};
 
 const GROUP: &str = "example";
 
@@ -25,7 +24,7 @@ const OPTIONS: [&str; 6] = ["--group", GROUP, "--prefix", "example_tasks", "--qu
 #[track_caller]
 fn status(server: &Server, group: &str, format: &str) -> String {
     let args = ["status", "--group", group, "--redis", &server.url(), "--format", format];
-    let output = taskrunner(&args).output().expect("it starts");
+    let output = run(&mut taskrunner(&args));
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
@@ -141,9 +140,8 @@ fn a_closed_standard_output_ends_the_process_which_gives_the_lease_back() {
     let url = server.url();
     let args = ["campaign", "--group", &group, "--redis", &url, "--format", "json", "--sample", "20ms"];
     let mut command = taskrunner(&args);
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-    let mut process = Process(child);
-    let mut stdout = BufReader::new(process.0.stdout.take().expect("a pipe"));
+    let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let mut stdout = BufReader::new(process.take_stdout());
     let mut key = None;
     loop {
         let mut text = String::new();
@@ -162,7 +160,7 @@ fn a_closed_standard_output_ends_the_process_which_gives_the_lease_back() {
     // A reading is printed every 100 ms, so the next write comes soon.
     let status = process.wait();
     let mut stderr = String::new();
-    process.0.stderr.take().expect("a pipe").read_to_string(&mut stderr).expect("text");
+    process.take_stderr().read_to_string(&mut stderr).expect("text");
     assert_eq!(status.code(), Some(1), "{status}: {stderr}");
     assert!(stderr.contains("standard output") && stderr.lines().count() == 1, "{stderr:?}");
     assert_eq!(server.command(&["GET", &key]), Reply::Nil, "the lease was released");
@@ -178,14 +176,14 @@ fn one_signal_ends_a_candidate_whose_output_nobody_reads() {
     output.set_nonblocking(false).expect("it can be set");
     let mut command = taskrunner(&["campaign", "--group", &group, "--redis", &server.url()]);
     command.stdout(OwnedFd::from(output)).stderr(Stdio::piped());
-    let mut process = Process(command.spawn().expect("it starts"));
+    let mut process = Process::spawn(&mut command);
     let store = RedisStore::open(&server.url()).expect("a good URL");
     let leader = || election::inspect(&store, &group).expect("the server answers").leader;
     eventually(CAP, || leader().ok_or("nobody leads"));
-    signal(process.0.id(), Signal::TERM);
+    process.signal(Signal::TERM);
     let status = process.wait();
     let mut stderr = String::new();
-    process.0.stderr.take().expect("a pipe").read_to_string(&mut stderr).expect("text");
+    process.take_stderr().read_to_string(&mut stderr).expect("text");
     assert_eq!(status.code(), Some(1), "{status}: {stderr}");
     assert!(stderr.contains("standard output"), "{stderr:?}");
     assert_eq!(leader(), None, "the lease was released");
@@ -244,7 +242,7 @@ fn one_interrupt_stops_a_candidate_as_sigterm_does() {
 #[track_caller]
 fn prints(server: &Server, command: &[&str]) -> String {
     let command = [command, &OPTIONS].concat();
-    let output = queue(&server.url(), &command).output().expect("the program can be run");
+    let output = run(&mut queue(&server.url(), &command));
     let is_quiet =
         String::from_utf8_lossy(&output.stderr).lines().all(|line| line.contains("does not exist"));
     assert!(output.status.success() && is_quiet, "{output:?}");
@@ -310,7 +308,7 @@ fn tasks_are_cancelled_by_their_ids() {
     let expected = [(ids[1].as_str(), "requested"), (&ids[2], "removed")];
     assert_eq!(outcomes.collect::<Vec<_>>(), expected.map(|(id, outcome)| (Some(id), Some(outcome))));
     let command = [&["cancel", &ids[0]], &OPTIONS[..]].concat();
-    let output = queue(&server.url(), &command).output().expect("the program can be run");
+    let output = run(&mut queue(&server.url(), &command));
     let said = String::from_utf8(output.stderr).expect("UTF-8");
     assert!(output.status.code() == Some(1) && said.contains("have ended, are dead letters"), "{said}");
 }
@@ -526,7 +524,7 @@ fn a_server_that_does_not_answer_or_refuses_is_told_in_one_line_and_in_time() {
         assert!(from.elapsed() < CAP);
     }
     let right = server.url().replace("redis://", "redis://:hunter2@");
-    let output = queue(&right, &["stats", "--group", GROUP]).output().expect("the program can be run");
+    let output = run(&mut queue(&right, &["stats", "--group", GROUP]));
     assert!(output.status.success(), "{output:?}");
     let mut admin = server.admin();
     admin.command(&["AUTH", "hunter2"]);
@@ -627,7 +625,7 @@ fn dead_letters_are_listed_and_run_again_or_deleted_by_one_command() {
 
     let fails = |command: &[&str]| {
         let command = [&["dead"], command, &OPTIONS].concat();
-        let output = queue(&server.url(), &command).output().expect("the program can be run");
+        let output = run(&mut queue(&server.url(), &command));
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("UTF-8"))
     };

@@ -7,8 +7,8 @@ mod process;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use self::process::{CAP, Dashboard};
-use crate::support::eventually;
+use self::process::Dashboard;
+use crate::support::{CAP, eventually};
 
 #[derive(Debug)]
 struct Answer {

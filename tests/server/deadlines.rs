@@ -1,11 +1,11 @@
 //! A reply that arrives after its deadline grants nothing.
 
 use crate::support::candidates::{
-    CAP, end, first_reading_after_the_gap, id_and_key, lease_end_us, next_leader, renewed_after,
+    end, first_reading_after_the_gap, id_and_key, lease_end_us, next_leader, renewed_after,
     take_away_between_attempts, wait_until_following,
 };
 use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::{Campaign, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Campaign, Proxy, Reply, Server, eventually, unique_group};
 
 #[test]
 fn a_renewals_reply_that_lay_there_while_the_leader_stood_still_does_not_revive_the_term() {

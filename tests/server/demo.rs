@@ -1,18 +1,16 @@
 //! `taskrunner demo --dashboard` and its private server.
 
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::{env, fs, iter, thread};
+use std::process::Command;
+use std::{env, fs, iter};
 
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{HistorySpan, Monitor};
 
-use crate::support::command_line::{Process, fails, taskrunner};
+use crate::support::command_line::{fails, taskrunner};
 use crate::support::server::Admin;
-use crate::support::{eventually, http};
-use crate::tasks::CAP;
+use crate::support::{CAP, Process, eventually, http};
 
 /// The demo, with this directory for temporary files and first on the PATH.
 fn demo(directory: &Path) -> Command {
@@ -29,17 +27,13 @@ fn the_demo_shows_a_system_with_problems_and_leaves_nothing_behind_when_it_is_ki
     if let Some(server) = env::var_os("REDIS_SERVER").and_then(|server| fs::canonicalize(server).ok()) {
         symlink(server, directory.path().join("redis-server")).expect("a link");
     }
-    let mut demo = Process(demo(directory.path()).stdout(Stdio::piped()).spawn().expect("it starts"));
-    let (output, (sender, urls)) =
-        (BufReader::new(demo.0.stdout.take().expect("a pipe")), crossbeam_channel::unbounded());
-    thread::spawn(move || {
-        output
-            .lines()
-            .map_while(Result::ok)
-            .filter_map(|line| Some(line.split_once("://")?.1.to_owned()))
-            .try_for_each(|url| sender.send(url))
+    let demo = Process::capture(&mut demo(directory.path()));
+    let [address, socket] = eventually(CAP, || {
+        let printed = demo.stdout();
+        let urls =
+            printed.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.split_once("://"));
+        <[String; 2]>::try_from(Vec::from_iter(urls.take(2).map(|(_, rest)| rest.to_owned())))
     });
-    let [address, socket] = [(); 2].map(|()| urls.recv_timeout(CAP).expect("it prints two URLs"));
     let port =
         address.trim_start_matches("127.0.0.1:").trim_end_matches('/').parse().expect("a loopback port");
     eventually(CAP, || {

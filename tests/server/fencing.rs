@@ -4,9 +4,9 @@ mod writes;
 
 use taskrunner::election::{Event, Reason};
 
-use crate::support::electors::{CAP, MS, Name, builder, demotion, follows, holder, leads, next, term_of};
+use crate::support::electors::{MS, Name, builder, demotion, follows, holder, leads, next, term_of};
 use crate::support::go::GO_RELEASE;
-use crate::support::{Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Reply, Server, eventually, unique_group};
 
 #[test]
 fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {

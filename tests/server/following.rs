@@ -2,12 +2,10 @@
 
 use taskrunner::election::{RedisStore, Strict, inspect};
 
-use crate::support::electors::{
-    CAP, LONG, MS, builder, expect_listeners, holder, leads, long_lease, term_of,
-};
+use crate::support::electors::{LONG, MS, builder, expect_listeners, holder, leads, long_lease, term_of};
 use crate::support::go::GoInstance;
-use crate::support::process::our_threads;
-use crate::support::{Proxy, Server, eventually, in_own_process};
+use crate::support::procfs::our_threads;
+use crate::support::{CAP, Proxy, Server, eventually, in_own_process};
 
 /// The permissions that the last release documents for an election.
 pub(crate) const RELEASED: &str =

@@ -10,8 +10,8 @@ use taskrunner::election::{
 };
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{CAP, LONG, MS, builder, key_of, leads, renews, term_of};
-use crate::support::{Cluster, Proxy, Server, eventually};
+use crate::support::electors::{LONG, MS, builder, key_of, leads, renews, term_of};
+use crate::support::{CAP, Cluster, Proxy, Server, eventually};
 
 fn open(url: &str) -> RedisStore {
     RedisStore::open(url).expect("a good URL")

@@ -11,9 +11,9 @@ use taskrunner::election::{Elector, ErrorKind, IntoLeaseStore, RedisStore, Tls};
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 use crate::support::cluster::join;
-use crate::support::electors::{CAP, MS, leads};
+use crate::support::electors::{MS, leads};
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed};
-use crate::support::{Server, unique_group};
+use crate::support::{CAP, Server, unique_group};
 use crate::topologies::group_at;
 
 fn open(url: &str) -> RedisStore {

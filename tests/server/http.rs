@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::support::candidates::{CAP, next_leader, wait_until_following};
+use crate::support::candidates::{next_leader, wait_until_following};
 use crate::support::command_line::{refused, taskrunner};
 use crate::support::http::{get, read_answer};
 use crate::support::server::free_port;
-use crate::support::{Campaign, Server, eventually, unique_group};
+use crate::support::{CAP, Campaign, Server, eventually, unique_group};
 
 /// Starts a candidate, and returns it with its HTTP port.
 fn start(server: &Server, group: &str, args: &[&str]) -> (Campaign, u16) {

@@ -11,10 +11,10 @@ use taskrunner::election::{
 };
 
 use crate::support::electors::{
-    CAP, MS, builder, demotion, expect_configuration_errors, follows, holder, leads, next, renews,
+    MS, builder, demotion, expect_configuration_errors, follows, holder, leads, next, renews,
     wait_for_renewal,
 };
-use crate::support::{Admin, Server, eventually, unique_group};
+use crate::support::{Admin, CAP, Server, eventually, unique_group};
 
 pub(crate) const OF_STRICT: [&str; 2] = ["+info", "+wait"];
 

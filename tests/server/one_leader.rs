@@ -12,11 +12,11 @@ use taskrunner::election::{
 };
 
 use crate::support::electors::{
-    CAP, MS, builder, demotion, follows, holder, key_of, leads, lease_end_us, next, renews, strict_builder,
+    MS, builder, demotion, follows, holder, key_of, leads, lease_end_us, next, renews, strict_builder,
     term_field, term_of, wait_for_renewal,
 };
 use crate::support::go::GoInstance;
-use crate::support::{Admin, Campaign, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, unique_group};
 
 #[track_caller]
 fn next_leader(events: &Receiver<Event>, id: &str) -> Option<u64> {

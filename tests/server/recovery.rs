@@ -14,12 +14,12 @@ use crate::support::candidates::{
     id_and_key, lease_end_us, promotions, renewed_after, troubles, wait_until_following, wait_until_remaining,
 };
 use crate::support::electors::{
-    CAP, MS, Name, builder, demotion, expect_configuration_errors, follows, holder, key_of, leads, next,
-    renews, term_of, wait_for_errors,
+    MS, Name, builder, demotion, expect_configuration_errors, follows, holder, key_of, leads, next, renews,
+    term_of, wait_for_errors,
 };
 use crate::support::go::others_elect;
-use crate::support::process::our_threads;
-use crate::support::{Admin, Campaign, Proxy, Reply, Server, eventually, in_own_process, unique_group};
+use crate::support::procfs::our_threads;
+use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, in_own_process, unique_group};
 
 /// Seen in other libraries: after its lease had expired, an elector reported for ever that it led, and stopped
 /// contending.

@@ -1,16 +1,16 @@
 //! `taskrunner resign`: the leader steps down, wherever it runs.
 
-use crate::support::candidates::{CAP, next_leader, wait_until_following};
+use crate::support::candidates::{next_leader, wait_until_following};
 use crate::support::command_line::{fails, taskrunner};
 use crate::support::electors::key_of;
-use crate::support::{Campaign, Server, unique_group};
+use crate::support::{CAP, Campaign, Server, run, unique_group};
 
 #[test]
 fn the_leader_steps_down_and_another_instance_leads() {
     let (server, group) = (Server::start(), unique_group("resign"));
     let resign = || {
         let mut command = taskrunner(&["resign", "--group", &group, "--redis", &server.url()]);
-        let output = command.output().expect("it can be started");
+        let output = run(&mut command);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("text")
     };
@@ -51,8 +51,7 @@ fn the_wait_for_a_leader_with_a_long_lease_can_be_limited() {
     let leader = Campaign::start(&group, &server.url(), &["--ttl", "1h"]);
     leader.wait_event(0, "promoted", CAP);
     let output =
-        taskrunner(&["resign", "--group", &group, "--redis", &server.url(), "--timeout", "100ms"]).output();
-    let output = output.expect("it can be started");
+        run(&mut taskrunner(&["resign", "--group", &group, "--redis", &server.url(), "--timeout", "100ms"]));
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("within 100ms"), "{output:?}");
 }

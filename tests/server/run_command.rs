@@ -9,22 +9,19 @@ mod waiting;
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
 use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, group_status, resign};
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
-use crate::support::command_line::{Process, fails};
+use crate::support::command_line::fails;
 use crate::support::http::get;
-use crate::support::server::{free_port, signal};
-use crate::support::{Server, eventually, unique_group};
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(30);
+use crate::support::process::signal;
+use crate::support::server::free_port;
+use crate::support::{CAP, Process, Server, eventually, run, unique_group};
 
 /// The end of a script that runs until it is stopped.
 const SERVE: &str = "echo leads >> $OUT; while :; do sleep 0.05; done";
@@ -36,9 +33,6 @@ struct Scene {
     dir: TempDir,
 }
 
-/// A `taskrunner run` that is killed if its test fails, and its standard error.
-struct Run(Child, NamedTempFile);
-
 impl Scene {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
@@ -46,8 +40,8 @@ impl Scene {
     }
 
     /// Runs a shell script, in which `$OUT` is the scene's file.
-    fn start(&self, options: &[&str], script: &str) -> Run {
-        Run::spawn(self.command(options).args(["--", "sh", "-c", script]))
+    fn start(&self, options: &[&str], script: &str) -> Process {
+        Process::capture(self.command(options).args(["--", "sh", "-c", script]))
     }
 
     fn command(&self, options: &[&str]) -> Command {
@@ -56,6 +50,7 @@ impl Scene {
         command.args(["--default-signal", env!("CARGO_BIN_EXE_taskrunner")]);
         command.args(["run", "--group", &self.group]).args(options);
         command.env("REDIS_URL", self.server.url()).env("OUT", self.out()).env_remove("RUST_LOG");
+        command.stdin(Stdio::null());
         command
     }
 
@@ -97,52 +92,16 @@ impl Scene {
     }
 }
 
-impl Run {
-    fn spawn(command: &mut Command) -> Self {
-        let said = NamedTempFile::new().expect("a temporary file can be made");
-        command.stdin(Stdio::null()).stderr(said.reopen().expect("it exists"));
-        Self(command.spawn().expect("the program can be started"), said)
-    }
-
-    fn said(&self) -> String {
-        fs::read_to_string(&self.1).expect("text")
-    }
-
-    #[track_caller]
-    fn says(&self, text: &str) {
-        eventually(CAP, || if self.said().contains(text) { Ok(()) } else { Err(self.said()) });
-    }
-
-    #[track_caller]
-    fn ends_with(self, status: i32, text: &str) {
-        let (found, said) = self.end();
-        assert!(found == status && said.contains(text), "{found}: {said}");
-    }
-
-    #[track_caller]
-    fn wait(&mut self) -> ExitStatus {
-        eventually(CAP, || self.0.try_wait().expect("a child can be waited for").ok_or("it runs"))
-    }
-
-    /// Waits for the end. Returns the status as a shell shows it, and standard error.
-    #[track_caller]
-    fn end(mut self) -> (i32, String) {
-        let status = self.wait();
-        let said = self.said();
-        (status.code().or_else(|| status.signal().map(|signal| 128 + signal)).expect("it has ended"), said)
-    }
-
-    fn signal(&self, what: Signal) {
-        signal(self.0.id(), what);
-    }
+/// Waits for the end of a `taskrunner run`. Returns the status as a shell shows it, and standard error.
+#[track_caller]
+fn end(mut run: Process) -> (i32, String) {
+    (run.exit_code(), run.stderr())
 }
 
-impl Drop for Run {
-    fn drop(&mut self) {
-        // It has ended unless the test fails. Its second process ends the command.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
+#[track_caller]
+fn ends_with(run: Process, status: i32, text: &str) {
+    let (found, said) = end(run);
+    assert!(found == status && said.contains(text), "{found}: {said}");
 }
 
 #[test]
@@ -155,13 +114,13 @@ fn the_command_gets_its_input_its_group_and_its_token_and_its_status_is_passed_o
         "cat; echo $TASKRUNNER_GROUP $TASKRUNNER_TOKEN \"$0\"; exit 7",
         "two words",
     ]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it can be started");
-    child.stdin.take().expect("a pipe").write_all(b"input\n").expect("the command reads");
-    let output = child.wait_with_output().expect("it ends");
-    assert_eq!(output.status.code(), Some(7));
+    let mut run = Process::capture(command.stdin(Stdio::piped()));
+    run.stdin().write_all(b"input\n").expect("the command reads");
+    run.close_stdin();
+    assert_eq!(run.exit_code(), 7);
     let recorded = scene.status().last_run.expect("a record");
     assert_eq!((recorded.outcome, recorded.detail.as_str()), (RunOutcome::Failed, "exit status 7"));
-    let printed = String::from_utf8(output.stdout).expect("text");
+    let printed = run.stdout();
     let (group, rest) =
         printed.strip_prefix("input\n").and_then(|rest| rest.split_once(' ')).expect(&printed);
     let (token, name) = rest.split_once(' ').expect("a token");
@@ -184,13 +143,13 @@ fn each_way_not_to_run_has_a_status_and_a_message() {
         (&["--nonsense"], "true", 64, "--nonsense"),
         (&["--try", "--redis", "redis://127.0.0.1:1"], "true", 69, "does a Redis server run there?"),
     ] {
-        let (found, said) = scene.start(options, script).end();
+        let (found, said) = end(scene.start(options, script));
         assert_eq!((found, said.contains(part)), (status, true), "{options:?}: {said}");
     }
     leader.signal(Signal::TERM);
-    assert_eq!(leader.end().0, 128 + 15);
+    assert_eq!(end(leader).0, 128 + 15);
     let mut command = scene.command(&["--", "there-is-no-such-program"]);
-    let output = command.stderr(Stdio::piped()).output().expect("it can be run");
+    let output = run(&mut command);
     assert_eq!(output.status.code(), Some(127));
     assert!(String::from_utf8_lossy(&output.stderr).contains("cannot run there-is-no-such-program"));
 }
@@ -209,8 +168,8 @@ fn a_command_begins_when_the_one_before_and_all_that_it_started_have_ended() {
     scene.wait_for("first began");
     let second = scene.start(&[], "echo second began >> $OUT; sleep 0.2; echo second ended >> $OUT");
     first.signal(Signal::TERM);
-    assert_eq!(first.end().0, 3);
-    assert_eq!(second.end().0, 0);
+    assert_eq!(end(first).0, 3);
+    assert_eq!(end(second).0, 0);
     let written = scene.written();
     let (_, later) = written.split_once("second began\n").expect(&written);
     assert!(written.contains("first ended\nchild\n"), "the child goes on until it is killed: {written}");
@@ -223,7 +182,7 @@ fn with_restart_a_command_that_ends_is_run_again_until_a_signal_comes() {
     let run = scene.start(&["--restart"], "echo begins >> $OUT; test $(wc -l < $OUT) -lt 3 || exec sleep 60");
     eventually(CAP, || if scene.written().lines().count() == 3 { Ok(()) } else { Err(scene.written()) });
     run.signal(Signal::TERM);
-    let (status, said) = run.end();
+    let (status, said) = end(run);
     assert_eq!(status, 128 + 15);
     assert_eq!(said.matches("is run again").count(), 2, "{said}");
     assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
@@ -238,18 +197,18 @@ fn of_the_machines_that_ask_in_one_period_one_runs_the_command_and_the_others_sa
     let failing = start("web-1", "echo fails >> $OUT; sleep 0.3; exit 5");
     scene.wait_for("fails");
     let others = ["web-2", "web-3", "web-4"].map(|name| start(name, "echo runs >> $OUT; sleep 0.1"));
-    assert_eq!(failing.end().0, 5);
+    assert_eq!(end(failing).0, 5);
     let said = others.map(|run| {
-        let (status, said) = run.end();
+        let (status, said) = end(run);
         assert_eq!(status, 0, "{said}");
         said
     });
     assert_eq!(said.iter().filter(|said| said.contains("skipped: web-")).count(), 2, "{said:?}");
     assert_eq!(scene.written(), "fails\nruns\n");
-    let (status, said) = scene.start(&["--once-per", "1h"], "echo again >> $OUT").end();
+    let (status, said) = end(scene.start(&["--once-per", "1h"], "echo again >> $OUT"));
     assert_eq!((status, said.contains("skipped: web-")), (0, true), "{said}");
     // Half a period later another run is due.
-    let (status, said) = scene.start(&["--once-per", "1ms"], "echo next >> $OUT").end();
+    let (status, said) = end(scene.start(&["--once-per", "1ms"], "echo next >> $OUT"));
     assert_eq!((status, said.as_str()), (0, ""));
     assert_eq!(scene.written(), "fails\nruns\nnext\n");
 }
@@ -269,7 +228,7 @@ fn a_machine_that_must_resign_lets_its_command_end_and_waits_again() {
     scene.resign();
     scene.wait_for("leads\nended\nleads\n");
     run.signal(Signal::TERM);
-    assert_eq!(run.end().0, 0);
+    assert_eq!(end(run).0, 0);
 }
 
 #[test]
@@ -281,7 +240,7 @@ fn a_machine_that_is_cut_off_ends_its_command_in_time_and_says_so() {
     );
     scene.wait_for("leads");
     scene.server.freeze();
-    let (status, said) = run.end();
+    let (status, said) = end(run);
     assert_eq!((status, said.contains("no longer leads (")), (76, true), "{said}");
     assert_eq!(scene.written(), "leads\nended\n", "the command could end by itself");
     scene.server.thaw();
@@ -318,9 +277,9 @@ fn nobody_has_to_read_standard_error() {
     // As much as a pipe holds.
     stderr.write_all(&[0; 1 << 16]).expect("there is room");
     let mut command = scene.command(&["--restart", "--", "sh", "-c", "echo runs >> $OUT"]);
-    let mut run = Process(command.stdin(Stdio::null()).stderr(stderr).spawn().expect("it can be started"));
+    let mut run = Process::spawn(command.stdin(Stdio::null()).stderr(stderr));
     eventually(CAP, || if scene.written().lines().count() >= 3 { Ok(()) } else { Err(scene.written()) });
-    signal(run.0.id(), Signal::TERM);
+    run.signal(Signal::TERM);
     run.wait();
 }
 
@@ -329,22 +288,22 @@ fn zero_and_huge_durations_still_run_the_command() {
     let scene = Scene::new();
     for option in ["--grace", "--linger", "--try-for"] {
         for value in ["0", "1000y", "18446744073709551615s"] {
-            assert_eq!(scene.start(&[option, value], "exit 7").end(), (7, String::new()), "{option} {value}");
+            assert_eq!(end(scene.start(&[option, value], "exit 7")), (7, String::new()), "{option} {value}");
         }
     }
-    let (status, said) = scene.start(&["--once-per", "15M"], "exit 7").end();
+    let (status, said) = end(scene.start(&["--once-per", "15M"], "exit 7"));
     assert!(status == 7 && said.contains("write 15m for minutes"), "{status}: {said}");
 
     let _leader = scene.start(&[], "echo leads >$OUT; exec sleep 600");
     scene.wait_for("leads");
-    assert_eq!(scene.start(&["--try-for", "0"], "exit 7").end().0, 75);
+    assert_eq!(end(scene.start(&["--try-for", "0"], "exit 7")).0, 75);
 }
 
 #[test]
 fn a_command_that_is_not_found_is_explained_without_its_secrets() {
     let scene = Scene::new();
     // Another process writes the script: a file that this one had open could still be busy in a forked child.
-    assert_eq!(scene.start(&[], r"printf '#!/bin/sh\r\n' >$OUT; chmod +x $OUT").end().0, 0);
+    assert_eq!(end(scene.start(&[], r"printf '#!/bin/sh\r\n' >$OUT; chmod +x $OUT")).0, 0);
     for (typed, cause) in [
         ("./out", "#! line"),
         ("out", "write ./"),

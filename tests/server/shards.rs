@@ -6,8 +6,8 @@ use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, Shar
 
 use crate::following::{RELEASED, login};
 use crate::support::command_line::taskrunner;
-use crate::support::electors::{CAP, LONG, MS, key_of, leads, long_lease};
-use crate::support::{Cluster, Proxy, Sentinels, Server, eventually};
+use crate::support::electors::{LONG, MS, key_of, leads, long_lease};
+use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run};
 
 /// No periodic heartbeat is due within a test, so every move needs a notification.
 fn feeds(url: &str, count: usize) -> ShardsBuilder {
@@ -134,8 +134,7 @@ fn the_command_shows_who_holds_what_to_a_read_only_user() {
     let server = Server::start();
     let url = login(&server, "reader", "+eval +get +pttl +hmget +time");
     let show = |flag| {
-        let output =
-            taskrunner(&["shards", "--redis", &url, "--group", "feeds", flag]).output().expect("it runs");
+        let output = run(&mut taskrunner(&["shards", "--redis", &url, "--group", "feeds", flag]));
         (output.status.code(), String::from_utf8(output.stdout).expect("text"))
     };
     assert_eq!(show("--check"), (Some(3), "no instance is sharing shards in group \"feeds\"\n".to_owned()));

@@ -10,14 +10,14 @@ use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspec
 
 use crate::support::candidates::{end, id_and_key, next_leader, promotions, take_away_between_attempts};
 use crate::support::electors::{
-    CAP, MS, builder, expect_listeners, follows, holder, key_of, leads, long_lease, next, settles,
+    MS, builder, expect_listeners, follows, holder, key_of, leads, long_lease, next, settles,
 };
 use crate::support::history::assert_one_leader_at_a_time;
 use crate::support::leaks::{CYCLES, counts, expect_counts, expect_flat, short_lease};
-use crate::support::process::{expect_no_threads_of_ours, memory_kb, our_threads};
+use crate::support::procfs::{expect_no_threads_of_ours, memory_kb, our_threads};
 use crate::support::stalls::now_us;
 use crate::support::{
-    Admin, Campaign, Proxy, Reply, Server, Stalls, eventually, in_own_process, unique_group,
+    Admin, CAP, Campaign, Proxy, Reply, Server, Stalls, eventually, in_own_process, unique_group,
 };
 
 /// How long a takeover may take beyond the times that are counted, on a machine that is busy with other tests.

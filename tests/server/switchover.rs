@@ -7,13 +7,11 @@ use crossbeam_channel::Receiver;
 use taskrunner::election::{Elector, Reason, RedisStore};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
-use crate::support::electors::{
-    CAP, LONG, demotion, expect_listeners, key_of, leads, long_lease, next, renews,
-};
+use crate::support::electors::{LONG, demotion, expect_listeners, key_of, leads, long_lease, next, renews};
 use crate::support::leaks::{counts, expect_counts};
 use crate::support::replicas::{ARGS, acknowledge, wait_for_replicas};
 use crate::support::warnings::warnings;
-use crate::support::{Cluster, Reply, Server, eventually, in_own_process};
+use crate::support::{CAP, Cluster, Reply, Server, eventually, in_own_process};
 use crate::tasks::noting;
 
 /// An elector, a runner and a client. Their leases and fetches outlast the test, so no timer makes them move.

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use taskrunner::election::{Elector, ErrorKind, Event, Operation, Reason};
 
-use crate::support::electors::{
-    CAP, builder, demotion, expect_listeners, follows, leads, long_lease, settles,
-};
-use crate::support::{Admin, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::electors::{builder, demotion, expect_listeners, follows, leads, long_lease, settles};
+use crate::support::{Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group};
 
 /// A ttl whose renewals are 5 s apart.
 const RENEWED: Duration = Duration::from_secs(10);

@@ -7,10 +7,10 @@ use std::{process, thread};
 
 use taskrunner::election::{Builder, Elector, ErrorKind, Operation, Reason, RedisStore, Tls};
 
-use crate::support::electors::{CAP, MS};
-use crate::support::process::{expect_no_threads_of_ours, fd_count, thread_names};
+use crate::support::electors::MS;
+use crate::support::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
 use crate::support::tls::{Authority, TlsServer, Validity, is_here};
-use crate::support::{Campaign, Server, eventually, in_own_process, unique_group};
+use crate::support::{CAP, Campaign, Server, eventually, in_own_process, unique_group};
 
 fn trusting(authority: &Authority) -> Tls {
     Tls::default().with_ca(authority.pem()).expect("a good certificate")

@@ -11,10 +11,10 @@ use taskrunner::election::{
 
 use crate::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
 use crate::support::cluster::join;
-use crate::support::electors::{CAP, MS, follows, leads, renews};
+use crate::support::electors::{MS, follows, leads, renews};
 use crate::support::replicas::{ARGS, wait_for_replicas};
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
-use crate::support::{Campaign, Replicas, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Campaign, Replicas, Reply, Server, eventually, unique_group};
 
 /// A ttl so long that even a busy machine renews in time.
 const TTL: Duration = Duration::from_secs(10);

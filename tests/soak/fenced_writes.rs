@@ -5,8 +5,8 @@ use std::thread;
 use redis::{Connection, ConnectionLike, RedisResult, Value, pipe};
 use taskrunner::election::{ErrorKind, Fence, Leadership, RenewErrorPolicy};
 
-use crate::support::electors::{CAP, MS, builder, leads, long_lease};
-use crate::support::{Proxy, Server, rounds};
+use crate::support::electors::{MS, builder, leads, long_lease};
+use crate::support::{CAP, Proxy, Server, rounds};
 
 /// Groups that play their rounds at the same time, since a round mostly waits for a lease to expire.
 const LANES: usize = 10;

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use taskrunner::election::{RedisStore, inspect};
 
-use crate::support::electors::CAP;
 use crate::support::leaks::GROWTH_BOUND_KB;
-use crate::support::process::{fd_count, memory_kb, thread_names};
-use crate::support::{Admin, Campaign, Server, eventually, in_own_process_within, median, unique_group};
+use crate::support::procfs::{fd_count, memory_kb, thread_names};
+use crate::support::{Admin, CAP, Campaign, Server, eventually, in_own_process_within, median, unique_group};
 
 /// How long [`soak`] runs, in seconds.
 const SOAK_SECONDS: &str = "SOAK_SECONDS";

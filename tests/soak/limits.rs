@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::process::{self, Command, Stdio};
+use std::process::{self, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, thread};
@@ -15,12 +15,11 @@ use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
 use tempfile::NamedTempFile;
 
 use crate::support::cluster::Cluster;
-use crate::support::command_line::Process;
 use crate::support::stalls::{Stalls, now_us, us};
-use crate::support::{Server, eventually, rounds};
+use crate::support::{CAP, Process, Server, eventually, rounds, test_command};
 
 const VARIABLE: &str = "TASKRUNNER_TEST_LIMITS";
-const CAP: Duration = Duration::from_secs(120);
+
 const SECOND: Duration = Duration::from_secs(1);
 const PROCESSES: usize = 5;
 const WORKERS: u32 = 10;
@@ -88,30 +87,25 @@ struct Fleet {
 
 impl Fleet {
     fn new(url: String) -> Self {
-        let client = Client::builder(&url, "shop").call_limit(CAP / 4).connect().expect("a client");
+        let client = Client::builder(&url, "shop").call_limit(CAP).connect().expect("a client");
         let notes = tempfile::Builder::new().append(true).tempfile().expect("a file");
         Self { url, client, processes: Vec::new(), notes }
     }
 
     fn fill(&mut self) {
-        let mut command = Command::new(env::current_exe().expect("a running test has a file"));
-        command
-            .args(["--exact", "limits::serves_as_an_instance_if_asked_to"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null());
+        let mut command = test_command("limits::serves_as_an_instance_if_asked_to");
+        command.stdin(Stdio::piped()).stdout(Stdio::null());
         command.env(VARIABLE, format!("{} {}", self.url, self.notes.path().display()));
-        self.processes.resize_with(PROCESSES, || Process(command.spawn().expect("it starts")));
+        self.processes.resize_with(PROCESSES, || Process::spawn(&mut command));
     }
 
     fn kill_oldest(&mut self) {
-        let pid = self.processes.remove(0).0.id();
+        let pid = self.processes.remove(0).pid();
         append(self.notes.as_file(), &Note::Killed(pid)).expect("it is noted");
     }
 
     fn stop_oldest(&mut self) {
-        let mut process = self.processes.remove(0);
-        drop(process.0.stdin.take());
-        assert!(process.wait().success());
+        self.processes.remove(0).finish();
     }
 
     fn finish(mut self) -> Vec<Note> {
@@ -151,7 +145,7 @@ fn through_graceful_stops_and_planned_failovers_1000_keys_keep_their_order_and_n
             let replica = cluster.node((cluster.master_of(cluster.slot("shop:queue")) + 3) % 9);
             assert_eq!(replica.command(&["CLUSTER", "FAILOVER"]).text(), "OK");
             fleet.stop_oldest();
-            eventually(CAP, || {
+            eventually(4 * CAP, || {
                 (primary_of_queue(&cluster).port() == replica.port()).then_some(()).ok_or("a replica")
             });
             cluster.wait_until_whole();
@@ -179,7 +173,7 @@ fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(
         fleet.fill();
     }
     let node = node();
-    eventually(CAP, || {
+    eventually(4 * CAP, || {
         let keys = node.command(&["KEYS", "*shop:queue?*"]);
         let of_queue = [":queues", ":history", ":reclaim:", ":token"];
         let is_clean = keys.list().iter().all(|key| of_queue.iter().any(|part| key.text().contains(part)));
@@ -235,7 +229,7 @@ fn a_rate_holds_and_is_reached_also_after_all_workers_were_down_or_busy() {
     let mut fleet = Fleet::new(server.url());
     assert!(metered().dispatch_many(&fleet.client, [(); 10_000]).iter().all(Result::is_ok));
     fleet.fill();
-    eventually(CAP, || {
+    eventually(4 * CAP, || {
         (fleet.client.stats().expect("stats").instances == PROCESSES as u32).then_some(()).ok_or("starting")
     });
     let from = now_us();

@@ -15,12 +15,12 @@ use serde_json::Value;
 use taskrunner::election::{Event, Reason};
 use tempfile::TempDir;
 
-use crate::support::candidates::{CAP, ms, next_leader, now_us, us, wait_until_following, worst};
-use crate::support::command_line::{Process, taskrunner};
+use crate::support::candidates::{ms, next_leader, now_us, us, wait_until_following, worst};
+use crate::support::command_line::taskrunner;
 use crate::support::electors::{MS, builder, next};
 use crate::support::http::get;
 use crate::support::server::free_port;
-use crate::support::{Campaign, Server, Stalls, eventually, median, rounds, unique_group};
+use crate::support::{CAP, Campaign, Process, Server, Stalls, eventually, median, rounds, run, unique_group};
 
 /// Candidates of one group, each with an HTTP port.
 struct Scene {
@@ -58,7 +58,7 @@ impl Scene {
     /// Whoever leads steps down on request.
     fn resign(&self) {
         let mut command = taskrunner(&["resign", "--group", &self.group, "--redis", &self.server.url()]);
-        let output = command.output().expect("it can be started");
+        let output = run(&mut command);
         assert!(output.status.success(), "{output:?}");
     }
 
@@ -231,8 +231,7 @@ fn spawn(program: &str, args: &[&str], dir: &Path) -> Process {
     let log = fs::File::create(dir.join(program).with_extension("log")).expect("a file can be made");
     let mut command = Command::new(program);
     command.args(args).current_dir(dir).stdin(Stdio::null()).stderr(log.try_clone().expect("a file"));
-    let child = command.stdout(log).spawn();
-    Process(child.unwrap_or_else(|error| panic!("{program} cannot be started ({error}); is it installed?")))
+    Process::spawn(command.stdout(log))
 }
 
 #[test]
@@ -285,11 +284,9 @@ fn prometheus_reads_the_metrics_and_its_alert_fires_in_an_outage_but_not_in_a_ta
     let dir = TempDir::new().expect("a directory");
     let (_, metrics) = get(scene.ports[0], "/metrics").expect("it answers");
     fs::write(dir.path().join("metrics"), metrics).expect("a file can be written");
-    let checked = Command::new("promtool")
+    let checked = run(Command::new("promtool")
         .args(["check", "metrics"])
-        .stdin(fs::File::open(dir.path().join("metrics")).expect("a file"))
-        .output()
-        .expect("promtool is installed");
+        .stdin(fs::File::open(dir.path().join("metrics")).expect("a file")));
     assert!(checked.status.success() && checked.stderr.is_empty(), "{checked:?}");
 
     // The guide's alerts, but faster.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
@@ -25,9 +25,11 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process, setsid};
 use signal_hook::consts::SIGTERM;
 
-use crate::support::candidates::{CAP, ms, now_us, us};
-use crate::support::server::{freeze, signal, thaw};
-use crate::support::{Proxy, Server, Stalls, eventually, median, rounds, unique_group};
+use crate::support::candidates::{ms, now_us, us};
+use crate::support::process::{freeze, signal, thaw};
+use crate::support::{
+    CAP, Process, Proxy, Server, Stalls, eventually, median, rounds, test_command, unique_group,
+};
 
 /// Makes a process of this binary be the command; the value is what it does.
 const VARIABLE: &str = "TASKRUNNER_TEST_COMMAND";
@@ -126,13 +128,13 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
             _ => signal(elector, Signal::TERM),
         }
         // Each of these ends the supervisor.
-        supervisors[index].wait(fault);
+        supervisors[index].process.wait();
         supervisors[index] = start();
     }
     for supervisor in &supervisors {
         signal(supervisor.pid(), Signal::TERM);
     }
-    supervisors.iter_mut().for_each(|supervisor| supervisor.wait("the end"));
+    supervisors.iter_mut().for_each(|supervisor| _ = supervisor.process.wait());
     let verdict = reader.judge(&excused, &stalls);
     eprintln!(
         "run: {rounds} rounds in {:.0?} ({faults:?}): {} commands, {} pulses; the longest overlap where both processes were \
@@ -167,7 +169,7 @@ fn a_rolling_restart_leaves_the_group_without_a_command_for_less_than_100_ms() {
         thread::sleep(PULSE * 10);
         let index = supervisors.iter().position(|it| it.is_above(started.pid)).expect("one of them has it");
         signal(supervisors[index].pid(), Signal::TERM);
-        supervisors[index].wait("restart");
+        supervisors[index].process.wait();
         supervisors[index] = start();
     }
     reader.wait_for_command_after(token);
@@ -210,16 +212,16 @@ fn each_period_is_done_once_and_begun_again_only_after_a_kill() {
             let script =
                 format!("echo begin {period}. $PPID >> $OUT; sleep 0.15; echo end {period}. >> $OUT");
             command.args(["--", "sh", "-c", &script]).env("OUT", &out).env("REDIS_URL", server.url());
-            machines.push(command.stderr(Stdio::null()).spawn().expect("the program can be started"));
+            machines.push(Process::spawn(command.stderr(Stdio::null())));
             if period % KILLED == KILLED / 2 && machines.len() == 1 {
                 eventually(CAP, || {
                     written().contains(&format!("begin {period}. ")).then_some(()).ok_or("it has not begun")
                 });
-                machines[0].kill().expect("a child can be killed");
+                machines[0].kill();
             }
         }
         for machine in &mut machines {
-            eventually(CAP, || machine.try_wait().expect("a child can be waited for").ok_or("it runs"));
+            machine.wait();
         }
         let (written, killed) = (written(), u64::from(period % KILLED == KILLED / 2) as usize);
         let count = |what: &str| written.matches(&format!("{what} {period}.")).count();
@@ -257,17 +259,17 @@ fn be_the_command(what: &str) {
 
 /// This test, as the command or a process of it.
 fn this_again(what: &str) -> Command {
-    let mut command = Command::new(env::current_exe().expect("a running test has a file"));
     let test =
         "run_command::no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cut_off";
-    command.args(["--exact", test, "--nocapture", "--test-threads=1"]).env(VARIABLE, what);
+    let mut command = test_command(test);
+    command.env(VARIABLE, what);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command
 }
 
 /// A `taskrunner run` with a network of its own.
 struct Supervisor {
-    child: Child,
+    process: Process,
     network: Proxy,
 }
 
@@ -279,17 +281,12 @@ impl Supervisor {
         command.args(["run", "--group", group, "--redis", &network.url(), "--wait", "500ms"]);
         command.args(["--ttl", &format!("{TTL:?}"), "--grace", &format!("{GRACE:?}"), "--"]);
         command.arg(this.get_program()).args(this.get_args()).env(VARIABLE, what).env(JOURNAL, journal);
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the program can be started");
-        Self { child, network }
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Self { process: Process::spawn(&mut command), network }
     }
 
     fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     /// The process between this one and the command.
@@ -307,19 +304,6 @@ impl Supervisor {
             all.extend(children(next));
         }
         false
-    }
-
-    #[track_caller]
-    fn wait(&mut self, fault: &str) {
-        eventually(CAP, || self.child.try_wait().expect("a child can be waited for").ok_or(fault));
-    }
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        // It has ended unless the test fails. Its keeper ends the command.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
-use std::process::{self, Command, Stdio};
+use std::process::{self, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
@@ -16,11 +16,9 @@ use rand::{RngExt, SeedableRng};
 use taskrunner::election::Shards;
 use tempfile::NamedTempFile;
 
-use crate::support::command_line::Process;
-use crate::support::electors::{CAP, MS};
-use crate::support::process::{freeze, thaw};
+use crate::support::electors::MS;
 use crate::support::stalls::{now_us, us};
-use crate::support::{Proxy, Server, Stalls, eventually, rounds};
+use crate::support::{CAP, Process, Proxy, Server, Stalls, eventually, rounds, test_command};
 
 const SHARDS: usize = 100;
 const TTL: Duration = Duration::from_secs(1);
@@ -76,15 +74,15 @@ fn no_shard_is_held_twice_through_kills_stops_freezes_and_cuts() {
         let (who, lasts) = (random.random_range(0..5), TTL.mul_f64(random.random_range(0.4..1.6)));
         let (process, proxy) = &mut fleet.instances[who];
         match round % 5 {
-            0 => freeze(process.0.id()),
+            0 => process.freeze(),
             1 => proxy.hold(),
             2 => proxy.hold_replies(),
-            3 => process.0.kill().expect("it runs"),
-            _ => drop(process.0.stdin.take()),
+            3 => _ = process.kill(),
+            _ => process.close_stdin(),
         }
         thread::sleep(lasts);
         match round % 5 {
-            0 => thaw(process.0.id()),
+            0 => process.thaw(),
             1 | 2 => proxy.pass(),
             _ => fleet.instances[who] = fleet.instance(),
         }
@@ -151,13 +149,9 @@ impl Fleet {
 
     fn instance(&self) -> (Process, Proxy) {
         let proxy = Proxy::to(&self.server);
-        let child = Command::new(env::current_exe().expect("a running test has a file"))
-            .args(["--exact", thread::current().name().expect("a test's thread has its name"), "--nocapture"])
-            .env(INSTANCE, format!("{} {}", proxy.url(), self.ledger.get_ref().path().display()))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .spawn();
-        (Process(child.expect("the test can be started again")), proxy)
+        let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
+        command.env(INSTANCE, format!("{} {}", proxy.url(), self.ledger.get_ref().path().display()));
+        (Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null())), proxy)
     }
 
     fn read(&mut self) {
@@ -179,7 +173,7 @@ impl Fleet {
             self.read();
             let (moves, last_move) = self.moves_since(from);
             let running = || self.terms.values().filter(|it| it.last > last_move + us(LINGER + 2 * STEP));
-            let pids = self.instances.iter().map(|(process, _)| u64::from(process.0.id()));
+            let pids = self.instances.iter().map(|(process, _)| u64::from(process.pid()));
             let mut shares: Vec<_> = pids.map(|pid| running().filter(|it| it.pid == pid).count()).collect();
             shares.sort_unstable();
             let is_even = shares.iter().sum::<usize>() == SHARDS && shares[shares.len() - 1] <= shares[0] + 1;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::Process;
 use super::history::History;
-use super::server::{freeze, signal, thaw};
 
 /// How many of the last events a failure shows, and how many of the last readings.
 const SHOWN: (usize, usize) = (40, 10);
@@ -62,7 +62,7 @@ impl Line {
 /// A running candidate. Dropping it kills it, and shows its last lines if the test is failing.
 pub(crate) struct Campaign {
     name: String,
-    child: Child,
+    process: Process,
     status: Option<ExitStatus>,
     output: Arc<Output>,
     readers: Vec<JoinHandle<()>>,
@@ -78,21 +78,15 @@ impl Campaign {
 
     /// Starts a command that prints JSON lines.
     pub(crate) fn spawn(mut command: Command) -> Self {
-        let mut child = command
-            .env_remove("REDIS_URL")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program can be started");
+        command.env_remove("REDIS_URL").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = Process::spawn(&mut command);
         let output = Arc::new(Output::default());
-        let stdout = child.stdout.take().expect("stdout is a pipe");
-        let stderr = child.stderr.take().expect("stderr is a pipe");
+        let (stdout, stderr) = (process.take_stdout(), process.take_stderr());
         let readers = vec![
             spawn_reader("campaign-out", &output, move |output| output.read_lines(stdout)),
             spawn_reader("campaign-err", &output, move |output| output.read_log(stderr)),
         ];
-        Self { name: format!("process {}", child.id()), child, status: None, output, readers }
+        Self { name: format!("process {}", process.pid()), process, status: None, output, readers }
     }
 
     /// Sets the name that messages show. Defaults to the process id.
@@ -108,7 +102,7 @@ impl Campaign {
 
     pub(crate) fn pid(&self) -> u32 {
         assert!(self.status.is_none(), "{} has ended", self.name);
-        self.child.id()
+        self.process.pid()
     }
 
     /// All lines so far.
@@ -183,30 +177,27 @@ impl Campaign {
 
     /// Kills the process (SIGKILL) and reads the rest of its output.
     pub(crate) fn kill9(&mut self) {
-        if self.status.is_none() {
-            self.child.kill().expect("a child can be killed");
-            self.status = Some(self.child.wait().expect("a child can be waited for"));
-        }
+        self.status = Some(self.process.kill());
         self.join();
     }
 
     /// Stops the process (SIGSTOP); returns when all its threads have stopped.
     pub(crate) fn freeze(&self) {
-        freeze(self.pid());
+        self.process.freeze();
     }
 
     pub(crate) fn thaw(&self) {
-        thaw(self.pid());
+        self.process.thaw();
     }
 
     /// Asks the process to end (SIGTERM).
     pub(crate) fn terminate(&self) {
-        signal(self.pid(), Signal::TERM);
+        self.process.signal(Signal::TERM);
     }
 
     /// The exit status if the process has ended; all its output has been read then.
     pub(crate) fn try_exit(&mut self) -> Option<ExitStatus> {
-        self.status = self.status.or(self.child.try_wait().expect("a child can be waited for"));
+        self.status = self.process.try_wait();
         self.status.inspect(|_| self.join())
     }
 
@@ -250,12 +241,7 @@ impl Campaign {
 
 impl Drop for Campaign {
     fn drop(&mut self) {
-        if self.status.is_none() {
-            // SIGKILL also ends a stopped process. An error could not be reported from here.
-            self.child.kill().ok();
-            self.child.wait().ok();
-        }
-        self.join();
+        self.kill9();
         if thread::panicking() {
             eprintln!("{}", self.report());
         }

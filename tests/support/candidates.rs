@@ -5,8 +5,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use super::electors::{CAP, lease_end_us, renewed_after};
-use super::process::Waits;
+use super::CAP;
+pub(crate) use super::electors::{lease_end_us, renewed_after};
+use super::procfs::Waits;
 pub(crate) use super::stalls::{now_us, us};
 use super::{Admin, Campaign, History, Line, Proxy, Reply, Server, Stalls, Yardstick, eventually, median};
 

@@ -5,14 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::replicas::{self, is_followed, ok, replication};
-use super::{Reply, Server, eventually};
+use super::{CAP, Reply, Server, eventually};
 
 const MASTERS: usize = 3;
 const NODES: usize = 3 * MASTERS;
 const SLOTS: usize = 16384;
-
-/// How long a failover or a recovery may take on the slowest machine.
-const CAP: Duration = Duration::from_secs(60);
 
 /// The nodes. Those from 0 to 2 are the masters at the start.
 pub(crate) struct Cluster {

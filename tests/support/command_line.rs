@@ -1,11 +1,9 @@
 //! Runs the program `taskrunner` to its end.
 
-use std::io::Read;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 
-use super::electors::CAP;
-use super::eventually;
 use super::server::free_port;
+use super::{Process, run};
 
 pub(crate) fn taskrunner(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
@@ -13,33 +11,11 @@ pub(crate) fn taskrunner(args: &[&str]) -> Command {
     command
 }
 
-/// A child process that is killed if the test fails before it has ended.
-pub(crate) struct Process(pub(crate) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It has ended unless the test fails.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-impl Process {
-    #[track_caller]
-    pub(crate) fn wait(&mut self) -> ExitStatus {
-        eventually(CAP, || self.0.try_wait().expect("a child can be waited for").ok_or("it runs"))
-    }
-}
-
 /// Like [`refused`], with another exit status.
 #[track_caller]
 pub(crate) fn fails(mut command: Command, code: i32) -> String {
-    let mut child =
-        Process(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"));
-    let status = child.wait();
-    let (mut stdout, mut stderr) = (String::new(), String::new());
-    child.0.stdout.take().expect("a pipe").read_to_string(&mut stdout).expect("text");
-    child.0.stderr.take().expect("a pipe").read_to_string(&mut stderr).expect("text");
+    let mut process = Process::capture(&mut command);
+    let (status, stdout, stderr) = (process.wait(), process.stdout(), process.stderr());
     assert_eq!((status.code(), stdout.as_str()), (Some(code), ""), "{command:?}: {stderr}");
     let line = stderr.strip_suffix('\n').unwrap_or_default();
     assert!(line.starts_with("taskrunner: ") && !line.contains('\n'), "{command:?}: {stderr:?}");
@@ -60,8 +36,8 @@ pub(crate) fn nowhere() -> String {
 }
 
 pub(crate) fn queue(url: &str, command: &[&str]) -> Command {
-    let mut queue = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-    queue.arg("queue").args(command).env_remove("REDIS_URL").env_remove("RUST_LOG").args(["--redis", url]);
+    let mut queue = taskrunner(&["queue"]);
+    queue.args(command).args(["--redis", url]);
     queue
 }
 
@@ -69,7 +45,7 @@ pub(crate) fn queue(url: &str, command: &[&str]) -> Command {
 /// on standard output. Returns the line.
 #[track_caller]
 pub(crate) fn queue_fails(url: &str, command: &[&str], code: i32) -> String {
-    let output = queue(url, command).output().expect("the program can be run");
+    let output = run(&mut queue(url, command));
     let said = String::from_utf8(output.stderr).expect("UTF-8");
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(code), &b""[..]), "{said}");
     assert_eq!(said.lines().count(), 1, "{said:?}");

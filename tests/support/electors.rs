@@ -10,10 +10,7 @@ use taskrunner::election::{
     Strict,
 };
 
-use super::{Admin, Reply, Server, eventually};
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-pub(crate) const CAP: Duration = Duration::from_secs(30);
+use super::{Admin, CAP, Reply, Server, eventually};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 

@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use taskrunner::election::{Builder, Elector, RedisStore};
 
-use super::electors::{CAP, MS};
-use super::eventually;
-use super::process::{expect_no_threads_of_ours, fd_count, memory_kb, thread_names};
+use super::electors::MS;
+use super::procfs::{expect_no_threads_of_ours, fd_count, memory_kb, thread_names};
+use super::{CAP, eventually};
 
 pub(crate) const CYCLES: usize = 1000;
 

@@ -14,7 +14,7 @@ pub(crate) mod hostile;
 pub(crate) mod http;
 pub(crate) mod leaks;
 pub(crate) mod own_process;
-pub(crate) mod process;
+pub(crate) mod procfs;
 pub(crate) mod proxy;
 pub(crate) mod replicas;
 pub(crate) mod rounds;
@@ -22,13 +22,12 @@ pub(crate) mod sentinels;
 pub(crate) mod server;
 pub(crate) mod stalls;
 pub(crate) mod tls;
+pub(crate) mod tools;
 pub(crate) mod warnings;
 pub(crate) mod yardstick;
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
 pub(crate) use campaign::{Campaign, Line};
 pub(crate) use cluster::Cluster;
@@ -38,6 +37,8 @@ pub(crate) use proxy::{Flow, Proxy};
 pub(crate) use replicas::Replicas;
 pub(crate) use rounds::rounds;
 pub(crate) use sentinels::Sentinels;
+pub(crate) use server::process::{self, Process, run, test_command};
+pub(crate) use server::wait::{CAP, eventually, wait_until};
 pub(crate) use server::{Admin, Reply, Server};
 pub(crate) use stalls::Stalls;
 pub(crate) use yardstick::Yardstick;
@@ -54,19 +55,4 @@ pub(crate) fn median<T: Ord + Copy>(values: &[T]) -> T {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
     *sorted.get(sorted.len() / 2).expect("a median needs a value")
-}
-
-/// Polls until `look` succeeds, and returns its result. Panics after `cap` with the last error.
-///
-/// Only for conditions that no event announces. Where there is an event, wait for that.
-#[track_caller]
-pub(crate) fn eventually<T, S: Debug>(cap: Duration, mut look: impl FnMut() -> Result<T, S>) -> T {
-    let from = Instant::now();
-    loop {
-        match look() {
-            Ok(found) => return found,
-            Err(seen) => assert!(from.elapsed() < cap, "not within {cap:?}; seen last: {seen:?}"),
-        }
-        thread::sleep(Duration::from_millis(2));
-    }
 }

@@ -4,25 +4,23 @@
 
 use std::any::type_name;
 use std::env;
-use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
-use std::thread;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
+
+use super::{CAP, Process, eventually, test_command};
 
 /// Names the test whose body the new process must run.
 pub(crate) const VARIABLE: &str = "TASKRUNNER_TEST_OWN_PROCESS";
-
-const CAP: Duration = Duration::from_secs(120);
 
 /// Runs `body`, a closure of the calling test, in a new process that runs nothing else. Fails if it fails there.
 ///
 /// The new process runs the same test again, which reaches this call and runs the body.
 #[track_caller]
 pub(crate) fn in_own_process<F: FnOnce()>(body: F) {
-    in_own_process_within(CAP, body);
+    in_own_process_within(4 * CAP, body);
 }
 
 /// Like [`in_own_process`], with another limit on the time that the new process may take.
@@ -42,37 +40,19 @@ pub(crate) fn run_test(cap: Duration, test: &str, body: impl FnOnce()) {
         Some(name) => panic!("the process of {} cannot run {test}", name.display()),
         None => {}
     }
-    // A file never fills up as a pipe would, so no thread has to read it meanwhile.
-    let mut output = tempfile::tempfile().expect("a temporary file can be made");
-    let share = || output.try_clone().expect("a file can be shared");
-    let mut child = Command::new(env::current_exe().expect("a running test has a file"))
-        .args(["--exact", test, "--nocapture", "--test-threads=1"])
-        .env(VARIABLE, test)
-        .stdin(Stdio::null())
-        .stdout(share())
-        .stderr(share())
-        // After the limit, the servers that the body started must be killed, too: they are in its process group.
-        .process_group(0)
-        .spawn()
-        .expect("a test can be started again");
+    // After the limit, the servers that the body started must be killed, too: they are in its process group.
+    let mut process =
+        Process::capture(test_command(test).env(VARIABLE, test).stdin(Stdio::null()).process_group(0));
     let from = Instant::now();
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("a child can be waited for") {
-            break Some(status);
-        }
-        if from.elapsed() > cap {
-            let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-            kill_process_group(group.expect("a process id is a positive i32"), Signal::KILL)
-                .expect("a process group whose leader was not waited for can be killed");
-            child.wait().expect("a child can be waited for");
-            break None;
-        }
-        thread::sleep(Duration::from_millis(5));
-    };
-    let mut bytes = Vec::new();
-    output.seek(SeekFrom::Start(0)).expect("a file has a beginning");
-    output.read_to_end(&mut bytes).expect("a file can be read");
-    let printed = String::from_utf8_lossy(&bytes);
+    let status = eventually(Duration::MAX, || match process.try_wait() {
+        None if from.elapsed() < cap => Err("it is still running"),
+        status => Ok(status),
+    });
+    if status.is_none() {
+        process.signal_group(Signal::KILL);
+    }
+    let printed = process.printed();
+    drop(process);
     match status {
         None => panic!("{test} did not end within {cap:?} in its own process:\n{printed}"),
         Some(status) if !status.success() => {

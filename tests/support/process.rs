@@ -1,87 +1,219 @@
-//! What Linux reports about a process.
+//! A child process that cannot outlive its test.
 
-use std::collections::HashMap;
-use std::ffi::OsString;
-use std::time::Duration;
-use std::{fs, process};
+#![allow(clippy::print_stderr, reason = "a failing test shows its processes' output beside its own")]
 
-use super::eventually;
-pub(crate) use super::server::{freeze, signal, thaw};
+use std::fs::{self, File};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Output};
+use std::time::{Duration, Instant};
+use std::{env, thread};
 
-/// The names of the process's threads, sorted. The kernel keeps the first 15 bytes of each, and lists a thread
-/// for a moment after it was joined.
-pub(crate) fn thread_names(pid: u32) -> Vec<String> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("the process lives");
-    let mut names: Vec<_> = tasks
-        .flatten()
-        // A thread may end between the listing and this.
-        .filter_map(|task| fs::read_to_string(task.path().join("comm")).ok())
-        .map(|name| name.trim_end().to_owned())
-        .collect();
-    names.sort();
-    names
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tempfile::NamedTempFile;
+
+use super::wait::{CAP, eventually};
+
+/// A child process. Every wait for it has a limit. Dropping it kills it, and shows its captured output if the test is
+/// failing.
+#[derive(Debug)]
+pub(crate) struct Process {
+    child: Child,
+    /// The command line, for messages.
+    name: String,
+    /// Standard output and standard error, if they are captured.
+    files: Option<[NamedTempFile; 2]>,
 }
 
-/// The threads of this process that the crate started.
-pub(crate) fn our_threads() -> Vec<String> {
-    thread_names(process::id()).into_iter().filter(|name| name.starts_with("tr-")).collect()
-}
-
-/// Waits until no thread of the crate is listed in this process. All of them must have been joined.
-#[track_caller]
-pub(crate) fn expect_no_threads_of_ours() {
-    /// How long the kernel may take to forget a thread that was joined.
-    const FORGOTTEN: Duration = Duration::from_secs(1);
-    eventually(FORGOTTEN, || match our_threads() {
-        threads if threads.is_empty() => Ok(()),
-        threads => Err(threads),
-    });
-}
-
-/// The number of open file descriptors of a process. For the own process this includes the one that lists them.
-pub(crate) fn fd_count(pid: u32) -> usize {
-    fs::read_dir(format!("/proc/{pid}/fd")).expect("the process lives").count()
-}
-
-/// The memory that the process has allocated, in kB. `VmRSS` would include the pages of the binary that the kernel
-/// happens to map, and comes from counters that may be some hundred kB behind.
-pub(crate) fn memory_kb(pid: u32) -> u64 {
-    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the process lives");
-    let line =
-        rollup.lines().find_map(|line| line.strip_prefix("Anonymous:")).expect("a live process has memory");
-    line.trim().trim_end_matches(" kB").parse().expect("Anonymous is a number of kB")
-}
-
-/// For how long each thread of some processes was ready to run but had no core, in nanoseconds. Excludes the threads
-/// that watch the cores, and those that only sample who leads.
-#[derive(Debug, Clone)]
-pub(crate) struct Waits(HashMap<(u32, OsString), u64>);
-
-impl Waits {
-    /// Reads the current totals. They are 0 on kernels that do not count them.
-    pub(crate) fn of(pids: impl IntoIterator<Item = u32>) -> Self {
-        let mut all = HashMap::new();
-        for pid in pids {
-            // A process or a thread that has ended no longer waits.
-            for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-                let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
-                if [super::stalls::THREAD, "tr-sample"].contains(&name.trim_end()) {
-                    continue;
-                }
-                // The time it ran, the time it waited, and how often it was run.
-                let stats = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-                let waited = stats.split_whitespace().nth(1).and_then(|waited| waited.parse().ok());
-                all.insert((pid, task.file_name()), waited.unwrap_or(0));
-            }
+impl Process {
+    /// Starts the command with the streams that it was given.
+    #[track_caller]
+    pub(crate) fn spawn(command: &mut Command) -> Self {
+        let name = format!("{} {:?}", command.get_program().display(), Vec::from_iter(command.get_args()));
+        match command.spawn() {
+            Ok(child) => Self { child, name, files: None },
+            Err(error) => panic!("{name} cannot be started: {error}"),
         }
-        Self(all)
     }
 
-    /// How long the threads of these processes have waited since then, in total, in microseconds.
-    pub(crate) fn since(&self, pids: impl IntoIterator<Item = u32>) -> u64 {
-        let now = Self::of(pids).0;
-        let waited =
-            |(thread, waited): (&_, &u64)| waited.saturating_sub(self.0.get(thread).copied().unwrap_or(0));
-        now.iter().map(waited).sum::<u64>() / 1000
+    /// Starts the command and records its output. Unlike a pipe, the record never fills up.
+    #[track_caller]
+    pub(crate) fn capture(command: &mut Command) -> Self {
+        Self::record(command, None)
     }
+
+    /// Like [`capture`](Self::capture), but standard output goes to `stdout`. Returns the file to copy it to.
+    #[track_caller]
+    pub(crate) fn capture_through(command: &mut Command, stdout: OwnedFd) -> (Self, File) {
+        let process = Self::record(command, Some(stdout));
+        let file = share(&process.files.as_ref().expect("the output is captured")[0]);
+        (process, file)
+    }
+
+    #[track_caller]
+    fn record(command: &mut Command, stdout: Option<OwnedFd>) -> Self {
+        let files =
+            [(); 2].map(|()| tempfile::Builder::new().append(true).tempfile().expect("a temporary file"));
+        command.stdout(stdout.unwrap_or_else(|| share(&files[0]).into())).stderr(share(&files[1]));
+        let mut process = Self::spawn(command);
+        process.files = Some(files);
+        process
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(crate) fn signal(&self, which: Signal) {
+        signal(self.pid(), which);
+    }
+
+    /// Signals the process group that the process leads, if anything is left of it.
+    pub(crate) fn signal_group(&self, which: Signal) {
+        kill_process_group(Pid::from_child(&self.child), which).ok();
+    }
+
+    pub(crate) fn freeze(&self) {
+        freeze(self.pid());
+    }
+
+    pub(crate) fn thaw(&self) {
+        thaw(self.pid());
+    }
+
+    /// Kills the process (SIGKILL) unless it has ended, and waits for it.
+    pub(crate) fn kill(&mut self) -> ExitStatus {
+        self.child.kill().and_then(|()| self.child.wait()).expect("a child can be killed")
+    }
+
+    /// The exit status, if the process has ended.
+    pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("a child can be waited for")
+    }
+
+    #[track_caller]
+    pub(crate) fn wait(&mut self) -> ExitStatus {
+        self.wait_within(CAP)
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_within(&mut self, cap: Duration) -> ExitStatus {
+        eventually(cap, || self.try_wait().ok_or_else(|| format!("{} is still running", self.name)))
+    }
+
+    /// Waits for the end, and returns the exit status as a shell shows it.
+    #[track_caller]
+    pub(crate) fn exit_code(&mut self) -> i32 {
+        let status = self.wait();
+        status.code().or(status.signal().map(|signal| 128 + signal)).expect("a code or a signal")
+    }
+
+    /// Closes standard input if it is a pipe, and checks that the process then ends successfully.
+    #[track_caller]
+    pub(crate) fn finish(&mut self) {
+        self.close_stdin();
+        let status = self.wait();
+        assert!(status.success(), "{}: {status}", self.name);
+    }
+
+    pub(crate) fn stdin(&self) -> &ChildStdin {
+        self.child.stdin.as_ref().expect("standard input is an open pipe")
+    }
+
+    pub(crate) fn close_stdin(&mut self) {
+        self.child.stdin = None;
+    }
+
+    pub(crate) fn take_stdout(&mut self) -> ChildStdout {
+        self.child.stdout.take().expect("standard output is a pipe")
+    }
+
+    pub(crate) fn take_stderr(&mut self) -> ChildStderr {
+        self.child.stderr.take().expect("standard error is a pipe")
+    }
+
+    /// The captured standard output so far.
+    pub(crate) fn stdout(&self) -> String {
+        String::from_utf8_lossy(&self.captured(0)).into_owned()
+    }
+
+    /// The captured standard error so far.
+    pub(crate) fn stderr(&self) -> String {
+        String::from_utf8_lossy(&self.captured(1)).into_owned()
+    }
+
+    /// The captured standard output, followed by standard error.
+    pub(crate) fn printed(&self) -> String {
+        self.stdout() + &self.stderr()
+    }
+
+    /// Waits until either captured stream has this text.
+    #[track_caller]
+    pub(crate) fn prints(&self, text: &str) {
+        eventually(CAP, || self.printed().contains(text).then_some(()).ok_or(("it has not printed", text)));
+    }
+
+    fn captured(&self, stream: usize) -> Vec<u8> {
+        fs::read(&self.files.as_ref().expect("the output is captured")[stream]).expect("a temporary file")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // It may have ended already. SIGKILL also ends a frozen process.
+        self.child.kill().and_then(|()| self.child.wait()).ok();
+        if thread::panicking() && self.files.is_some() {
+            eprintln!("--- output of {} ---\n{}---", self.name, self.printed());
+        }
+    }
+}
+
+fn share(file: &NamedTempFile) -> File {
+    file.as_file().try_clone().expect("a file can be shared")
+}
+
+/// Runs the command to its end, like [`Command::output`] but within [`CAP`].
+#[track_caller]
+pub(crate) fn run(command: &mut Command) -> Output {
+    let mut process = Process::capture(command);
+    Output { status: process.wait(), stdout: process.captured(0), stderr: process.captured(1) }
+}
+
+/// A command that runs one test of this binary.
+pub(crate) fn test_command(test: &str) -> Command {
+    let mut command = Command::new(env::current_exe().expect("a running test has a file"));
+    command.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]);
+    command
+}
+
+/// Stops a process (SIGSTOP); returns once all its threads have stopped.
+pub(crate) fn freeze(pid: u32) {
+    signal(pid, Signal::STOP);
+    let from = Instant::now();
+    while !is_frozen(pid) {
+        assert!(from.elapsed() < CAP, "process {pid} does not stop");
+        thread::yield_now();
+    }
+}
+
+/// Resumes a stopped process.
+pub(crate) fn thaw(pid: u32) {
+    signal(pid, Signal::CONT);
+}
+
+/// Sends a signal to a child process that has not been waited for, so that its id cannot have been reused.
+pub(crate) fn signal(pid: u32, signal: Signal) {
+    let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id is a positive i32");
+    kill_process(target, signal).unwrap_or_else(|error| panic!("{signal:?} to process {pid}: {error}"));
+}
+
+/// Whether every thread of the process is stopped (state T). The signal reaches them one by one.
+fn is_frozen(pid: u32) -> bool {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("freezing needs /proc");
+    let mut states = tasks.flatten().filter_map(|task| {
+        let stat = fs::read_to_string(task.path().join("stat")).ok()?;
+        // The name before the state is in parentheses, and may contain any character itself.
+        stat.rsplit_once(')')?.1.trim_start().chars().next()
+    });
+    states.all(|state| state == 'T')
 }

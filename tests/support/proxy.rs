@@ -19,10 +19,8 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_socket_linger;
 use rustix::net::{AddressFamily, SocketType, connect, connect_unspec};
 
+use super::CAP;
 use super::server::{Server, free_port};
-
-/// How long a change may take to come into force. It takes microseconds unless the proxy's thread has died.
-const CAP: Duration = Duration::from_secs(10);
 
 /// What happens to the bytes of one direction. Every flow keeps their order, and the end of a connection comes after
 /// the bytes before it. A change also applies to the bytes that are still waiting.

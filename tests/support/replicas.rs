@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Proxy, Reply, Server, eventually};
-
-/// How long replicas may take to be in sync.
-const CAP: Duration = Duration::from_secs(30);
+use super::{CAP, Proxy, Reply, Server, eventually};
 
 /// The arguments of every server that has replicas or is one. A replica synchronises as soon as it connects to a
 /// master, without a wait for others that could share the snapshot, and the snapshot is never written to disk.

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use super::replicas::{ARGS, is_followed, ok, replication, wait_for_replicas};
-use super::{Server, eventually};
+use super::{CAP, Server, eventually};
 
 /// The name under which the sentinels know the master.
 pub(crate) const MASTER: &str = "mymaster";
-
-/// How long a failover or a recovery may take on the slowest machine.
-const CAP: Duration = Duration::from_secs(60);
 
 const SERVERS: usize = 3;
 

@@ -1,10 +1,15 @@
 //! A Redis or Valkey server that belongs to one test.
 //!
-//! This file needs only std, tempfile and rustix (for signals), because the unit tests in `src` and the benchmarks
-//! include it by its path.
+//! The unit tests in `src` and the benchmarks include this file by its path. So it declares the two modules that it
+//! uses, and the three need only std, tempfile and rustix.
 
 #![allow(dead_code, reason = "not every binary that includes this file uses all of it")]
 #![allow(clippy::print_stderr, reason = "a failing test shows the server's log beside its own output")]
+
+#[path = "process.rs"]
+pub(crate) mod process;
+#[path = "wait.rs"]
+pub(crate) mod wait;
 
 use std::env;
 use std::ffi::OsString;
@@ -15,20 +20,16 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// How long a server may take to answer its first PING, or a process to stop or end.
-const CAP: Duration = Duration::from_secs(30);
-
-/// The default limit on [`Admin`]'s wait for a reply.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+use self::process::Process;
+use self::wait::CAP;
 
 /// The name of a server's configuration file, if it has one.
 const CONFIGURATION: &str = "server.conf";
@@ -43,7 +44,7 @@ pub(crate) struct Server {
     dir: TempDir,
     args: Vec<String>,
     port: u16,
-    child: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Server {
@@ -68,7 +69,7 @@ impl Server {
 
     fn in_dir(dir: TempDir, args: &[&str]) -> Self {
         let mut server =
-            Self { dir, args: args.iter().map(|arg| (*arg).to_owned()).collect(), port: 0, child: None };
+            Self { dir, args: args.iter().map(|arg| (*arg).to_owned()).collect(), port: 0, process: None };
         for _ in 0..PORTS {
             server.port = free_port();
             match server.spawn() {
@@ -107,25 +108,22 @@ impl Server {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the server runs").id()
+        self.process.as_ref().expect("the server runs").pid()
     }
 
     /// Stops the process (SIGSTOP). Its sockets stay open, and the kernel goes on accepting connections for it.
     pub(crate) fn freeze(&self) {
-        freeze(self.pid());
+        process::freeze(self.pid());
     }
 
     /// Resumes a frozen server. It executes what was sent to it meanwhile.
     pub(crate) fn thaw(&self) {
-        thaw(self.pid());
+        process::thaw(self.pid());
     }
 
     /// Kills the server (SIGKILL). The kernel closes its connections.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().expect("a child can be killed");
-            child.wait().expect("a child can be waited for");
-        }
+        self.process = None;
     }
 
     /// Starts the server again on the same port, without data; kills it first if it runs.
@@ -143,7 +141,7 @@ impl Server {
     /// A connection for the test's own commands. It uses the Unix socket, so neither a proxy nor the port's backlog
     /// affects it.
     pub(crate) fn admin(&self) -> Admin {
-        self.admin_within(ADMIN_TIMEOUT)
+        self.admin_within(CAP)
     }
 
     /// Like [`admin`](Self::admin), with another limit on the wait for each reply.
@@ -176,43 +174,29 @@ impl Server {
             .expect("the server's directory is writable");
         // Only the output of this start can explain why it failed.
         let printed = log.metadata().map_or(0, |file| file.len()) as usize;
-        let mut missing = Vec::new();
-        let mut child = None;
-        for binary in binaries() {
-            let mut command = Command::new(&binary);
-            // The configuration file must be the first argument.
-            let configuration = self.dir.path().join(CONFIGURATION);
-            command
-                .args(configuration.exists().then_some(configuration))
-                .args(["--port", &self.port.to_string(), "--bind", "127.0.0.1"])
-                .arg("--unixsocket")
-                .arg(self.socket())
-                .arg("--dir")
-                .arg(self.dir.path())
-                .args(["--save", "", "--appendonly", "no", "--daemonize", "no"])
-                .args(&self.args)
-                // A server refuses to start under a locale that the machine does not have.
-                .env("LC_ALL", "C")
-                .stdin(Stdio::null())
-                .stdout(log.try_clone().expect("a file can be shared"))
-                .stderr(log.try_clone().expect("a file can be shared"));
-            match command.spawn() {
-                Ok(spawned) => {
-                    child = Some(spawned);
-                    break;
-                }
-                Err(error) => missing.push(format!("{}: {error}", binary.display())),
-            }
-        }
-        let Some(child) = child else {
-            panic!("no server to test with ({}); tests/run.sh finds or installs one", missing.join(", "));
-        };
-        let child = self.child.insert(child);
+        let mut command = Command::new(program());
+        // The configuration file must be the first argument.
+        let configuration = self.dir.path().join(CONFIGURATION);
+        command
+            .args(configuration.exists().then_some(configuration))
+            .args(["--port", &self.port.to_string(), "--bind", "127.0.0.1"])
+            .arg("--unixsocket")
+            .arg(self.socket())
+            .arg("--dir")
+            .arg(self.dir.path())
+            .args(["--save", "", "--appendonly", "no", "--daemonize", "no"])
+            .args(&self.args)
+            // A server refuses to start under a locale that the machine does not have.
+            .env("LC_ALL", "C")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().expect("a file can be shared"))
+            .stderr(log.try_clone().expect("a file can be shared"));
+        let process = self.process.insert(Process::spawn(&mut command));
         let from = Instant::now();
         loop {
             // The server binds its port before its socket, so an answer here proves that it has both. An answer on
             // the port would not: another server may be there.
-            let reply = Admin::unix(&self.dir.path().join("redis.sock"), ADMIN_TIMEOUT)
+            let reply = Admin::unix(&self.dir.path().join("redis.sock"), CAP)
                 .and_then(|mut admin| admin.try_command(&["PING"]));
             match reply {
                 Ok(Reply::Error(error)) if error.starts_with("LOADING") => {}
@@ -220,8 +204,8 @@ impl Server {
                 Ok(_) => return Ok(()),
                 Err(_) => {}
             }
-            if let Some(status) = child.try_wait().expect("a child can be waited for") {
-                self.child = None;
+            if let Some(status) = process.try_wait() {
+                self.process = None;
                 let log = self.log();
                 return Err(format!("{status}\n{}", log.get(printed..).unwrap_or(&log)));
             }
@@ -236,11 +220,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // SIGKILL also ends a stopped process. An error could not be reported from here.
-            child.kill().ok();
-            child.wait().ok();
-        }
+        self.kill();
         if thread::panicking() {
             eprintln!("--- log of the server on port {} ---\n{}---", self.port, self.log());
         }
@@ -253,12 +233,14 @@ impl fmt::Debug for Server {
     }
 }
 
-/// The programs to try, in order: only the user's choice, or those on the PATH.
-fn binaries() -> Vec<OsString> {
-    match env::var_os("REDIS_SERVER") {
-        Some(chosen) if !chosen.is_empty() => vec![chosen],
-        _ => vec!["redis-server".into(), "valkey-server".into()],
-    }
+/// The user's choice, or the first server on the PATH.
+fn program() -> OsString {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let on_path = |name: &&str| env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    env::var_os("REDIS_SERVER")
+        .filter(|chosen| !chosen.is_empty())
+        .or_else(|| ["redis-server", "valkey-server"].into_iter().find(on_path).map(OsString::from))
+        .expect("a server to test with: install redis-server or valkey-server, or set REDIS_SERVER")
 }
 
 /// A directory whose path leaves room for a socket's name: such a path has at most 108 bytes on Linux, 104 elsewhere.
@@ -294,38 +276,6 @@ pub(crate) fn free_port() -> u16 {
         }
     }
     panic!("no free port from {FIRST} to {}", FIRST + COUNT - 1);
-}
-
-/// Stops a process (SIGSTOP); returns once all its threads have stopped.
-pub(crate) fn freeze(pid: u32) {
-    signal(pid, Signal::STOP);
-    let from = Instant::now();
-    while !is_frozen(pid) {
-        assert!(from.elapsed() < CAP, "process {pid} does not stop");
-        thread::yield_now();
-    }
-}
-
-/// Resumes a stopped process.
-pub(crate) fn thaw(pid: u32) {
-    signal(pid, Signal::CONT);
-}
-
-/// Sends a signal to a child process that has not been waited for, so that its id cannot have been reused.
-pub(crate) fn signal(pid: u32, signal: Signal) {
-    let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id is a positive i32");
-    kill_process(target, signal).unwrap_or_else(|error| panic!("{signal:?} to process {pid}: {error}"));
-}
-
-/// Whether every thread of the process is stopped (state T). The signal reaches them one by one.
-fn is_frozen(pid: u32) -> bool {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("freezing needs /proc");
-    let mut states = tasks.flatten().filter_map(|task| {
-        let stat = fs::read_to_string(task.path().join("stat")).ok()?;
-        // The name before the state is in parentheses, and may contain any character itself.
-        stat.rsplit_once(')')?.1.trim_start().chars().next()
-    });
-    states.all(|state| state == 'T')
 }
 
 /// A reply of the server, RESP2.

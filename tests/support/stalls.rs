@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::eventually;
+use super::{CAP, eventually};
 
 /// The name of the watching threads.
 pub(super) const THREAD: &str = "stalls";
@@ -19,9 +19,6 @@ const TICK: Duration = Duration::from_millis(1);
 
 /// How much later than asked for a thread is woken on a machine that is not stalled.
 const LATE: Duration = Duration::from_millis(1);
-
-/// The longest stall that is waited for.
-const CAP: Duration = Duration::from_secs(30);
 
 /// Watches the cores until it is dropped.
 #[derive(Debug)]

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, PublicKeyData, SigningKey,
@@ -12,14 +13,14 @@ use rcgen::{
 use tempfile::TempDir;
 
 use super::server::{Server, free_port};
-use super::unique_group;
+use super::tools::skip;
+use super::{run, unique_group};
 
-/// Set to 1 where the test servers were built without TLS.
-const WITHOUT: &str = "TASKRUNNER_TESTS_WITHOUT_TLS";
-
-/// Whether the test server has TLS. Tests of TLS return at once if it does not.
+/// Whether the test server was built with TLS. If not, the test must be skipped.
 pub(crate) fn is_here() -> bool {
-    std::env::var_os(WITHOUT).is_none_or(|value| value != "1")
+    static HAS_TLS: LazyLock<bool> =
+        LazyLock::new(|| !Server::start().command(&["CONFIG", "GET", "tls-port"]).list().is_empty());
+    *HAS_TLS || skip::<()>("a server that was built with TLS").is_some()
 }
 
 /// A certificate authority.
@@ -116,8 +117,7 @@ pub(crate) fn version_1() -> (String, String) {
     let signature = der(0x03, &[&[0], &key.sign(&signed).expect("a signature")]);
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(&sequence(&[&signed, &ecdsa_sha256, &signature])).expect("it is writable");
-    let base64 =
-        Command::new("base64").stdin(file.reopen().expect("it exists")).output().expect("base64 runs");
+    let base64 = run(Command::new("base64").stdin(file.reopen().expect("it exists")));
     let base64 = String::from_utf8_lossy(&base64.stdout);
     (format!("-----BEGIN CERTIFICATE-----\n{base64}-----END CERTIFICATE-----\n"), key.serialize_pem())
 }

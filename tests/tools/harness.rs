@@ -14,14 +14,11 @@ use std::{env, fs, process, thread};
 
 use crate::support::own_process;
 use crate::support::own_process::run_test;
-use crate::support::process::{fd_count, memory_kb, thread_names};
+use crate::support::procfs::{fd_count, memory_kb, thread_names};
 use crate::support::{
-    Admin, Campaign, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process, in_own_process_within,
-    median, unique_group,
+    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process,
+    in_own_process_within, median, unique_group,
 };
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(20);
 
 /// How long to check that something does not happen.
 const QUIET: Duration = Duration::from_millis(150);

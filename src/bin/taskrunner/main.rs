@@ -109,3 +109,8 @@ fn show_clap_error(error: clap::Error, line: &[OsString]) -> ExitCode {
 #[cfg(test)]
 #[path = "../../../tests/support/cases.rs"]
 mod cases;
+
+// How tests wait.
+#[cfg(test)]
+#[path = "../../../tests/support/wait.rs"]
+mod wait;

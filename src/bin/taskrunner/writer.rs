@@ -54,9 +54,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-
-    /// Longer than any wait for an event, even on the slowest machine.
-    const CAP: Duration = Duration::from_secs(30);
+    use crate::wait::CAP;
 
     /// Long enough for several writes.
     const SEVERAL_WRITES: Duration = Duration::from_millis(50);

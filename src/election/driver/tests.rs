@@ -18,10 +18,9 @@ use crate::election::options::{Options, Timing};
 use crate::election::store::sealed::Open;
 use crate::election::store::{LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
+use crate::server::wait::CAP;
+use crate::server::wait::wait_until;
 use crate::server::{Admin, Server};
-
-/// Long enough for anything that happens at all.
-const CAP: Duration = Duration::from_secs(20);
 
 /// A memory store whose sessions do what the test wants.
 #[derive(Clone)]
@@ -70,7 +69,7 @@ impl Rigged {
     }
 
     fn wait_until_caught(&self) {
-        eventually(|| self.caught.load(Ordering::Acquire));
+        wait_until(|| self.caught.load(Ordering::Acquire));
     }
 }
 
@@ -137,14 +136,6 @@ impl Session for RiggedSession {
     }
 }
 
-fn eventually(mut condition: impl FnMut() -> bool) {
-    let from = std::time::Instant::now();
-    while !condition() {
-        assert!(from.elapsed() < CAP, "not within {CAP:?}");
-        thread::sleep(Duration::from_millis(1));
-    }
-}
-
 fn start_driver(store: &(impl LeaseStore + Clone)) -> Driver {
     Driver::start(ElectorId::new(), Box::new(store.clone())).expect("three threads")
 }
@@ -203,7 +194,7 @@ fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
     assert!(!events.iter().any(|event| matches!(event, Event::Stopped)), "it has not stopped, it has died");
     assert!(elector.events().recv().is_err(), "a new subscription ends at once");
     assert!(elector.on_promote().try_iter().count() <= 1 && elector.on_promote().recv().is_err());
-    eventually(|| Arc::strong_count(&store.listeners) == 1);
+    wait_until(|| Arc::strong_count(&store.listeners) == 1);
 }
 
 #[test]
@@ -262,7 +253,7 @@ fn stops_of_a_stuck_elector_are_bounded_together_and_say_that_it_leads_no_more()
     for events in subscriptions {
         events.iter().for_each(drop);
     }
-    eventually(|| elector.stop().is_ok());
+    wait_until(|| elector.stop().is_ok());
 }
 
 #[test]
@@ -285,7 +276,7 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     // Its attempt waits behind the one that is stuck.
     thread::sleep(timing.jitter + Duration::from_millis(20));
     driver.commands(1).send(Command::Stop);
-    eventually(|| shared.outcome().is_some());
+    wait_until(|| shared.outcome().is_some());
     // A third one's attempt, which still has time, goes in the next batch: the second one's must not.
     let third = start(2);
     thread::sleep(timing.jitter + Duration::from_millis(20));
@@ -293,7 +284,7 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     busy.wait(Some(CAP)).expect("leads");
     third.wait(Some(CAP)).expect("leads");
     // Once another one has renewed, what was waiting has been sent, if it was.
-    eventually(|| busy.status().counters.renewals > 0);
+    wait_until(|| busy.status().counters.renewals > 0);
     assert_eq!(
         format!("{:?}", store.memory),
         "MemoryStore { groups: 2 }",
@@ -312,7 +303,7 @@ fn an_elector_dropped_on_its_own_thread_does_not_wait_for_itself() {
     elector.wait_for_leadership(CAP).expect("leads");
     let events = elector.events();
     store.rig(Fault::Drop(elector));
-    eventually(|| store.caught.load(Ordering::Acquire));
+    wait_until(|| store.caught.load(Ordering::Acquire));
     assert!(events.iter().any(|event| matches!(event, Event::Stopped)), "it stops all the same");
 }
 
@@ -360,7 +351,7 @@ fn promotions_and_demotions_never_contradict_each_other() {
     let (promote, demote) = (elector.on_promote(), elector.on_demote());
     for _ in 0..50 {
         let leadership = elector.wait_for_leadership(CAP).expect("leads");
-        eventually(|| promote.len() == 1);
+        wait_until(|| promote.len() == 1);
         assert_eq!(demote.len(), 0, "a demotion of an earlier term stands beside the promotion");
         elector.step_down(Duration::ZERO).expect("the memory answers");
         assert!(!leadership.is_valid());

@@ -118,11 +118,9 @@ impl Drop for CountGuard {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
-
-    const CAP: Duration = Duration::from_secs(20);
+    use crate::server::wait::CAP;
 
     #[test]
     fn a_thread_knows_its_owner_and_its_place_and_forgets_them_also_by_a_panic() {

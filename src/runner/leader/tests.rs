@@ -44,9 +44,8 @@ use crate::runner::store::{
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
 use crate::runner::worker::keeper;
+use crate::server::wait::CAP;
 use crate::server::{Reply, Server};
-
-const CAP: Duration = Duration::from_secs(20);
 
 /// One leader of the group `group`, as it sees itself.
 struct Leader {

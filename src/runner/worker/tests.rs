@@ -13,8 +13,7 @@ use crate::runner::settings::Queue;
 use crate::runner::shared::held::{EntryBatch, HeldEntry};
 use crate::runner::task_runner::TaskRunner;
 use crate::server::Server;
-
-const CAP: Duration = Duration::from_secs(20);
+use crate::server::wait::CAP;
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]

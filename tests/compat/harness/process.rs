@@ -1,20 +1,17 @@
 //! Runs the program `taskrunner`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tempfile::NamedTempFile;
 
 use super::{fits, wait_for};
-use crate::support::server::{freeze, signal};
+use crate::support;
 
 /// A command line that has not started yet.
 pub(crate) struct Cli(Command);
@@ -50,58 +47,43 @@ impl Cli {
         self.spawn().exits(status)
     }
 
-    pub(crate) fn spawn(self) -> Process {
-        self.spawn_to(None)
+    pub(crate) fn spawn(mut self) -> Process {
+        Process(support::Process::capture(&mut self.0))
     }
 
     /// Starts it with a standard output that is full until `meanwhile` returns.
-    pub(crate) fn spawn_blocked(self, meanwhile: impl FnOnce()) -> Process {
+    pub(crate) fn spawn_blocked(mut self, meanwhile: impl FnOnce()) -> Process {
         let (mut reader, mut writer) = UnixStream::pair().expect("a socket pair");
         writer.set_nonblocking(true).expect("a socket");
         while writer.write(b" ").is_ok() {}
         writer.set_nonblocking(false).expect("a socket");
-        let process = self.spawn_to(Some(writer.into()));
+        let (process, mut record) = support::Process::capture_through(&mut self.0, writer.into());
         meanwhile();
-        let mut file = process.stdout.reopen().expect("a temporary file");
-        thread::spawn(move || io::copy(&mut reader, &mut file));
-        process
-    }
-
-    fn spawn_to(mut self, output: Option<OwnedFd>) -> Process {
-        let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new().expect("a temporary file"));
-        let open = |file: &NamedTempFile| OwnedFd::from(file.reopen().expect("a temporary file"));
-        self.0.stdout(output.unwrap_or_else(|| open(&stdout))).stderr(open(&stderr));
-        let line = format!("{:?}", self.0.get_args().collect::<Vec<_>>());
-        Process { child: self.0.spawn().expect("the program starts"), line, stdout, stderr }
+        thread::spawn(move || io::copy(&mut reader, &mut record));
+        Process(process)
     }
 }
 
-/// A process and its output so far. Dropping it kills the process.
-pub(crate) struct Process {
-    child: Child,
-    line: String,
-    stdout: NamedTempFile,
-    stderr: NamedTempFile,
-}
+/// A process, with the methods that the frozen programs call.
+pub(crate) struct Process(support::Process);
 
 impl Process {
     /// Waits for the end, and returns the exit status as a shell shows it.
     #[track_caller]
     pub(crate) fn wait(&mut self) -> i32 {
-        let status = wait_for(|| self.child.try_wait().expect("a child can be waited for"));
-        status.code().or(status.signal().map(|signal| 128 + signal)).expect("a code or a signal")
+        self.0.exit_code()
     }
 
     /// Waits for the end, and asserts the exit status.
     #[track_caller]
     pub(crate) fn exits(mut self, status: i32) -> Self {
-        assert_eq!(self.wait(), status, "the exit status of {}", self.line);
+        assert_eq!(self.wait(), status);
         self
     }
 
     pub(crate) fn signal(&self, name: &str) {
         let number = match name {
-            "STOP" => return freeze(self.child.id()),
+            "STOP" => return self.0.freeze(),
             "CONT" => Signal::CONT,
             "INT" => Signal::INT,
             "TERM" => Signal::TERM,
@@ -109,15 +91,15 @@ impl Process {
             "USR2" => Signal::USR2,
             _ => panic!("the harness does not know SIG{name}"),
         };
-        signal(self.child.id(), number);
+        self.0.signal(number);
     }
 
     pub(crate) fn stdout(&self) -> String {
-        read(&self.stdout)
+        self.0.stdout()
     }
 
     pub(crate) fn stderr(&self) -> String {
-        read(&self.stderr)
+        self.0.stderr()
     }
 
     /// The complete lines of standard output, each of which must be JSON.
@@ -138,27 +120,11 @@ impl Process {
     #[track_caller]
     pub(crate) fn prints(&mut self, pattern: Value) -> Value {
         let found = wait_for(|| {
-            let has_ended = self.child.try_wait().expect("a child can be waited for").is_some();
+            let has_ended = self.0.try_wait().is_some();
             let found = self.json_lines().into_iter().find(|line| fits(line, &pattern));
             (found.is_some() || has_ended).then_some(found)
         });
-        let Some(line) = found else { panic!("{} ended without printing {pattern}", self.line) };
+        let Some(line) = found else { panic!("it ended without printing {pattern}") };
         line
     }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended already.
-        self.child.kill().ok();
-        self.child.wait().ok();
-        #[allow(clippy::print_stderr, reason = "explains the failed test")]
-        if thread::panicking() {
-            eprintln!("--- output of {} ---\n{}{}---", self.line, self.stdout(), self.stderr());
-        }
-    }
-}
-
-fn read(file: &NamedTempFile) -> String {
-    String::from_utf8_lossy(&fs::read(file).expect("a temporary file")).into_owned()
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use crate::support::command_line::taskrunner;
+use crate::support::run;
 
 const COMMAND_LINE: &str = include_str!("../../../src/guide/command_line.md");
 const SCHEDULED: &str = include_str!("../../../src/guide/scheduled_commands.md");
@@ -10,7 +11,7 @@ const README: &str = include_str!("../../../README.md");
 
 #[track_caller]
 fn output(command: &mut Command) -> String {
-    let output = command.output().expect("it starts");
+    let output = run(command);
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }

@@ -10,7 +10,6 @@ use taskrunner::runner::{Context, Task, TaskRunner, TaskState};
 use super::process::{Dashboard, PASSWORD_VARIABLE};
 use crate::support::Server;
 use crate::support::command_line::{refused, taskrunner};
-use crate::support::process::signal;
 
 const QUEUE: &str = "/queue?group=shop&queue=queue";
 const PAUSE: &str = "POST /pause?group=shop&queue=queue";
@@ -147,7 +146,7 @@ fn requests_are_bounded_in_size_and_time_and_bad_ones_get_an_error() {
         assert_eq!(dashboard.send(line, &[header], "").status, status, "{line} {header:.30}");
     }
     assert_eq!(slow[0].read(&mut [0]).expect("the server hangs up"), 0);
-    signal(dashboard.process.0.id(), Signal::TERM);
+    dashboard.process.signal(Signal::TERM);
     assert!(dashboard.process.wait().success());
 }
 

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards, inspect};
 use taskrunner::runner::{Context, Task, TaskRunner};
 
-use super::process::{CAP, Dashboard};
+use super::process::Dashboard;
 use crate::support::command_line::taskrunner;
-use crate::support::{Server, eventually};
+use crate::support::{CAP, Server, eventually, run};
 
 fn safe_server() -> (Server, Dashboard) {
     let server = Server::with(&["--appendonly", "yes"]);
@@ -21,7 +21,7 @@ fn a_job_is_a_problem_when_it_fails_or_is_overdue_but_not_between_runs() {
     let run = |script| {
         let args =
             ["run", "--redis", &server.url(), "--group", "backup", "--name", "db-1", "--once-per", "1h"];
-        taskrunner(&args).args(["--", "sh", "-c", script]).output().expect("it runs")
+        run(taskrunner(&args).args(["--", "sh", "-c", script]))
     };
     run("exit 3");
     dashboard.shows("/", &["1 problem", "Job backup failed on db-1", "exit status 3", "never succeeded"]);

@@ -14,75 +14,29 @@ mod webhooks;
 
 use std::env;
 use std::error::Error;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::fs::{self};
+use std::path::Path;
+use std::process::Stdio;
 
 use rustix::process::Signal;
-use tempfile::TempDir;
 
-use crate::support::server::signal;
-use crate::support::{Server, eventually};
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(30);
+use crate::support::{CAP, Process, Server, eventually, test_command};
 
 /// Names the program that a process of this binary must run.
 const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";
 
-/// A program in a process of its own, and what it prints. Dropping it kills the process.
-pub(crate) struct Program {
-    child: Child,
-    output: PathBuf,
+/// Starts a program in a process of its own.
+pub(crate) fn start(name: &str, url: &str) -> Process {
+    Process::capture(
+        test_command("examples::run_one").env("REDIS_URL", url).env(VARIABLE, name).stdin(Stdio::null()),
+    )
 }
 
-impl Program {
-    pub(crate) fn start(name: &str, url: &str, dir: &TempDir, number: usize) -> Self {
-        let output = dir.path().join(number.to_string());
-        let file = File::create(&output).expect("a file can be written");
-        let child = Command::new(env::current_exe().expect("a running test has a file"))
-            .args(["--exact", "examples::run_one", "--include-ignored", "--nocapture"])
-            .env("REDIS_URL", url)
-            .env(VARIABLE, name)
-            .stdin(Stdio::null())
-            .stdout(file.try_clone().expect("a file can be shared"))
-            .stderr(file)
-            .spawn()
-            .expect("a test can be started again");
-        Self { child, output }
-    }
-
-    pub(crate) fn printed(&self) -> String {
-        fs::read_to_string(&self.output).expect("a file can be read")
-    }
-
-    #[track_caller]
-    pub(crate) fn wait_for(&self, text: &str) {
-        eventually(CAP, || if self.printed().contains(text) { Ok(()) } else { Err(self.printed()) });
-    }
-
-    pub(crate) fn signal(&self, which: Signal) {
-        signal(self.child.id(), which);
-    }
-
-    /// Waits for the program's end, and returns what it has printed.
-    #[track_caller]
-    pub(crate) fn end(mut self) -> String {
-        let status =
-            eventually(CAP, || self.child.try_wait().expect("a child can be waited for").ok_or("it runs"));
-        let printed = self.printed();
-        assert!(status.success(), "{status}\n{printed}");
-        printed
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // It has ended unless the test fails.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
+/// Waits for a program to end successfully, and returns what it has printed.
+#[track_caller]
+pub(crate) fn output_of(mut program: Process) -> String {
+    program.finish();
+    program.printed()
 }
 
 /// Runs the program that the variable names. Without the variable, there is nothing to do.
@@ -128,8 +82,8 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
 
 #[test]
 fn the_webhook_program_delivers_each_customers_events_in_order() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let printed = Program::start("webhooks", &server.url(), &dir, 0).end();
+    let server = Server::start();
+    let printed = output_of(start("webhooks", &server.url()));
     let at = |line| printed.find(line).unwrap_or_else(|| panic!("no {line:?} in {printed}"));
     assert!(at("acme gets event 1") < at("acme gets event 2").min(at("globex gets event 1")), "{printed}");
 }
@@ -137,58 +91,57 @@ fn the_webhook_program_delivers_each_customers_events_in_order() {
 #[test]
 fn of_three_election_programs_one_leads_and_another_follows_a_killed_and_a_terminated_one() {
     const LEADS: &str = " leads, token ";
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let mut programs: Vec<_> =
-        (0..3).map(|number| Program::start("election", &server.url(), &dir, number)).collect();
+    let server = Server::start();
+    let mut programs: Vec<_> = (0..3).map(|_| start("election", &server.url())).collect();
     let mut next_leader = || {
         let index = eventually(CAP, || {
             programs.iter().position(|program| program.printed().contains(LEADS)).ok_or("nobody leads")
         });
         let leader = programs.remove(index);
-        leader.wait_for("sending the invoices that are due");
+        leader.prints("sending the invoices that are due");
         assert!(programs.iter().all(|program| !program.printed().contains(LEADS)), "another one leads, too");
         leader
     };
     drop(next_leader());
     let terminated = next_leader();
     terminated.signal(Signal::TERM);
-    let printed = terminated.end();
+    let printed = output_of(terminated);
     assert!(printed.contains("no longer leads: stopped"), "{printed}");
     let last = next_leader();
     last.signal(Signal::INT);
-    last.end();
+    output_of(last);
 }
 
 #[test]
 fn the_inspecting_program_finds_lists_and_purges_its_task() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let printed = Program::start("inspecting", &server.url(), &dir, 0).end();
+    let server = Server::start();
+    let printed = output_of(start("inspecting", &server.url()));
     assert!(["is waiting", "March", "deleted 1"].iter().all(|part| printed.contains(part)), "{printed}");
 }
 
 #[test]
 fn the_fenced_program_writes_while_it_leads() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let printed = Program::start("fenced_writes", &server.url(), &dir, 0).end();
+    let server = Server::start();
+    let printed = output_of(start("fenced_writes", &server.url()));
     assert!(printed.contains("issued invoice 1\n") && printed.contains("has ended"), "{printed}");
     assert_eq!(server.command(&["GET", "invoices:number"]).text(), "1");
 }
 
 #[test]
 fn the_program_with_several_queues_runs_the_tasks_of_each() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let printed = Program::start("queues", &server.url(), &dir, 0).end();
+    let server = Server::start();
+    let printed = output_of(start("queues", &server.url()));
     assert!(printed.contains("report: sales") && printed.contains("mail: reset"), "{printed}");
 }
 
 #[test]
 fn the_task_programs_run_their_tasks() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
-    let printed = Program::start("tasks", &server.url(), &dir, 0).end();
+    let server = Server::start();
+    let printed = output_of(start("tasks", &server.url()));
     for expected in ["sending a mail to ada@example.com", "sending a mail to grace@example.com"] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }
-    let printed = Program::start("retries", &server.url(), &dir, 1).end();
+    let printed = output_of(start("retries", &server.url()));
     for expected in [
         "order 17 is paid at attempt 3",
         "1 dead letter",
@@ -197,7 +150,7 @@ fn the_task_programs_run_their_tasks() {
     ] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }
-    let printed = Program::start("limits", &server.url(), &dir, 2).end();
+    let printed = output_of(start("limits", &server.url()));
     for expected in [
         "page 2 of 2, attempt 1",
         "attempt 1) did not succeed within its timeout (1s), and is tried again in ",
@@ -206,13 +159,13 @@ fn the_task_programs_run_their_tasks() {
     ] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }
-    let printed = Program::start("periodic", &server.url(), &dir, 2).end();
+    let printed = output_of(start("periodic", &server.url()));
     for expected in ["a report on stock\n", "a report on sales\n"] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }
-    let printed = Program::start("bulk", &server.url(), &dir, 2).end();
+    let printed = output_of(start("bulk", &server.url()));
     assert!(printed.contains("0 tasks were not dispatched"), "{printed}");
-    let printed = Program::start("tasks_in_full", &server.url(), &dir, 3).end();
+    let printed = output_of(start("tasks_in_full", &server.url()));
     for expected in ["to ada: hello (attempt 1)", "to grace: hello (attempt 1)", "leader: true", "done: 2"] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }

@@ -4,8 +4,8 @@ use redis::{Connection, pipe};
 use taskrunner::election::{ErrorKind, Fence, Leadership};
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{CAP, leads, long_lease, term_of};
-use crate::support::{Reply, Server};
+use crate::support::electors::{leads, long_lease, term_of};
+use crate::support::{CAP, Reply, Server};
 
 fn connect(url: &str) -> Connection {
     let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");

@@ -5,11 +5,10 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use taskrunner::runner::TaskRunner;
 
-use crate::support::command_line::{Process, taskrunner};
-use crate::support::electors::CAP;
+use crate::support::command_line::taskrunner;
 use crate::support::http::get;
 use crate::support::server::free_port;
-use crate::support::{Server, eventually};
+use crate::support::{CAP, Process, Server, eventually, run};
 
 fn command(server: &Server, line: &str) -> Command {
     let mut command = taskrunner(&line.split(' ').collect::<Vec<_>>());
@@ -18,11 +17,11 @@ fn command(server: &Server, line: &str) -> Command {
 }
 
 fn spawn(server: &Server, line: &str) -> Process {
-    Process(command(server, line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"))
+    Process::spawn(command(server, line).stdout(Stdio::null()).stderr(Stdio::null()))
 }
 
 fn text(server: &Server, line: &str) -> String {
-    let output = command(server, line).output().expect("it starts");
+    let output = run(&mut command(server, line));
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("text")
 }

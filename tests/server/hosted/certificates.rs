@@ -11,10 +11,9 @@ use rustls::{ServerConfig, ServerConnection};
 use taskrunner::election::{Tls, inspect};
 
 use super::{cluster, elects, open, refuses, trusting};
-use crate::support::electors::CAP;
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed, version_1};
 use crate::support::warnings::warnings;
-use crate::support::{eventually, in_own_process};
+use crate::support::{CAP, eventually, in_own_process};
 use crate::topologies::group_at;
 
 #[test]

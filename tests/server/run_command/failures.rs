@@ -5,13 +5,20 @@ use super::*;
 #[test]
 fn with_restart_a_broken_machine_hands_over_to_a_healthy_one() {
     let scene = Scene::new();
-    let broken =
-        Run::spawn(&mut scene.command(&["--restart", "--ttl", "1h", "--wait", "1m", "--", "./missing"]));
-    broken.says("cannot run");
+    let broken = Process::capture(&mut scene.command(&[
+        "--restart",
+        "--ttl",
+        "1h",
+        "--wait",
+        "1m",
+        "--",
+        "./missing",
+    ]));
+    broken.prints("cannot run");
     let _healthy = scene.start(&["--restart"], SERVE);
     scene.wait_for("leads");
-    broken.says("failed 3 times in a row (exit status 127)");
-    assert_eq!(broken.said().matches("cannot run").count(), 3);
+    broken.prints("failed 3 times in a row (exit status 127)");
+    assert_eq!(broken.stderr().matches("cannot run").count(), 3);
 }
 
 #[test]
@@ -20,7 +27,7 @@ fn with_restart_the_command_runs_again_after_an_outage() {
     let run = scene.start(&["--restart", "--ttl", "1s", "--wait", "100ms"], SERVE);
     scene.wait_for("leads");
     scene.server.kill();
-    run.says("no longer leads");
+    run.prints("no longer leads");
     scene.server.restart();
     scene.wait_for_lines(2);
 }
@@ -30,10 +37,10 @@ fn a_timeout_has_its_own_status_whatever_the_command_does() {
     let scene = Scene::new();
     for script in ["sleep 60", "trap 'exit 0' TERM; sleep 60", "trap '' TERM; sleep 60", "sleep 60 &"] {
         let options = ["--timeout", "200ms", "--grace", "100ms", "--ttl", "1d", "--linger", "1h"];
-        scene.start(&options, script).ends_with(124, "exceeded --timeout 200ms");
+        ends_with(scene.start(&options, script), 124, "exceeded --timeout 200ms");
         assert_eq!(scene.last_outcome(), Some(RunOutcome::TimedOut));
     }
-    assert_eq!(scene.start(&["--timeout", "18446744073709551615s"], "exit 7").end(), (7, String::new()));
+    assert_eq!(end(scene.start(&["--timeout", "18446744073709551615s"], "exit 7")), (7, String::new()));
 }
 
 #[test]
@@ -47,9 +54,9 @@ fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
         (&format!("kill {supervisor}; sleep 60"), "1h", RunOutcome::Interrupted),
     ] {
         let scene = Scene::new();
-        scene.start(&["--once-per", "1h", "--on-failure", "skip", "--timeout", timeout], script).end();
+        end(scene.start(&["--once-per", "1h", "--on-failure", "skip", "--timeout", timeout], script));
         assert_eq!(scene.last_outcome(), Some(outcome), "{script}");
-        let runs_again = scene.start(&["--once-per", "1h"], "exit 7").end().0 == 7;
+        let runs_again = end(scene.start(&["--once-per", "1h"], "exit 7")).0 == 7;
         assert_eq!(runs_again, outcome == RunOutcome::Interrupted, "{script}");
     }
 }
@@ -57,18 +64,19 @@ fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
 #[test]
 fn with_restart_a_killed_keeper_counts_as_a_failure() {
     let scene = Scene::new();
-    scene.start(&["--restart"], "kill -KILL $PPID; sleep 60").says("failed 3 times in a row");
+    scene.start(&["--restart"], "kill -KILL $PPID; sleep 60").prints("failed 3 times in a row");
 }
 
 #[test]
 fn a_failed_release_is_reported_once_with_or_without_the_log() {
     for level in ["warn", "off"] {
         let scene = Scene::new();
-        let run = Run::spawn(scene.command(&["--ttl", "1h", "--", "sh", "-c", SERVE]).env("RUST_LOG", level));
+        let run =
+            Process::capture(scene.command(&["--ttl", "1h", "--", "sh", "-c", SERVE]).env("RUST_LOG", level));
         scene.wait_for("leads");
         scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
         run.signal(Signal::TERM);
-        let (_, said) = run.end();
+        let (_, said) = end(run);
         assert_eq!(said.matches("was not released").count(), 1, "{said}");
     }
 }
@@ -84,5 +92,5 @@ fn with_once_per_a_success_during_a_short_outage_reaches_the_history() {
     // Longer than a write to the history waits.
     std::thread::sleep(Duration::from_secs(3));
     scene.server.thaw();
-    assert_eq!((run.end().0, scene.last_outcome()), (0, Some(RunOutcome::Succeeded)));
+    assert_eq!((end(run).0, scene.last_outcome()), (0, Some(RunOutcome::Succeeded)));
 }

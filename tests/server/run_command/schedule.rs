@@ -44,12 +44,12 @@ fn a_cron_schedule_waits_for_its_time_in_its_zone() {
     let scene = Scene::new();
     for (zone, due) in [(&["--zone", "Europe/Berlin"][..], "-02-29T02:00:00Z"), (&[], "-02-29T03:00:00Z")] {
         let run = scene.start(&[&["--cron", "0 3 29 2 *"], zone].concat(), LOG_DUE);
-        run.says(due);
+        run.prints(due);
         let next = humantime::format_rfc3339(scene.status().next_due.expect("it is recorded")).to_string();
         assert!(next.ends_with(due), "{next}");
         run.signal(Signal::HUP);
         run.signal(Signal::TERM);
-        assert_eq!((run.end().0, scene.written().as_str()), (128 + 15, ""));
+        assert_eq!((end(run).0, scene.written().as_str()), (128 + 15, ""));
     }
     let _run = scene.start(&["--cron", "* * * * * *"], LOG_DUE);
     assert!(time(&scene.wait_for_lines(1)[0]) <= scene.status().now, "no run is early");
@@ -61,9 +61,9 @@ fn times_missed_without_a_leader_follow_the_policy() {
         let scene = Scene::new();
         let missed = miss(&scene, 3);
         let run = scene.start(&[&YEARLY, policy].concat(), LOG_DUE);
-        run.says("the next run is due");
+        run.prints("the next run is due");
         assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), missed[..count], "{policy:?}");
-        assert_eq!(run.said().contains("skipping"), count == 0);
+        assert_eq!(run.stderr().contains("skipping"), count == 0);
         assert_eq!(scene.status().last_success.is_some(), count > 0);
     }
 }
@@ -99,10 +99,10 @@ fn a_failed_run_is_not_repeated_and_another_machine_takes_over() {
         miss(&scene, 1);
         let mut broken =
             scene.start(&[&YEARLY[..], &["--timeout", timeout, "--wait", "1m"]].concat(), script);
-        broken.says("failed: ");
-        scene.start(&YEARLY, LOG_DUE).says("this instance leads");
+        broken.prints("failed: ");
+        scene.start(&YEARLY, LOG_DUE).prints("this instance leads");
         assert_eq!((scene.last_outcome(), scene.written().as_str()), (Some(outcome), ""));
-        assert!(matches!(broken.0.try_wait(), Ok(None)), "it stays up");
+        assert!(broken.try_wait().is_none(), "it stays up");
     }
 }
 
@@ -112,7 +112,7 @@ fn a_schedule_survives_an_outage_and_the_loss_of_its_record() {
     let run = scene.start(&["--every", "100ms", "--ttl", "1s", "--wait", "100ms"], LOG_DUE);
     scene.wait_for_lines(1);
     scene.server.kill();
-    run.says("demoted");
+    run.prints("demoted");
     let before = scene.written().lines().count();
     scene.server.restart();
     scene.wait_for_lines(before + 2);
@@ -125,8 +125,8 @@ fn a_broken_machine_leaves_the_backlog_to_a_healthy_one() {
         let missed = miss(&scene, 3);
         let options = [&YEARLY[..], &["--missed", "all", "--wait", "1m"]].concat();
         let broken = scene.start(&options, script);
-        broken.says("the run due at");
-        scene.start(&options, LOG_DUE).says("the next run is due");
+        broken.prints("the run due at");
+        scene.start(&options, LOG_DUE).prints("the next run is due");
         assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), missed[used_up..], "{script}");
     }
 }
@@ -136,7 +136,7 @@ fn a_run_that_keeps_killing_its_keeper_fails_after_three_attempts() {
     let scene = Scene::new();
     miss(&scene, 1);
     let script = format!("{LOG_DUE}; kill -KILL $PPID; sleep 60");
-    scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), &script).says("the next run is due");
+    scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), &script).prints("the next run is due");
     assert_eq!((scene.last_outcome(), scene.written().lines().count()), (Some(RunOutcome::Failed), 3));
 }
 
@@ -148,7 +148,7 @@ fn a_catch_up_run_that_is_repeated_after_resigning_covers_all_missed_times() {
     let _first = scene.start(&options, &format!("{LOG_DUE}; sleep 60"));
     scene.wait_for_lines(1);
     scene.resign();
-    scene.start(&YEARLY, LOG_DUE).says("the next run is due");
+    scene.start(&YEARLY, LOG_DUE).prints("the next run is due");
     assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), [missed[0]; 2]);
 }
 
@@ -161,9 +161,9 @@ fn a_result_that_redis_rejects_is_recorded_in_the_next_term_without_another_run(
     scene.wait_for_lines(1);
     scene.server.command(&["ACL", "SETUSER", "default", "-hset"]);
     fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
-    run.says("could not be recorded");
+    run.prints("could not be recorded");
     scene.server.command(&["ACL", "SETUSER", "default", "+hset"]);
-    run.says("the next run is due");
+    run.prints("the next run is due");
     assert_eq!((scene.last_outcome(), scene.written().lines().count()), (Some(RunOutcome::Succeeded), 1));
 }
 
@@ -173,13 +173,13 @@ fn a_revoked_permission_is_fatal_at_startup_but_not_for_a_standby() {
     let leader = scene.start(&["--ttl", "1h"], SERVE);
     scene.wait_for("leads");
     let standby = scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), LOG_DUE);
-    standby.says("waiting for");
+    standby.prints("waiting for");
     scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
-    standby.says("NOPERM");
-    scene.start(&YEARLY, LOG_DUE).ends_with(69, "NOPERM");
+    standby.prints("NOPERM");
+    ends_with(scene.start(&YEARLY, LOG_DUE), 69, "NOPERM");
     scene.server.command(&["ACL", "SETUSER", "default", "+eval"]);
     leader.signal(Signal::TERM);
-    standby.says("this instance leads");
+    standby.prints("this instance leads");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn reports_tell_an_overdue_run_from_a_running_one_in_a_single_write() {
         let (ours, theirs) = UnixDatagram::pair().expect("sockets");
         let mut command = taskrunner(arguments);
         command.env("REDIS_URL", scene.server.url()).stdout(OwnedFd::from(theirs));
-        assert_eq!(Run::spawn(&mut command).end().0, 0);
+        assert_eq!(end(Process::capture(&mut command)).0, 0);
         let mut buffer = [0; 4096];
         ours.set_nonblocking(true).expect("a socket");
         let length = ours.recv(&mut buffer).expect("output");

@@ -33,14 +33,14 @@ fn other_signals_go_to_the_command_and_leave_a_standby_waiting() {
     let leader = scene.start(&["--ttl", "1h"], &(traps + SERVE));
     scene.wait_for("leads");
     let standby = scene.start(&[], "exit 7");
-    standby.says("waiting for");
+    standby.prints("waiting for");
     for signal in signals {
         standby.signal(signal);
         leader.signal(signal);
         scene.wait_for(&format!("got {}.", signal.as_raw()));
     }
     leader.signal(Signal::TERM);
-    assert_eq!((leader.end().0, standby.end().0), (128 + 15, 7));
+    assert_eq!((end(leader).0, end(standby).0), (128 + 15, 7));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_signal_that_is_ignored_from_the_start_stays_ignored() {
         &scene.server.url(),
     ]);
     command.args(["--", "sh", "-c", "kill -HUP $$; exit 7"]).stdout(Stdio::null());
-    assert_eq!(Run::spawn(&mut command).end().0, 7);
+    assert_eq!(end(Process::capture(&mut command)).0, 7);
 }
 
 #[test]
@@ -70,10 +70,11 @@ fn one_stop_signal_arrives_once_however_the_command_is_wrapped() {
         ("sh -c \"$0\" & wait", Signal::INT),
     ] {
         let scene = Scene::new();
-        let run = Run::spawn(&mut scene.command(&["--grace", "1h", "--", "sh", "-c", wrapper, COUNTER]));
+        let run =
+            Process::capture(&mut scene.command(&["--grace", "1h", "--", "sh", "-c", wrapper, COUNTER]));
         scene.wait_for("leads");
         run.signal(signal);
-        run.end();
+        end(run);
         assert_eq!(scene.written(), "leads\nterm\nended\n", "{wrapper}");
     }
 }
@@ -81,7 +82,8 @@ fn one_stop_signal_arrives_once_however_the_command_is_wrapped() {
 #[test]
 fn a_stop_signal_reaches_a_job_under_timeout() {
     let scene = Scene::new();
-    let run = Run::spawn(&mut scene.command(&["--grace", "1h", "--", "timeout", "1h", "sh", "-c", COUNTER]));
+    let run =
+        Process::capture(&mut scene.command(&["--grace", "1h", "--", "timeout", "1h", "sh", "-c", COUNTER]));
     scene.wait_for("leads");
     run.signal(Signal::TERM);
     scene.wait_for("term\nended\n");
@@ -92,25 +94,26 @@ fn a_job_that_its_wrapper_shields_gets_sigterm_before_the_grace_period_ends() {
     let scene = Scene::new();
     let job = "trap 'exit 7' TERM; echo leads >> $OUT; sleep 60 & wait";
     let wrapper = "trap : TERM; setsid sh -c \"$0\"; exit $?";
-    let run =
-        Run::spawn(&mut scene.command(&["--grace", "6s", "--ttl", "1h", "--", "sh", "-c", wrapper, job]));
+    let run = Process::capture(
+        &mut scene.command(&["--grace", "6s", "--ttl", "1h", "--", "sh", "-c", wrapper, job]),
+    );
     scene.wait_for("leads");
     run.signal(Signal::TERM);
-    assert_eq!(run.end().0, 7);
+    assert_eq!(end(run).0, 7);
 }
 
 #[test]
 fn a_suspended_command_is_reported_and_can_still_stop_cleanly() {
     let scene = Scene::new();
     let run = scene.start(&["--grace", "1h"], "trap 'exit 7' QUIT; kill -STOP $$");
-    run.says("suspended by SIGSTOP");
+    run.prints("suspended by SIGSTOP");
     run.signal(Signal::QUIT);
-    assert_eq!(run.end().0, 7);
+    assert_eq!(end(run).0, 7);
 }
 
 #[test]
 fn a_suspended_keeper_does_not_hold_the_lease_forever() {
-    assert_eq!(Scene::new().start(&["--ttl", "2s"], "kill -STOP $PPID; exit 7").end().0, 7);
+    assert_eq!(end(Scene::new().start(&["--ttl", "2s"], "kill -STOP $PPID; exit 7")).0, 7);
 }
 
 #[test]
@@ -125,7 +128,7 @@ fn the_end_of_the_lease_cuts_the_grace_period_short_without_a_second_sigterm() {
         scene.resign();
         scene.wait_for("term");
         fault(&scene);
-        run.says("the command was stopped");
+        run.prints("the command was stopped");
         assert_eq!(scene.written(), "leads\nterm\n");
     }
 }

@@ -12,7 +12,7 @@ fn on_terminal(scene: &Scene, arguments: &str) -> Process {
         .env("PROGRAM", env!("CARGO_BIN_EXE_taskrunner"))
         .env("REDIS_URL", scene.server.url())
         .env("OUT", scene.out());
-    Process(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("util-linux is installed"))
+    Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()))
 }
 
 #[test]

@@ -7,17 +7,17 @@ use super::*;
 #[test]
 fn a_waiter_names_the_leader_and_exits_on_a_stop_signal() {
     let scene = Scene::new();
-    let leader = Run::spawn(
+    let leader = Process::capture(
         scene.command(&["--once-per", "1h", "--ttl", "1d", "--", "sh", "-c", SERVE]).env("RUST_LOG", "info"),
     );
-    leader.says("promoted");
+    leader.prints("promoted");
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let waiters =
         [(&["--once-per", "1h"][..], Signal::TERM), (&["--every", "1s"], Signal::TERM), (&[], Signal::INT)];
     for (waiter, signal) in waiters.map(|(options, signal)| (scene.start(options, "exit 7"), signal)) {
-        waiter.says(&format!("waiting for {host}/"));
+        waiter.prints(&format!("waiting for {host}/"));
         waiter.signal(signal);
-        assert_eq!(waiter.end().0, 128 + signal.as_raw());
+        assert_eq!(end(waiter).0, 128 + signal.as_raw());
     }
 }
 
@@ -28,13 +28,13 @@ fn an_outage_during_the_wait_is_reported_and_not_blamed_on_the_old_leader() {
     scene.wait_for("leads");
     let patient = scene.start(&["--wait", "100ms"], "exit 7");
     let limited = scene.start(&["--try-for", "6s", "--wait", "1h"], "exit 7");
-    limited.says("waiting for");
+    limited.prints("waiting for");
     drop(leader);
     scene.server.kill();
-    assert_eq!(limited.end().0, 69);
-    patient.says("warning");
+    assert_eq!(end(limited).0, 69);
+    patient.prints("warning");
     scene.server.restart();
-    assert_eq!(patient.end().0, 7);
+    assert_eq!(end(patient).0, 7);
 }
 
 #[test]
@@ -43,22 +43,22 @@ fn a_permission_that_is_revoked_during_the_wait_ends_it() {
     let _leader = scene.start(&["--ttl", "1h"], SERVE);
     scene.wait_for("leads");
     let waiter = scene.start(&["--wait", "100ms"], "exit 7");
-    waiter.says("waiting for");
+    waiter.prints("waiting for");
     scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
-    waiter.ends_with(69, "NOPERM");
+    ends_with(waiter, 69, "NOPERM");
 }
 
 #[test]
 fn a_wait_that_strict_mode_imposes_is_explained() {
     let scene = Scene::new();
-    scene.start(&["--strict", "0", "--ttl", "1h", "--try"], "exit 7").says("strict mode withholds");
+    scene.start(&["--strict", "0", "--ttl", "1h", "--try"], "exit 7").prints("strict mode withholds");
 }
 
 #[test]
 fn the_wait_of_once_per_for_redis_is_bounded_and_can_be_interrupted() {
     let mut scene = Scene::new();
     scene.server.kill();
-    assert_eq!(scene.start(&["--once-per", "1s"], "exit 7").end().0, 69);
+    assert_eq!(end(scene.start(&["--once-per", "1s"], "exit 7")).0, 69);
 
     let mute = TcpListener::bind("127.0.0.1:0").expect("a free port");
     mute.set_nonblocking(true).expect("a socket");
@@ -67,7 +67,7 @@ fn the_wait_of_once_per_for_redis_is_bounded_and_can_be_interrupted() {
     let _connection = eventually(CAP, || mute.accept());
     run.signal(Signal::HUP);
     run.signal(Signal::TERM);
-    assert_eq!(run.end().0, 128 + 15);
+    assert_eq!(end(run).0, 128 + 15);
 }
 
 #[test]
@@ -76,6 +76,6 @@ fn with_try_a_machine_does_not_wait_again_after_resigning() {
     let run = scene.start(&["--try", "--ttl", "2s"], SERVE);
     scene.wait_for("leads");
     scene.resign();
-    run.ends_with(76, "asked to resign");
+    ends_with(run, 76, "asked to resign");
     assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
 }

@@ -10,9 +10,8 @@ use taskrunner::runner::{
     Cancellation, Client, Context, DeadLetterFilter, Error, ErrorKind, Queue, Schedule, Task, TaskRunner,
 };
 
-use super::CAP;
 use crate::logins::set_user;
-use crate::support::{Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Reply, Server, eventually, unique_group};
 
 /// What the guide names, beside what an election needs.
 const KEYS: [&str; 3] = ["~taskrunner:*", "~{taskrunner:*", "~example_tasks:default*"];

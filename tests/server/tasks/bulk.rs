@@ -7,8 +7,8 @@ use std::time::Duration;
 use rand::RngExt;
 use taskrunner::runner::{Client, ErrorKind, Task};
 
-use super::{Bench, CAP, STREAM, noting};
-use crate::support::{Cluster, Proxy, Server, eventually, unique_group};
+use super::{Bench, STREAM, noting};
+use crate::support::{CAP, Cluster, Proxy, Server, eventually, unique_group};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

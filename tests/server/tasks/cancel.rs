@@ -6,8 +6,8 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
 
-use super::{Bench, CAP, QUIET, STREAM, leave_all, noting};
-use crate::support::{Reply, eventually};
+use super::{Bench, QUIET, STREAM, leave_all, noting};
+use crate::support::{CAP, Reply, eventually};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);

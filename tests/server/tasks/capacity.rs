@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use taskrunner::runner::{Builder, TaskRunner};
 
-use super::{Bench, CAP};
-use crate::support::eventually;
+use super::Bench;
+use crate::support::{CAP, eventually};
 
 fn with_workers(bench: &Bench, workers: u32) -> Builder {
     let election = |elector: taskrunner::election::Builder| elector.wait(Duration::from_millis(200));

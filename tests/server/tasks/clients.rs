@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Cancellation, Client, Context, DeadLetterFilter, Queue, Task, TaskRunner};
 
-use super::{Bench, CAP, RECLAIM};
+use super::{Bench, RECLAIM};
 use crate::support::cluster::join;
 use crate::support::command_line::queue;
 use crate::support::warnings::warnings;
-use crate::support::{Server, eventually, in_own_process};
+use crate::support::{CAP, Server, eventually, in_own_process, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -60,8 +60,8 @@ fn a_payload_arrives_and_is_shown_unchanged_in_every_state() {
     let server = Server::start();
     let is_shown_by = |command: &[&str]| {
         let listed = eventually(CAP, || {
-            let output = queue(&server.url(), command).args(["--group", "shop", "--format", "json"]).output();
-            Some(output.expect("it runs").stdout).filter(|lines| !lines.is_empty()).ok_or("nothing is listed")
+            let output = run(queue(&server.url(), command).args(["--group", "shop", "--format", "json"]));
+            Some(output.stdout).filter(|lines| !lines.is_empty()).ok_or("nothing is listed")
         });
         let listed = String::from_utf8(listed).expect("UTF-8");
         assert!(listed.contains(&shown), "{command:?}: {listed}");

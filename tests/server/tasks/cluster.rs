@@ -15,10 +15,7 @@ use taskrunner::runner::{
 
 use super::{QUIET, RECLAIM, noting};
 use crate::support::cluster::join;
-use crate::support::{Cluster, Flow, Proxy, Reply, Server, eventually, unique_group};
-
-/// Longer than anything takes that is to happen, on the slowest machine with nine servers on it.
-const CAP: Duration = Duration::from_secs(60);
+use crate::support::{CAP, Cluster, Flow, Proxy, Reply, Server, eventually, unique_group};
 
 const STREAM: &str = "cluster:queue";
 

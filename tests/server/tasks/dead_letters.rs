@@ -8,8 +8,8 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Task, TaskRunner};
 
-use super::{Bench, CAP, DEAD, QUIET, STREAM, field, noting};
-use crate::support::{Proxy, Reply, eventually};
+use super::{Bench, DEAD, QUIET, STREAM, field, noting};
+use crate::support::{CAP, Proxy, Reply, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const LOCK: &str = "taskrunner:unique:one";

@@ -6,10 +6,10 @@ use std::{io, thread};
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, CAP, STREAM, field, leave_all, noting};
-use crate::support::eventually;
+use super::{Bench, STREAM, field, leave_all, noting};
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
+use crate::support::{CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, CAP, DEAD, RECLAIM, STREAM, field, noting};
-use crate::support::eventually;
+use super::{Bench, DEAD, RECLAIM, STREAM, field, noting};
 use crate::support::go::go_reclaims;
+use crate::support::{CAP, eventually};
 
 /// How coarse the server's times of delivery are: milliseconds, as they were at the beginning of its turn. They are what
 /// the reclaim delay counts from, and a run begins some time after: so the tests count from before the dispatch.

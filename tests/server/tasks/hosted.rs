@@ -9,8 +9,8 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
-use super::{Bench, CAP, QUIET, STREAM, noting};
-use crate::support::{Server, cluster, eventually};
+use super::{Bench, QUIET, STREAM, noting};
+use crate::support::{CAP, Server, cluster, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

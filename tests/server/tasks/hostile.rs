@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, CAP, QUIET, STREAM, field, leave_all, noting};
-use crate::support::{Proxy, Reply, eventually};
+use super::{Bench, QUIET, STREAM, field, leave_all, noting};
+use crate::support::{CAP, Proxy, Reply, eventually};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {

@@ -12,9 +12,8 @@ use taskrunner::runner::{
     TaskRunner, TaskState,
 };
 
-use super::CAP;
 use super::hosted::nodes;
-use crate::support::{Server, eventually};
+use crate::support::{CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

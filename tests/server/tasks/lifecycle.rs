@@ -9,9 +9,9 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use taskrunner::election::{self, RedisStore};
 use taskrunner::runner::{Context, ErrorKind, Queue, Task, TaskRunner};
 
-use super::{Bench, CAP, QUIET, STREAM, noting};
-use crate::support::process::{expect_no_threads_of_ours, fd_count};
-use crate::support::{Reply, eventually, in_own_process};
+use super::{Bench, QUIET, STREAM, noting};
+use crate::support::procfs::{expect_no_threads_of_ours, fd_count};
+use crate::support::{CAP, Reply, eventually, in_own_process};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

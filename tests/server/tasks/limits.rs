@@ -12,8 +12,8 @@ use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult, TaskRunner,
 };
 
-use super::{Bench, CAP, QUIET, field};
-use crate::support::eventually;
+use super::{Bench, QUIET, field};
+use crate::support::{CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

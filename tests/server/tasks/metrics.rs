@@ -1,8 +1,8 @@
 //! A runner's health and metrics, and the alerts in the guide.
 
+use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use std::{env, fs};
 
 use crossbeam_channel::bounded;
 use taskrunner::election::{Elector, MemoryStore, join_metrics};
@@ -10,8 +10,8 @@ use taskrunner::runner::{Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hosted::nodes;
 use super::middleware::{act, instance};
-use super::{Bench, CAP, STREAM};
-use crate::support::{Reply, eventually};
+use super::{Bench, STREAM};
+use crate::support::{CAP, Reply, eventually, run, tools};
 
 const GUIDE: &str = include_str!("../../../src/guide/queue_monitoring.md");
 const MOMENT: Duration = Duration::from_millis(20);
@@ -200,13 +200,11 @@ fn a_stop_leaves_the_queues_of_healthy_nodes_while_another_node_hangs() {
 
 #[track_caller]
 pub(super) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
+    let Some(program) = tools::promtool() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).expect("it is written"));
     let input = fs::File::open(dir.path().join("stdin")).map_or_else(|_| Stdio::null(), Stdio::from);
-    let mut command = Command::new(env::var_os("PROMTOOL").unwrap_or("promtool".into()));
-    let output = command.args(arguments).current_dir(&dir).stdin(input).output();
-    let output =
-        output.expect("promtool is on the PATH or in PROMTOOL; tests/servers.sh --promtool installs it");
+    let output = run(Command::new(program).args(arguments).current_dir(&dir).stdin(input));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 

@@ -5,7 +5,8 @@ use std::io;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Builder, Context, Error, ErrorKind, Next, Retry, Task, TaskResult};
 
-use super::{Bench, CAP, field, noting};
+use super::{Bench, field, noting};
+use crate::support::CAP;
 
 /// With a reclaim delay so long that a stalled machine runs no task twice.
 pub(super) fn instance(bench: &Bench) -> Builder {

@@ -7,12 +7,12 @@ use crossbeam_channel::{Receiver, unbounded};
 use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
-use super::{CAP, QUIET, RECLAIM};
+use super::{QUIET, RECLAIM};
 use crate::logins::set_user;
 use crate::support::cluster::join;
 use crate::support::command_line::{queue, queue_fails};
 use crate::support::warnings::warnings;
-use crate::support::{Reply, Server, eventually, in_own_process};
+use crate::support::{CAP, Reply, Server, eventually, in_own_process, run};
 
 const OLD: &str = "default:queue";
 const OLD_DEAD: &str = "default:queue:dead";
@@ -127,7 +127,7 @@ impl Shop {
 
     #[track_caller]
     fn prints(&self, line: &str) -> String {
-        let output = queue(&self.url, &line.split(' ').collect::<Vec<_>>()).output().expect("it runs");
+        let output = run(&mut queue(&self.url, &line.split(' ').collect::<Vec<_>>()));
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     }

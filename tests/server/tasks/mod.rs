@@ -41,10 +41,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{Builder, Context, Error, ErrorKind, Queue, TaskRunner};
 
-use crate::support::{Reply, Server, unique_group};
-
-/// Longer than anything takes that is to happen, on the slowest machine.
-pub(crate) const CAP: Duration = Duration::from_secs(20);
+use crate::support::{CAP, Reply, Server, unique_group};
 
 /// How long to look for something that must not happen.
 pub(crate) const QUIET: Duration = Duration::from_millis(300);

@@ -25,8 +25,7 @@ use rand::{RngExt, SeedableRng};
 
 use self::group::Group;
 use self::operation::Operation;
-use super::CAP;
-use crate::support::{Server, eventually};
+use crate::support::{CAP, Server, eventually};
 
 const STEPS: usize = 200;
 const GROUPS: [[&str; 2]; 3] =

@@ -8,10 +8,9 @@ use taskrunner::runner::{
     TaskLookup, TaskRunner,
 };
 
-use super::CAP;
 use crate::support::cluster::Cluster;
 use crate::support::command_line::queue;
-use crate::support::{Server, eventually};
+use crate::support::{CAP, Server, eventually, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DEAD: &str = "shop:queue:dead";
@@ -321,9 +320,7 @@ fn stats_reports_hung_workers_early_but_not_an_ordinary_long_task() {
             &format!("{now} 2 host\tshop:queue\tstalled={seconds}"),
         ]);
         server.command(&["HSET", "taskrunner:shop:metrics", "job_sum", average_ms, "job_count", "1"]);
-        let output = queue(&server.url(), &["stats", "--group", "shop", "--format", "json"])
-            .output()
-            .expect("it runs");
+        let output = run(&mut queue(&server.url(), &["stats", "--group", "shop", "--format", "json"]));
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains(&format!(r#""status":"{status}""#)), "{seconds} s, {average_ms} ms: {text}");
     }

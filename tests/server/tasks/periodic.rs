@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Schedule, Task};
 
-use super::{Bench, CAP, QUIET, STREAM, noting};
+use super::{Bench, QUIET, STREAM, noting};
 use crate::support::electors::key_of;
-use crate::support::eventually;
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
+use crate::support::{CAP, eventually};
 
 const TICK: Duration = Duration::from_millis(50);
 

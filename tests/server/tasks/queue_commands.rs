@@ -6,18 +6,15 @@ mod inspect;
 mod other_languages;
 mod workflows;
 
-use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Context, Task, TaskRunner};
-use tempfile::TempDir;
 
-use super::{CAP, noting};
-use crate::support::command_line::Process;
-use crate::support::{Server, eventually};
+use super::noting;
+use crate::support::{CAP, Process, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -53,14 +50,11 @@ impl Shop {
     }
 
     fn spawn(&self, command: &mut Command) -> Running {
-        let files = tempfile::tempdir().expect("a directory");
-        let file = |name| File::create(files.path().join(name)).expect("a file");
         command
             .env("PROGRAM", env!("CARGO_BIN_EXE_taskrunner"))
             .env("REDIS_URL", self.0.url())
             .env_remove("RUST_LOG");
-        let child = command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("err")).spawn();
-        Running { process: Process(child.expect("it starts")), files }
+        Running(Process::capture(command.stdin(Stdio::piped())))
     }
 
     #[track_caller]
@@ -95,36 +89,27 @@ impl Shop {
     }
 }
 
-struct Running {
-    process: Process,
-    files: TempDir,
-}
+/// A command whose input the test writes.
+struct Running(Process);
 
 impl Running {
-    fn input(mut self, bytes: impl AsRef<[u8]>) -> Self {
-        self.process.0.stdin.as_mut().expect("a pipe").write_all(bytes.as_ref()).expect("it reads");
+    fn input(self, bytes: impl AsRef<[u8]>) -> Self {
+        self.0.stdin().write_all(bytes.as_ref()).expect("it reads");
         self
     }
 
     #[track_caller]
     fn prints(self, part: &str) -> Self {
-        eventually(CAP, || match self.output() {
-            (out, err) if out.contains(part) || err.contains(part) => Ok(()),
-            output => Err((part, output)),
-        });
+        self.0.prints(part);
         self
     }
 
     /// Closes standard input, and returns standard output and standard error.
     #[track_caller]
     fn exits(mut self, status: i32) -> (String, String) {
-        self.process.0.stdin = None;
-        assert_eq!(self.process.wait().code(), Some(status), "{:?}", self.output());
-        self.output()
-    }
-
-    fn output(&self) -> (String, String) {
-        ["out", "err"].map(|name| fs::read_to_string(self.files.path().join(name)).expect("text")).into()
+        self.0.close_stdin();
+        assert_eq!(self.0.exit_code(), status);
+        (self.0.stdout(), self.0.stderr())
     }
 }
 

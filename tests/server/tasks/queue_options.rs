@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::support::Server;
 use crate::support::command_line::{queue, queue_fails};
+use crate::support::{Server, run};
 
 const DEAD: &str = "shop:queue:dead";
 
@@ -31,8 +31,7 @@ fn an_ambiguous_age_is_refused_only_where_misreading_it_deletes_more() {
         ("delete", "--newer-than=1h 30m", 1),
         ("delete", "--newer-than=30months", 0),
     ] {
-        let output =
-            queue(&server.url(), &["dead", action, "--group=shop", option]).output().expect("it runs");
+        let output = run(&mut queue(&server.url(), &["dead", action, "--group=shop", option]));
         assert!(output.status.success(), "{output:?}");
         assert_eq!(server.command(&["XLEN", DEAD]).int(), left, "{action} {option}");
     }
@@ -57,7 +56,7 @@ fn zero_empty_and_padded_values_are_explained_and_delete_nothing() {
         (&["stats", "--prefix='shop'"], 0, "quotes"),
         (&["stats", "--queue=queue "], 0, "whitespace"),
     ] {
-        let output = queue(&server.url(), command).arg("--group=shop").output().expect("it runs");
+        let output = run(queue(&server.url(), command).arg("--group=shop"));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(status) && said.contains(message), "{command:?}: {output:?}");
     }

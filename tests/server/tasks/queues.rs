@@ -6,8 +6,8 @@ use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hosted::nodes;
-use super::{Bench, CAP, QUIET};
-use crate::support::{Server, eventually};
+use super::{Bench, QUIET};
+use crate::support::{CAP, Server, eventually};
 
 const NAMES: [&str; 3] = ["urgent", "queue", "bulk"];
 

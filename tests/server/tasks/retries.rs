@@ -10,11 +10,11 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Retry, Task};
 
-use super::{Bench, CAP, DEAD, QUIET, STREAM, field, noting};
+use super::{Bench, DEAD, QUIET, STREAM, field, noting};
 use crate::support::electors::key_of;
 use crate::support::go::{GoInstance, go_reclaims};
 use crate::support::warnings::warnings;
-use crate::support::{Reply, eventually, in_own_process};
+use crate::support::{CAP, Reply, eventually, in_own_process};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);

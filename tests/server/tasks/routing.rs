@@ -9,12 +9,12 @@ use taskrunner::runner::{
     TaskRunner,
 };
 
+use super::Bench;
 use super::clients::connect;
 use super::hosted::nodes;
-use super::{Bench, CAP};
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
-use crate::support::{Reply, Server, eventually};
+use crate::support::{CAP, Reply, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHARED: &str = "taskrunner:shop:delayed_tasks";

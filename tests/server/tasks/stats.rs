@@ -6,8 +6,8 @@ use crossbeam_channel::bounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hostile::limit_replies;
-use super::{Bench, CAP, DEAD, STREAM};
-use crate::support::{Cluster, Reply, Server, eventually, unique_group};
+use super::{Bench, DEAD, STREAM};
+use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group};
 
 #[test]
 fn a_queue_that_is_not_there_is_empty() {

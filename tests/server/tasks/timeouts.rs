@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{Context, Error, ErrorKind, Task};
 
-use super::{Bench, CAP, QUIET, noting};
+use super::{Bench, QUIET, noting};
+use crate::support::CAP;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{Client, Context, ErrorKind, Task};
 
-use super::{Bench, CAP, noting};
-use crate::support::{Reply, eventually};
+use super::{Bench, noting};
+use crate::support::{CAP, Reply, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

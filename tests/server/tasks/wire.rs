@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use taskrunner::runner::{AnyTask, Client, Context, Task};
 
-use super::{Bench, CAP, STREAM, noting};
+use super::{Bench, STREAM, noting};
 use crate::support::electors::key_of;
 use crate::support::go::GoInstance;
 use crate::support::warnings::warnings;
-use crate::support::{Reply, eventually, in_own_process};
+use crate::support::{CAP, Reply, eventually, in_own_process};
 
 fn client(bench: &Bench, task: impl Into<AnyTask>) -> Client {
     let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task(task);

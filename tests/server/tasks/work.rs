@@ -11,8 +11,8 @@ use crossbeam_channel::{bounded, unbounded};
 use serde_json::{Value, json};
 use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, CAP, QUIET, RECLAIM, STREAM, leave_all, noting};
-use crate::support::{Proxy, eventually};
+use super::{Bench, QUIET, RECLAIM, STREAM, leave_all, noting};
+use crate::support::{CAP, Proxy, eventually};
 
 #[test]
 fn tasks_that_are_dispatched_are_done_and_leave_nothing() {

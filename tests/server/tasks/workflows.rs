@@ -12,8 +12,7 @@ use taskrunner::runner::{
     BatchInfo, Builder, Client, Context, Retry, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
 
-use super::CAP;
-use crate::support::{Proxy, Reply, Server, eventually};
+use crate::support::{CAP, Proxy, Reply, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const RECORDS: &str = "shop:queue:records:shop";

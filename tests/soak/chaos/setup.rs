@@ -8,10 +8,7 @@ use super::record::{PastFault, Record};
 use super::resource::{Ledgers, Resource};
 use super::schedule::{Act, CANDIDATES, Fault, HOLE, Kind, OnData, OnNetwork, OnProcess, OnServer};
 use super::{TTL, WAIT, now_us};
-use crate::support::{Admin, Campaign, Flow, Line, Proxy, Reply, Server, unique_group};
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(30);
+use crate::support::{Admin, CAP, Campaign, Flow, Line, Proxy, Reply, Server, unique_group};
 
 /// How often to check whether a process has ended.
 const LOOK: Duration = Duration::from_millis(5);

@@ -13,10 +13,10 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::support::candidates::{
-    CAP, Promoted, end, id_and_key, ms, next_leader, now_us, promotions, us, wait_until_following, worst,
+    Promoted, end, id_and_key, ms, next_leader, now_us, promotions, us, wait_until_following, worst,
 };
 use crate::support::history::{overlaps, violations};
-use crate::support::{Campaign, Stalls, eventually, median, rounds, unique_group};
+use crate::support::{CAP, Campaign, Stalls, eventually, median, rounds, unique_group};
 
 /// Runs a scenario without strict mode, which shows the danger, and in strict mode with this number of replicas. Both
 /// run at the same time, because most of it is waiting.

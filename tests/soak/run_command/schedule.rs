@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::support::command_line::{Process, taskrunner};
+use crate::support::Process;
+use crate::support::command_line::taskrunner;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Each line has the event, the due time and the machine.
@@ -56,7 +57,7 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
         command.stderr(
             File::options().create(true).append(true).open(&messages).expect("a file can be written"),
         );
-        (number, Process(command.spawn().expect("the program can be started")))
+        (number, Process::spawn(&mut command))
     };
     let wait_for_due_time = |count: usize| {
         eventually(CAP, || {
@@ -77,7 +78,7 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
         let is_kill = fault % 2 == 0;
         machines.sort_by_key(|(number, _)| *number != leader);
         for machine in machines.iter_mut().take(if is_kill { 1 } else { 3 }) {
-            signal(machine.1.0.id(), if is_kill { Signal::KILL } else { Signal::TERM });
+            machine.1.signal(if is_kill { Signal::KILL } else { Signal::TERM });
             machine.1.wait();
             interrupted.insert(machine.0);
             *machine = start();

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use taskrunner::runner::{Cancellation, Client};
 
-use super::{CAP, Fleet, STREAM, Work, client, process, queue};
+use super::{Fleet, STREAM, Work, client, process, queue};
 use crate::support::candidates::now_us;
-use crate::support::{Reply, Server, Stalls, eventually, rounds, unique_group};
+use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 /// Cancels running tasks one after the other. Returns how long each took to learn of it, in ms, without the stalls of the
 /// machine; the shortest time first.

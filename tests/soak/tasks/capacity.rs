@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, TaskRunner};
 
-use super::process::{self, ANSWER, ASK, ASKED, Process, WANTED, Work, election};
-use super::{CAP, LONG_TTL, queue};
+use super::process::{self, ANSWER, ASK, ASKED, Instance, WANTED, Work, election};
+use super::{LONG_TTL, queue};
 use crate::support::candidates::now_us;
-use crate::support::{Proxy, Reply, Server, Stalls, eventually, median, unique_group};
+use crate::support::{CAP, Proxy, Reply, Server, Stalls, eventually, median, unique_group};
 
 /// How soon a follower has as many workers as the leader has published.
 const APPLIED_WITHIN: Duration = Duration::from_millis(100);
@@ -37,7 +37,7 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     let key = format!("taskrunner:{group}:capacity");
     server.command(&["SET", WANTED, "10"]);
     let proxy = Proxy::to(&server);
-    let leader = Process::start_by(proxy.port(), &server, &group, Work::Decide, 1);
+    let mut leader = Instance::start_by(proxy.port(), &server, &group, Work::Decide, 1);
     eventually(CAP, || (process::leader(&server, &group) == Some(1)).then_some(()).ok_or("nobody leads"));
     let follower = follower(&server, &group, 33);
 
@@ -101,7 +101,7 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     server.command(&["RPUSH", ANSWER, "44"]);
     eventually(CAP, || (proxy.traffic().to_server.bytes > before).then_some(()).ok_or("nothing is sent"));
     thread::sleep(Duration::from_millis(50));
-    leader.freeze();
+    leader.process.freeze();
     eventually(CAP, || follower.is_leader().then_some(()).ok_or("it does not lead"));
     eventually(CAP, || match (follower.activity().workers, published(&server, &key)) {
         (33, Reply::Text(text)) if text == "33" => Ok(()),
@@ -114,7 +114,7 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     proxy.pass();
     let decision = format!("\"44\" \"{key}:wake\"");
     while !monitor.read().expect("the decision arrives").text().contains(&decision) {}
-    leader.thaw();
+    leader.process.thaw();
     let old = format!("1 {} 44", u64::MAX >> 12);
     server.command(&["PUBLISH", &format!("{key}:wake"), &old]);
     let until = Instant::now() + LONG_TTL;
@@ -125,6 +125,6 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
         assert!(follower.is_leader());
         thread::sleep(Duration::from_millis(5));
     }
-    leader.stop();
+    leader.process.finish();
     follower.stop(CAP).expect("it stops");
 }

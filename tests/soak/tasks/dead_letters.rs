@@ -3,9 +3,9 @@
 use std::process::Stdio;
 use std::time::Instant;
 
-use super::{CAP, STREAM};
-use crate::support::command_line::{Process, queue};
-use crate::support::{Server, eventually, rounds};
+use super::STREAM;
+use crate::support::command_line::queue;
+use crate::support::{CAP, Process, Server, eventually, rounds};
 
 const DEAD: &str = "tests:queue:dead";
 
@@ -22,14 +22,13 @@ fn of_100_000_dead_letters_each_is_in_the_queue_once_though_the_command_is_kille
 
     // At five moments, each of them somewhere in what it does at that time.
     for kill in 1..=5 {
-        let mut process = Process(requeue().stdout(Stdio::null()).spawn().expect("it starts"));
+        let mut process = Process::spawn(requeue().stdout(Stdio::null()));
         eventually(CAP, || (queued() > kill * letters / 7).then_some(()).ok_or_else(queued));
-        process.0.kill().expect("a child that is not waited for can be killed");
-        assert!(!process.wait().success(), "it was killed before it had ended");
+        assert!(!process.kill().success(), "it was killed before it had ended");
     }
     let (before, from) = (queued(), Instant::now());
     assert!(before < letters, "there is something left to do");
-    let status = requeue().stdout(Stdio::null()).status().expect("it can be run");
+    let status = Process::spawn(requeue().stdout(Stdio::null())).wait_within(4 * CAP);
     let took = from.elapsed();
     assert!(status.success(), "{status}");
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use taskrunner::runner::DelayedTask;
 
-use super::{CAP, Fleet, STREAM, Work, client};
-use crate::support::{Server, Stalls, eventually, median, rounds, unique_group};
+use super::{Fleet, STREAM, Work, client};
+use crate::support::{CAP, Server, Stalls, eventually, median, rounds, unique_group};
 
 /// One in this many is cancelled.
 const CANCELLED: u64 = 10;
@@ -69,14 +69,14 @@ fn each_of_20_000_delayed_tasks_arrives_once_and_not_early_while_leadership_chan
                     fleet.leader_but(Some(number));
                 }
                 1 => {
-                    fleet.processes.remove(at).stop();
+                    fleet.processes.remove(at).process.finish();
                     fleet.add();
                     fleet.leader_but(Some(number));
                 }
                 _ => {
-                    fleet.processes[at].freeze();
+                    fleet.processes[at].process.freeze();
                     fleet.leader_but(Some(number));
-                    fleet.processes[at].thaw();
+                    fleet.processes[at].process.thaw();
                 }
             }
             // The new leader has some time to lead.
@@ -159,7 +159,7 @@ fn undisturbed_99_of_100_delayed_tasks_are_less_than_100_ms_late() {
          stood still, worst {worst} ms"
     );
     assert!(own < 100, "{own} ms of {p99} ms");
-    fleet.processes.drain(..).for_each(super::Process::stop);
+    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_delay_of_200_ms_in_an_idle_group_is_met_within_50_ms() {
     eprintln!("a delay of 200 ms, {TIMES} times: lateness median {half} ms, worst {worst} ms");
     // One of them may meet whatever else a busy machine does: the median is what the engine does.
     assert!(half <= 50, "{late:?}");
-    fleet.processes.drain(..).for_each(super::Process::stop);
+    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
 }
 
 /// When each task came to the stream, in Unix ms of the server, as often as it did.

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{CAP, Fleet, STREAM, Work, client, process};
-use crate::support::{Reply, Server, eventually, rounds, unique_group};
+use super::{Fleet, STREAM, Work, client, process};
+use crate::support::{CAP, Reply, Server, eventually, rounds, unique_group};
 
 /// As many as are done from one kill to the next.
 const TASKS_PER_KILL: u32 = 5_000;
@@ -61,7 +61,7 @@ fn of_100_000_tasks_none_is_lost_while_processes_are_killed_and_only_kills_repea
     });
     let took = from.elapsed();
     assert_eq!(server.command(&["EXISTS", "tests:queue:dead"]).int(), 0, "none is given up");
-    fleet.processes.drain(..).for_each(process::Process::stop);
+    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
 
     let count = usize::try_from(tasks).expect("a small number");
     let mut done = vec![0_u32; count];

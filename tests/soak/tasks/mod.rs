@@ -20,11 +20,8 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, ClientBuilder, Queue};
 
-use crate::support::Server;
-use process::{Process, Work};
-
-/// Longer than anything takes that is to happen, on the slowest machine.
-const CAP: Duration = Duration::from_secs(60);
+use crate::support::{CAP, Server};
+use process::{Instance, Work};
 
 const STREAM: &str = "tests:queue";
 const TTL: Duration = Duration::from_millis(500);
@@ -48,7 +45,7 @@ struct Fleet<'a> {
     group: &'a str,
     work: Work,
     next: u32,
-    processes: Vec<Process>,
+    processes: Vec<Instance>,
 }
 
 impl<'a> Fleet<'a> {
@@ -59,7 +56,7 @@ impl<'a> Fleet<'a> {
     }
 
     fn add(&mut self) {
-        self.processes.push(Process::start(self.server, self.group, self.work, self.next));
+        self.processes.push(Instance::start(self.server, self.group, self.work, self.next));
         self.next += 1;
     }
 
@@ -75,7 +72,8 @@ impl<'a> Fleet<'a> {
 
     /// Kills one of them, and starts another in its place; its number.
     fn replace(&mut self, at: usize) -> u32 {
-        let number = self.processes.remove(at).kill();
+        // Dropping it kills it.
+        let number = self.processes.remove(at).number;
         self.add();
         number
     }

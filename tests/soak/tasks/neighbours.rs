@@ -8,9 +8,8 @@ use crossbeam_channel::{Sender, bounded};
 use serde::de::IgnoredAny;
 use taskrunner::runner::{Context, Queue, TaskRunner};
 
-use super::CAP;
 use crate::support::stalls::us;
-use crate::support::{Campaign, Reply, Server, Stalls, eventually, rounds, unique_group};
+use crate::support::{CAP, Campaign, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 const TTL: Duration = Duration::from_secs(1);
 

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, TaskRunner};
 
-use super::CAP;
-use crate::support::{Server, eventually, rounds};
+use crate::support::{CAP, Server, eventually, rounds};
 
 /// Pauses two busy instances. Returns how long after each pause the last task started, in ascending order.
 fn pauses(server: &Server, count: usize, watched_for: Duration) -> Vec<Duration> {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::process::{PERIOD, SCHEDULES};
-use super::{CAP, Fleet, STREAM, Work};
+use super::{Fleet, STREAM, Work};
 use crate::support::electors::key_of;
-use crate::support::{Reply, Server, Stalls, eventually, rounds, unique_group};
+use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 /// How long each leader leads, or a little longer.
 const TERM: Duration = Duration::from_millis(1_500);
@@ -36,10 +36,10 @@ fn each_of_10_000_periodic_times_comes_once_while_leaders_are_killed_and_stopped
                 fleet.replace(at);
                 fleet.leader_but(Some(number));
             } else {
-                fleet.processes[at].freeze();
+                fleet.processes[at].process.freeze();
                 fleet.leader_but(Some(number));
                 // It believes that it leads, until it looks at the clock.
-                fleet.processes[at].thaw();
+                fleet.processes[at].process.thaw();
             }
         }
         eventually(CAP, || match server.command(&["XLEN", STREAM]).int() {
@@ -50,7 +50,7 @@ fn each_of_10_000_periodic_times_comes_once_while_leaders_are_killed_and_stopped
         watching.join().expect("the server goes on")
     });
     let took = changing.elapsed();
-    fleet.processes.drain(..).for_each(super::Process::stop);
+    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
 
     let mut found = vec![Vec::new(); usize::try_from(SCHEDULES).expect("a small number")];
     let mut late = Vec::new();

@@ -1,7 +1,7 @@
 //! A process that works: this test binary again, with one test that is none but there.
 
 use std::io::{self, Read};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use std::{env, process};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
-use super::{CAP, LONG_TTL, TTL, queue};
+use super::{LONG_TTL, TTL, queue};
 use crate::support::candidates::now_us;
-use crate::support::server::{freeze, thaw};
-use crate::support::{Admin, Reply, Server, eventually};
+use crate::support::{Admin, Reply, Server};
+use crate::support::{CAP, Process, test_command};
 
 const NAME: &str = "tasks::process::works_until_its_input_ends";
 
@@ -181,13 +181,13 @@ pub(super) fn leader(server: &Server, group: &str) -> Option<u32> {
     leader.id.strip_prefix('w')?.split_once('/')?.0.parse().ok()
 }
 
-/// Such a process. Dropping it kills it.
-pub(super) struct Process {
+/// Such a process, and its number.
+pub(super) struct Instance {
     pub(super) number: u32,
-    child: Child,
+    pub(super) process: Process,
 }
 
-impl Process {
+impl Instance {
     pub(super) fn start(server: &Server, group: &str, work: Work, number: u32) -> Self {
         Self::start_by(server.port(), server, group, work, number)
     }
@@ -195,50 +195,8 @@ impl Process {
     /// One that does its tasks by way of another port; it notes what it does at the server itself.
     pub(super) fn start_by(way: u16, server: &Server, group: &str, work: Work, number: u32) -> Self {
         let told = format!("{} {way} {} {number} {group}", work.text(), server.port());
-        let child = Command::new(env::current_exe().expect("a running test has a file"))
-            .args(["--exact", NAME, "--nocapture", "--test-threads=1"])
-            .env(VARIABLE, told)
-            .stdin(Stdio::piped())
-            // What it has to say is of no use but in a test that fails.
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("a test can be started again");
-        Self { number, child }
-    }
-
-    pub(super) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// kill -9; its number.
-    pub(super) fn kill(mut self) -> u32 {
-        self.child.kill().expect("a child that is not waited for can be killed");
-        self.child.wait().expect("a child can be waited for");
-        self.number
-    }
-
-    /// Stops it in good order.
-    #[track_caller]
-    pub(super) fn stop(mut self) {
-        drop(self.child.stdin.take());
-        let status =
-            eventually(CAP, || self.child.try_wait().expect("a child can be waited for").ok_or("it runs"));
-        assert!(status.success(), "process {}: {status}", self.number);
-    }
-
-    pub(super) fn freeze(&self) {
-        freeze(self.pid());
-    }
-
-    pub(super) fn thaw(&self) {
-        thaw(self.pid());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It has ended, unless the test fails or is over.
-        self.child.kill().ok();
-        self.child.wait().ok();
+        let mut command = test_command(NAME);
+        command.env(VARIABLE, told).stdin(Stdio::piped()).stdout(Stdio::null());
+        Self { number, process: Process::spawn(&mut command) }
     }
 }

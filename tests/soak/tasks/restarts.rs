@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use taskrunner::runner::{Client, Context, Error, Task, TaskRunner};
 
-use super::CAP;
-use crate::support::{Server, eventually, rounds};
+use crate::support::{CAP, Server, eventually, rounds};
 
 #[derive(Default)]
 struct Runs {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
 
-use super::{CAP, Fleet, LONG_TTL, STREAM, Work, client, process};
+use super::{Fleet, LONG_TTL, STREAM, Work, client, process};
 use crate::support::candidates::now_us;
-use crate::support::{Reply, Server, Stalls, eventually, median, rounds, unique_group};
+use crate::support::{CAP, Reply, Server, Stalls, eventually, median, rounds, unique_group};
 
 /// After the first four attempts.
 const DELAYS: [Duration; 4] =
@@ -134,7 +134,7 @@ fn of_20_000_tasks_that_fail_twice_none_is_lost_while_a_process_is_killed_every_
     });
     let took = from.elapsed();
     assert_eq!(server.command(&["EXISTS", "tests:queue:dead"]).int(), 0, "none is given up");
-    fleet.processes.drain(..).for_each(process::Process::stop);
+    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
 
     let mut done = vec![0_u32; tasks as usize];
     for note in server.command(&["LRANGE", process::DONE, "0", "-1"]).list() {

@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 use taskrunner::runner::{Client, Error};
 
 use self::worker::{GROUP, MEMBERS, QUEUES, RECLAIM_DELAY, STEPS, final_task, member, step};
-use super::CAP;
 use crate::support::cluster::join;
-use crate::support::server::{freeze, thaw};
-use crate::support::{Reply, Server, eventually, rounds};
+use crate::support::{CAP, Reply, Server, eventually, rounds};
 
 const BETWEEN_KILLS: Duration = Duration::from_secs(2);
 const BETWEEN_BATCHES: Duration = Duration::from_millis(40);
@@ -45,9 +43,9 @@ fn check(url: &str, nodes: &[Server]) {
             thread::sleep(BETWEEN_KILLS - pause);
             drop(workers.pop_front());
             workers.push_back(worker::start(url, &ledger));
-            freeze(workers[1].0.id());
+            workers[1].freeze();
             thread::sleep(pause);
-            thaw(workers[1].0.id());
+            workers[1].thaw();
             kills += 1;
         }
     });

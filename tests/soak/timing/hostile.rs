@@ -10,12 +10,8 @@ use taskrunner::election::{Elector, ErrorKind, Event, RedisStore, Role};
 
 use crate::support::cases::cases;
 use crate::support::hostile::{Attack, HELD, HELLO, Hostile, Stage, Then};
-use crate::support::process::memory_kb;
-use crate::support::{Proxy, Server, eventually, in_own_process, rounds, unique_group};
-
-/// These servers never finish, so a wait without a time limit would never end. One with a limit ends long before
-/// this, although the servers keep every core busy.
-const CAP: Duration = Duration::from_secs(20);
+use crate::support::procfs::memory_kb;
+use crate::support::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -25,9 +25,9 @@ use signal_hook::consts::SIGTERM;
 use signal_hook::iterator::Signals;
 use taskrunner::election::{Elector, ErrorKind, Leadership, RedisStore, WorkResult};
 
-use crate::support::candidates::{CAP, ms, now_us, us};
-use crate::support::server::{freeze, signal, thaw};
-use crate::support::{Server, Stalls, eventually, rounds, unique_group};
+use crate::support::candidates::{ms, now_us, us};
+use crate::support::process::{freeze, signal, thaw};
+use crate::support::{CAP, Process, Server, Stalls, eventually, rounds, test_command, unique_group};
 
 const TEST: &str = "timing::lead_work::across_three_processes_two_lead_works_are_never_under_way_at_once";
 
@@ -93,10 +93,10 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
     let mut reader = Reader::open(&job.journal);
     let mut start = || {
         job.seed = job.seed.wrapping_add(1);
-        Worker::start(&job, &dir.path().join("output"))
+        start_worker(&job, &dir.path().join("output"))
     };
     let mut living: Vec<_> = (0..PROCESSES).map(|_| start()).collect();
-    let mut ending: Vec<Worker> = Vec::new();
+    let mut ending: Vec<Process> = Vec::new();
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let mut token = 0;
     for round in 0..rounds {
@@ -108,7 +108,7 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
         thread::sleep(TTL.mul_f64(random.random_range(0.0..0.7)));
         let outlives = round % EVERY == EVERY / 4;
         if outlives {
-            living[index].send("Outlive");
+            send(&living[index], "Outlive");
             reader.wait_for(|entry| entry.is("instruction", leader.pid) && entry.at_us > leader.at_us);
         }
         let fault = match random.random_range(0..100) {
@@ -124,10 +124,10 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
         };
         *faults.entry(fault).or_default() += 1;
         match fault {
-            "step down" => living[index].send("step down"),
+            "step down" => send(&living[index], "step down"),
             "kill -9" => {
                 let mut killed = living.remove(index);
-                let killed_us = killed.kill();
+                let killed_us = kill(&mut killed);
                 journal.write(format_args!("killed {} {token} {killed_us}", killed.pid()));
                 living.push(start());
             }
@@ -145,13 +145,14 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
                 ending.push(terminated);
                 living.push(start());
             }
-            "error" => living[index].send("Fail"),
-            _ => living[index].send("Panic"),
+            "error" => send(&living[index], "Fail"),
+            _ => send(&living[index], "Panic"),
         }
     }
     ending.append(&mut living);
     for worker in &mut ending {
-        let status = worker.end();
+        worker.close_stdin();
+        let status = worker.wait();
         assert!(
             status.success(),
             "{status}\n{}",
@@ -304,62 +305,31 @@ fn work(leadership: &Leadership, journal: &Journal, instruction: &AtomicU8, take
     if given == Instruction::Fail as u8 { Err("as planned".into()) } else { Ok(()) }
 }
 
-/// The process of an instance. Dropping it kills it.
-#[derive(Debug)]
-struct Worker {
-    child: Child,
-    /// `None` once it was closed, which ends the process.
-    input: Option<ChildStdin>,
-}
-
-impl Worker {
-    fn start(job: &Job, output: &Path) -> Self {
-        let output = File::options().create(true).append(true).open(output).expect("a file can be written");
-        let mut child = Command::new(env::current_exe().expect("a running test has a file"))
-            .args(["--exact", TEST, "--nocapture", "--test-threads=1"])
+/// Starts the process of an instance. It ends when its input is closed.
+fn start_worker(job: &Job, output: &Path) -> Process {
+    let output = File::options().create(true).append(true).open(output).expect("a file can be written");
+    Process::spawn(
+        test_command(TEST)
             .env(VARIABLE, job.to_string())
             // The panics are planned.
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::piped())
             .stdout(output.try_clone().expect("a file can be shared"))
-            .stderr(output)
-            .spawn()
-            .expect("a test can be started again");
-        let input = child.stdin.take();
-        Self { child, input }
-    }
-
-    fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    fn send(&mut self, what: &str) {
-        let input = self.input.as_mut().expect("it was not closed");
-        writeln!(input, "{what}").expect("the process lives");
-    }
-
-    /// Kills the process. Returns the time after which it does nothing; it may end later, for example because of a
-    /// slow disk.
-    fn kill(&mut self) -> u64 {
-        self.child.kill().expect("a child can be killed");
-        let killed_us = now_us();
-        self.child.wait().expect("a child can be waited for");
-        killed_us
-    }
-
-    /// Asks the process to end if it was not asked before, and waits for it.
-    fn end(&mut self) -> ExitStatus {
-        drop(self.input.take());
-        eventually(CAP, || self.child.try_wait().expect("a child can be waited for").ok_or("it still runs"))
-    }
+            .stderr(output),
+    )
 }
 
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // It may have ended. An error could not be reported from here.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
+fn send(worker: &Process, what: &str) {
+    writeln!(worker.stdin(), "{what}").expect("the process lives");
+}
+
+/// Kills the process. Returns the time after which it does nothing; it may end later, for example because of a slow
+/// disk.
+fn kill(worker: &mut Process) -> u64 {
+    worker.signal(Signal::KILL);
+    let killed_us = now_us();
+    worker.wait();
+    killed_us
 }
 
 /// A line of the journal: the event, the process, the term, the time, and further details.

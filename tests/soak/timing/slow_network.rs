@@ -22,11 +22,10 @@ use taskrunner::election::{
 
 use crate::support::candidates::{now_us, us};
 use crate::support::electors::wait_for_renewal;
-use crate::support::process::our_threads;
-use crate::support::{Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process, rounds, unique_group};
-
-/// The limit for anything that must happen.
-const CAP: Duration = Duration::from_secs(20);
+use crate::support::procfs::our_threads;
+use crate::support::{
+    CAP, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process, rounds, unique_group,
+};
 
 const MS: Duration = Duration::from_millis(1);
 

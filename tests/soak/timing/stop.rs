@@ -15,11 +15,8 @@ use taskrunner::election::{Builder, Elector, Error, ErrorKind, RedisStore};
 use crate::support::candidates::now_us;
 use crate::support::cluster::join;
 use crate::support::electors::{holder, key_of};
-use crate::support::process::expect_no_threads_of_ours;
-use crate::support::{Admin, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
-
-/// The limit for anything that must happen.
-const CAP: Duration = Duration::from_secs(20);
+use crate::support::procfs::expect_no_threads_of_ours;
+use crate::support::{Admin, CAP, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 

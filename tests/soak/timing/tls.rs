@@ -7,10 +7,7 @@ use taskrunner::election::{Builder, Elector, ErrorKind, Reason, RedisStore, Rene
 
 use crate::support::stalls::now_us;
 use crate::support::tls::{Authority, TlsServer, is_here};
-use crate::support::{Server, Stalls, eventually, unique_group};
-
-/// The limit for anything that must happen.
-const CAP: Duration = Duration::from_secs(30);
+use crate::support::{CAP, Server, Stalls, eventually, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -28,7 +28,7 @@ impl Cluster {
         nodes[1].command(&["CLUSTER", "SET-CONFIG-EPOCH", "2"]);
         nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &nodes[1].port().to_string()]);
         for node in &nodes {
-            eventually(|| {
+            wait_until(|| {
                 let info = node.command(&["CLUSTER", "INFO"]);
                 info.text().contains("cluster_state:ok") && info.text().contains("cluster_slots_ok:16384")
             });
@@ -59,7 +59,7 @@ fn elector(store: &RedisStore, group: &str) -> Elector {
 /// Waits for this many more renewals.
 fn renews(elector: &Elector, times: u64) {
     let before = elector.status().counters.renewals;
-    eventually(|| elector.status().counters.renewals >= before + times);
+    wait_until(|| elector.status().counters.renewals >= before + times);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_frozen_node_holds_up_no_groups_but_its_own() {
     // If an early renewal has used up the connection, the regular one fails at connecting, before the deadline.
     assert!(matches!(demotion.reason, Reason::Expired | Reason::RenewError), "{demotion:?}");
     let renewals = moving.status().counters.renewals;
-    eventually(|| moving.status().counters.renewals > renewals + 2);
+    wait_until(|| moving.status().counters.renewals > renewals + 2);
     assert!(moving.is_leader() && of_moving.demote.is_empty() && of_moving.error.is_empty());
     cluster.nodes[1].thaw();
     held.wait(Some(CAP)).expect("leads again");
@@ -154,9 +154,9 @@ fn a_release_at_one_node_wakes_a_follower_that_listens_at_the_other_and_anybody_
             let builder = Elector::builder(store.clone(), group).ttl(day).wait(day);
             builder.start().expect("good options")
         });
-        eventually(|| one.is_leader() || two.is_leader());
+        wait_until(|| one.is_leader() || two.is_leader());
         let (leader, follower) = if one.is_leader() { (one, two) } else { (two, one) };
-        eventually(|| follower.status().leader.is_some());
+        wait_until(|| follower.status().leader.is_some());
         for store in &stores {
             let found = inspect(store, group).expect("the cluster answers");
             assert_eq!(found.leader.expect("it is led").id, leader.id());
@@ -187,7 +187,7 @@ fn a_user_of_the_documented_rights_keeps_its_leader_while_a_slot_is_moved() {
     half_move([from, to], &group, &slot, || renews(&elector, 1));
     let errors = elector.on_error();
     let renewals = elector.status().counters.renewals;
-    eventually(|| elector.status().counters.renewals >= renewals + 2 || !errors.is_empty());
+    wait_until(|| elector.status().counters.renewals >= renewals + 2 || !errors.is_empty());
     if let Ok(error) = errors.try_recv() {
         panic!("{}", error.to_string());
     }

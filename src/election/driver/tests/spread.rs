@@ -72,9 +72,9 @@ fn a_server_that_hangs_delays_only_its_own_groups() {
     let (free, freed) = bounded(0);
     let lease = Group::new("1").expect("a good name").lease().to_owned();
     *store.hanging.lock().unwrap_or_else(PoisonError::into_inner) = Some((lease, freed));
-    eventually(|| !states[1].is_leader());
+    wait_until(|| !states[1].is_leader());
     let renewals = [0, 2].map(|number: usize| states[number].status().counters.renewals);
-    eventually(|| {
+    wait_until(|| {
         [0, 2].map(|number: usize| states[number].status().counters.renewals > renewals[number / 2] + 2)
             == [true; 2]
     });

@@ -3,6 +3,7 @@
 use super::*;
 use crate::election::store::redis::command;
 use crate::election::store::strict::ScriptCall;
+use crate::server::wait::wait_until;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
 const LONGEST: Duration = Duration::from_millis(100);
@@ -107,23 +108,15 @@ fn change_data_set(server: &Server) {
     server.command(&["REPLICAOF", "NO", "ONE"]);
 }
 
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let from = Instant::now();
-    while !holds() {
-        assert!(from.elapsed() < LIMIT, "not within {LIMIT:?}");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// A replica of this server that is up to date.
 fn replica_of(server: &Server) -> Server {
     // By default the server waits 5 s for more replicas.
     server.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
     let replica = Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
     let is_up = || replica.command(&["INFO", "replication"]).text().contains("master_link_status:up");
-    eventually(is_up);
+    wait_until(is_up);
     // The primary counts a replica only after its first acknowledgement.
-    eventually(|| server.command(&["WAIT", "1", "100"]).int() >= 1);
+    wait_until(|| server.command(&["WAIT", "1", "100"]).int() >= 1);
     replica
 }
 
@@ -289,7 +282,7 @@ fn a_win_without_a_quorum_is_released_without_a_notification() {
     assert_absent(&server, a.group.lease());
     expect_no_event(&mut *listener, &groups);
     replica.thaw();
-    eventually(|| matches!(a.acquire_above(0), Ok(Answer::Won { .. })));
+    wait_until(|| matches!(a.acquire_above(0), Ok(Answer::Won { .. })));
 }
 
 #[test]
@@ -308,7 +301,7 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
     // Once the replica acknowledges it, the same parked lease is confirmed, and lasts for the longest ttl again.
     server.command(&["PEXPIRE", a.group.lease(), "15000"]);
     replica.thaw();
-    eventually(|| matches!(a.acquire_above(0), Ok(Answer::Held(_))));
+    wait_until(|| matches!(a.acquire_above(0), Ok(Answer::Held(_))));
     assert!(server.command(&["PTTL", a.group.lease()]).int() > 15_000);
     a.end(&server);
     a.win();

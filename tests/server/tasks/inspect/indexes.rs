@@ -5,8 +5,8 @@ use std::time::SystemTime;
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{DeadLetterFilter, Retention, Task, TaskQuery, TaskState};
 
-use super::{CAP, HOUR, Shop};
-use crate::support::eventually;
+use super::{HOUR, Shop};
+use crate::support::{CAP, eventually};
 
 /// More than the first step of a scan covers.
 const MANY: usize = 520;

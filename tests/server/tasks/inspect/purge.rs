@@ -5,7 +5,8 @@ use std::time::SystemTime;
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Running, Unhandled, Waiting};
 use taskrunner::runner::{Client, Queue, Task, TaskQuery, TaskState};
 
-use super::{CAP, HOUR, Shop};
+use super::{HOUR, Shop};
+use crate::support::CAP;
 
 #[test]
 fn a_purge_releases_locks_and_spares_running_tasks_and_other_queues() {

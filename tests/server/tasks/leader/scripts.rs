@@ -8,8 +8,8 @@ use std::{fs, io, iter, thread};
 use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
 
 use crate::support::cluster::join;
-use crate::support::{Reply, Server, eventually};
-use crate::tasks::{CAP, RECLAIM};
+use crate::support::{CAP, Reply, Server, eventually};
+use crate::tasks::RECLAIM;
 
 const END: &str = "the workload has ended";
 const HOUR: Duration = Duration::from_secs(60 * 60);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, Retry, TaskRunner, TaskState};
 
-use super::{CAP, Fleet, HOUR, per_key, plain};
-use crate::support::eventually;
+use super::{Fleet, HOUR, per_key, plain};
+use crate::support::{CAP, eventually};
 use crate::tasks::STREAM;
 
 #[test]

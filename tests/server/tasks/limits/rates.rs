@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::Retry;
 
-use super::{CAP, Fleet, HOUR, key, per_key, plain};
+use super::{Fleet, HOUR, key, per_key, plain};
+use crate::support::CAP;
 
 #[test]
 fn a_backlog_drains_no_faster_than_its_rate_and_does_not_pile_up_while_no_worker_runs() {

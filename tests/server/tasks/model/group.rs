@@ -14,8 +14,7 @@ use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
 use super::process::{Instance, Order, Report, host};
-use crate::support::{Server, eventually};
-use crate::tasks::CAP;
+use crate::support::{CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
 pub(super) struct Group<'a> {

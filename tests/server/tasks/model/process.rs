@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Mutex;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -16,8 +16,7 @@ use taskrunner::runner::{Context, Error, ErrorKind, Schedule, Task, TaskRunner};
 
 use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, final_task, queue};
 use super::expected::Event;
-use crate::support::command_line::Process;
-use crate::tasks::CAP;
+use crate::support::{CAP, Process, test_command};
 
 const ENTRY_POINT: &str = "tasks::model::process::serves_as_an_instance_if_asked_to";
 const VARIABLE: &str = "TASKRUNNER_TEST_MODEL_INSTANCE";
@@ -58,11 +57,11 @@ impl Instance {
         version: Version,
         reports: Sender<(usize, Report)>,
     ) -> Self {
-        let mut command = Command::new(env::current_exe().expect("a running test has a file"));
-        command.args(["--exact", ENTRY_POINT, "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut command = test_command(ENTRY_POINT);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.env(VARIABLE, json!([url, group, number, version]).to_string());
-        let mut process = Process(command.spawn().expect("it starts"));
-        let output = BufReader::new(process.0.stdout.take().expect("a pipe"));
+        let mut process = Process::spawn(&mut command);
+        let output = BufReader::new(process.take_stdout());
         let reader = thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 if let Some((_, report)) = line.split_once(MARKER) {
@@ -76,12 +75,11 @@ impl Instance {
 
     pub(super) fn order(&self, task: usize, order: &Order) {
         let line = serde_json::to_string(&(task, order)).expect("JSON");
-        writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{line}").expect("it reads");
+        writeln!(self.process.stdin(), "{line}").expect("it reads");
     }
 
     pub(super) fn stop(mut self) {
-        drop(self.process.0.stdin.take());
-        assert!(self.process.wait().success(), "the stop failed");
+        self.process.finish();
         self.reader.join().expect("all reports are valid");
     }
 

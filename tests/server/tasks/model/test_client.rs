@@ -11,8 +11,7 @@ use taskrunner::runner::{Client, Completion, Context, DelayedTask, TaskRunner, T
 use super::app::{HOUR, Job, Kind, RunResult, Verdict, queue};
 use super::clock::Clock;
 use super::{STEPS, for_each_seed};
-use crate::support::{Server, eventually};
-use crate::tasks::CAP;
+use crate::support::{CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, T
 use super::TICK;
 use crate::support::cluster::join;
 use crate::support::electors::key_of;
-use crate::support::{Reply, Server, eventually};
-use crate::tasks::{CAP, QUIET};
+use crate::support::{CAP, Reply, Server, eventually};
+use crate::tasks::QUIET;
 
 const INSTANCES: &str = "taskrunner:shop:instances";
 const OFTEN: &str = "every 50ms";

@@ -1,6 +1,7 @@
 //! The guide's examples of dispatching without Rust.
 
 use super::*;
+use crate::support::tools;
 
 fn example(language: &str) -> &'static str {
     let page = include_str!("../../../../src/guide/other_languages.md");
@@ -10,11 +11,9 @@ fn example(language: &str) -> &'static str {
 
 #[test]
 fn a_rust_worker_runs_the_tasks_of_the_python_example() {
-    let python =
-        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python.sh")).output().expect("it runs");
-    assert!(python.status.success(), "{python:?}");
-    let (shop, python) = (Shop::new(), String::from_utf8(python.stdout).expect("a path"));
-    let (ids, _) = shop.spawn(&mut Command::new(python.trim())).input(example("python")).exits(0);
+    let Some(python) = tools::python() else { return };
+    let shop = Shop::new();
+    let (ids, _) = shop.spawn(&mut Command::new(python)).input(example("python")).exits(0);
     let urgent = ids.lines().nth(1).expect("two ids");
     assert_eq!(shop.json(&format!("show {urgent} --queue urgent"))[0]["headers"], json!({"tenant": "7"}));
 

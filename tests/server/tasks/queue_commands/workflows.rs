@@ -3,8 +3,8 @@
 use serde_json::json;
 use taskrunner::runner::{Context, Task, TaskResult};
 
-use super::{CAP, HOUR, Shop, assert_has, column};
-use crate::support::eventually;
+use super::{HOUR, Shop, assert_has, column};
+use crate::support::{CAP, eventually};
 
 #[test]
 fn show_has_a_tasks_batch_progress_and_result_and_cancel_takes_a_batch() -> TaskResult {

@@ -9,8 +9,7 @@ use taskrunner::runner::{
 };
 
 use crate::logins::set_user;
-use crate::support::{Reply, Server, eventually};
-use crate::tasks::CAP;
+use crate::support::{CAP, Reply, Server, eventually};
 use crate::tasks::clients::{connect, server_and_cluster};
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -8,8 +8,8 @@ use taskrunner::runner::{
     TaskRunner, TaskState, TestClient,
 };
 
-use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, expect_report, step};
-use crate::support::{Proxy, eventually};
+use super::{EXPIRIES, HOUR, RECORDS, Shop, act, expect_report, step};
+use crate::support::{CAP, Proxy, eventually};
 
 fn last() -> Task<u32> {
     Task::new("last")

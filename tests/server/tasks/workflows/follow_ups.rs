@@ -5,8 +5,8 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner, TaskState, TestClient};
 
-use super::{CAP, Gate, HOUR, Shop, act, expect_report, step};
-use crate::support::Proxy;
+use super::{Gate, HOUR, Shop, act, expect_report, step};
+use crate::support::{CAP, Proxy};
 
 const OUTBOX: &str = "shop:queue:outbox:shop";
 

@@ -9,8 +9,8 @@ use taskrunner::runner::{
     TestClient,
 };
 
-use super::{CAP, EXPIRIES, HOUR, RECORDS, Shop, act, step};
-use crate::support::eventually;
+use super::{EXPIRIES, HOUR, RECORDS, Shop, act, step};
+use crate::support::{CAP, eventually};
 use crate::tasks::QUIET;
 
 fn echo() -> TaskWithResult<String, String> {

@@ -2,15 +2,13 @@
 
 use std::cell::RefCell;
 use std::io::{self, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 use std::{env, thread};
 
 use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
 
-use crate::support::command_line::Process;
-use crate::support::{Admin, Reply, Server};
-use crate::tasks::CAP;
+use crate::support::{Admin, CAP, Process, Reply, Server, test_command};
 
 const ENTRY_POINT: &str = "tasks::workflows::worker::runs_workflows_if_asked_to";
 const VARIABLE: &str = "TASKRUNNER_TEST_WORKFLOW_WORKER";
@@ -41,9 +39,9 @@ pub(super) fn final_task() -> Task<u32> {
 
 /// The tasks note their runs on `ledger`.
 pub(super) fn start(url: &str, ledger: &Server) -> Process {
-    let mut command = Command::new(env::current_exe().expect("a running test has a file"));
-    command.args(["--exact", ENTRY_POINT, "--nocapture"]).env(VARIABLE, format!("{url} {}", ledger.port()));
-    Process(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts"))
+    let mut command = test_command(ENTRY_POINT);
+    command.env(VARIABLE, format!("{url} {}", ledger.port()));
+    Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()))
 }
 
 /// The `main` of such a process. In an ordinary test run it does nothing.

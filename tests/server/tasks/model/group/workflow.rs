@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use taskrunner::runner::{Error, ErrorKind, TaskQuery, TaskState};
 
-use super::{CAP, Group, Outcome, QUEUES, TICKS, eventually};
+use super::{Group, Outcome, QUEUES, TICKS, eventually};
+use crate::support::CAP;
 use crate::tasks::model::app::final_task;
 use crate::tasks::model::expected::State;
 use crate::tasks::model::operation::WorkflowStep;
