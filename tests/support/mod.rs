@@ -2,12 +2,14 @@
 
 #![allow(dead_code, unused_imports, reason = "not every test binary uses the whole harness")]
 
+pub(crate) mod calendar;
 pub(crate) mod campaign;
 pub(crate) mod candidates;
 pub(crate) mod cases;
 pub(crate) mod cluster;
 pub(crate) mod command_line;
 pub(crate) mod electors;
+pub(crate) mod gate;
 pub(crate) mod go;
 pub(crate) mod history;
 pub(crate) mod hostile;
@@ -31,6 +33,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 pub(crate) use campaign::{Campaign, Line};
 pub(crate) use cluster::Cluster;
+pub(crate) use gate::Gate;
 pub(crate) use history::History;
 pub(crate) use own_process::{in_own_process, in_own_process_within};
 pub(crate) use proxy::{Flow, Proxy};

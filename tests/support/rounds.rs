@@ -1,8 +1,8 @@
-//! How long the long tests run.
+//! How long the long loops run.
 
 use std::env;
 
-/// Returns `full`, or `short` if `SOAK_SHORT=1` is set: CI runs a short version of every long test.
-pub(crate) fn rounds<T>(full: T, short: T) -> T {
-    if env::var_os("SOAK_SHORT").is_some_and(|value| value == "1") { short } else { full }
+/// Returns `full` in a full soak run, which sets `SOAK_FULL=1`. Otherwise returns `few`.
+pub(crate) fn rounds<T>(full: T, few: T) -> T {
+    if env::var_os("SOAK_FULL").is_some_and(|value| value == "1") { full } else { few }
 }

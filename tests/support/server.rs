@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use self::process::Process;
-use self::wait::CAP;
+use self::wait::{CAP, eventually};
 
 /// The name of a server's configuration file, if it has one.
 const CONFIGURATION: &str = "server.conf";
@@ -153,6 +153,17 @@ impl Server {
     #[track_caller]
     pub(crate) fn command(&self, args: &[&str]) -> Reply {
         self.admin().command(args)
+    }
+
+    /// Waits until the server has executed a command `count` more times.
+    #[track_caller]
+    pub(crate) fn executes(&self, command: &str, count: u64) {
+        let mut admin = self.admin();
+        let before = admin.calls(command);
+        eventually(CAP, || match admin.calls(command) - before {
+            calls if calls >= count => Ok(()),
+            calls => Err(format!("{calls} of {count} calls of {command}")),
+        });
     }
 
     /// What the server has logged since its first start.

@@ -9,6 +9,7 @@ use taskrunner::election::Elector;
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices")
         .on_promote(|term| println!("{} leads, token {}", std::process::id(), term.token()))
@@ -23,7 +24,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .start()?;
 
     // The rest of your program runs on every instance. This one waits for a signal.
-    Signals::new([SIGINT, SIGTERM])?.forever().next();
+    signals.forever().next();
     elector.stop()?; // Ends the work and hands over to another instance.
     Ok(())
 }

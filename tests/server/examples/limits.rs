@@ -21,13 +21,16 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let task = Task::new("export").timeout(Duration::from_secs(1));
     let runner = TaskRunner::builder(&url, "reports").task(&task, export).start()?;
-    task.dispatch(runner.client(), &2)?;
     let too_long = task.dispatch(runner.client(), &100)?;
-    std::thread::sleep(Duration::from_millis(1500));
-    // By now it has timed out and is waiting for a retry.
+    // It times out, and then waits for a retry.
+    while runner.stats()?.failing == 0 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     println!("{:?}", runner.cancel(&too_long)?);
-    let running = task.dispatch(runner.client(), &4)?;
-    std::thread::sleep(Duration::from_millis(100));
+    let running = task.dispatch(runner.client(), &100)?;
+    while runner.activity().busy == 0 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     println!("{:?}", runner.cancel(&running)?);
     runner.stop(Duration::from_secs(30))?;
     Ok(())

@@ -5,6 +5,8 @@
 use std::error::Error;
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Missed, Schedule, Task, TaskRunner};
 
 fn report(_: &Context, about: String) -> Result<(), std::io::Error> {
@@ -13,6 +15,7 @@ fn report(_: &Context, about: String) -> Result<(), std::io::Error> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let task = Task::<String>::new("report");
     let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin").name("nightly");
@@ -22,9 +25,12 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         .periodic(&task, "sales", nightly)
         .periodic(&task, "stock", often)
         .start()?;
-    std::thread::sleep(Duration::from_secs(2));
+    // The runner declares its schedules in the background.
+    while runner.client().schedules()?.is_empty() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     runner.client().run_schedule("nightly")?;
-    std::thread::sleep(Duration::from_secs(1));
+    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
     runner.stop(Duration::from_secs(30))?;
     Ok(())
 }

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
 
 fn print(context: &Context, what: String) -> std::io::Result<()> {
@@ -12,6 +14,7 @@ fn print(context: &Context, what: String) -> std::io::Result<()> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let mail = Task::new("mail").queue("urgent");
     let report = Task::new("report").queue("bulk");
@@ -25,7 +28,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .start()?;
     report.dispatch(runner.client(), "sales")?;
     mail.dispatch(runner.client(), "reset your password")?;
-    std::thread::sleep(Duration::from_secs(1));
+    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
     runner.stop(Duration::from_secs(30))?;
     Ok(())
 }

@@ -5,6 +5,8 @@
 use std::error::Error;
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Retry, Task, TaskRunner};
 
 fn charge(context: &Context, order: String) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -23,13 +25,14 @@ fn charge(context: &Context, order: String) -> Result<(), Box<dyn Error + Send +
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let backoff = |attempt: u32| Duration::from_millis(100) * attempt;
     let task = Task::<String>::new("charge").retries(5).backoff(backoff);
     let runner = TaskRunner::builder(&url, "bank").task(&task, charge).start()?;
     task.dispatch(runner.client(), "17")?;
     task.dispatch(runner.client(), "seventeen")?;
-    std::thread::sleep(Duration::from_secs(2));
+    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
     println!("{} dead letter", runner.stats()?.dead_letters);
     runner.stop(Duration::from_secs(30))?;
     Ok(())

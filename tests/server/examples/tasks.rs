@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 use std::time::Duration;
 use taskrunner::runner::{Client, Context, Schedule, Task, TaskRunner};
 
@@ -17,6 +19,7 @@ fn send_mail(_: &Context, to: String) -> std::io::Result<()> {
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     // In each worker:
     let runner = TaskRunner::builder(&url, "shop")
@@ -28,7 +31,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder(&url, "shop").connect()?;
     mail().dispatch(&client, "ada@example.com")?;
     mail().dispatch_after(&client, "grace@example.com", Duration::from_secs(1))?;
-    std::thread::sleep(Duration::from_secs(2));
+    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
     runner.stop(Duration::from_secs(30))?; // Gives running tasks 30 s to return.
     Ok(())
 }

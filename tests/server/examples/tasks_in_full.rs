@@ -6,6 +6,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 #[derive(Serialize, Deserialize)]
@@ -46,11 +48,12 @@ fn dispatch(url: &str) -> Result<(), taskrunner::runner::Error> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     // The worker and the producer are usually separate programs.
     let runner = work(&url)?;
     dispatch(&url)?;
-    std::thread::sleep(Duration::from_secs(2));
+    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
     println!("leader: {}, {:?}", runner.is_leader(), runner.activity());
     runner.stop(Duration::from_secs(30))?;
     Ok(())

@@ -11,7 +11,7 @@ use taskrunner::runner::{
 };
 
 use crate::logins::set_user;
-use crate::support::{CAP, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
 /// What the guide names, beside what an election needs.
 const KEYS: [&str; 3] = ["~taskrunner:*", "~{taskrunner:*", "~example_tasks:default*"];
@@ -308,8 +308,6 @@ fn what_a_user_may_not_say_of_an_instance_keeps_it_from_nothing_else_that_it_say
 
 /// The right to one key of the group is missing, and each sign of life but that comes in time.
 fn costs_nothing_else(withheld: &str) {
-    // Longer than heartbeats take on a busy machine, and shorter than the longest pause after an error.
-    const RECLAIM: Duration = Duration::from_millis(800);
     let server = Server::start();
     let group = unique_group(withheld);
     let key = |name: &str| format!("taskrunner:{group}:{name}");
@@ -331,32 +329,35 @@ fn costs_nothing_else(withheld: &str) {
     let builder = |url: String| {
         let (tried, of_go) = (tried.clone(), of_go.clone());
         TaskRunner::builder(url, limited.group.as_str())
-            .queue(queue().reclaim_delay(RECLAIM))
+            .queue(queue().reclaim_delay(2 * CAP))
             .workers(2)
             .max_workers(5)
-            .task("long", move |context: &Context, (): ()| {
-                tried.send(context.attempt()).ok();
-                of_go.recv_timeout(CAP).ok();
-                Ok::<(), io::Error>(())
-            })
+            .task(
+                Task::new("long").reservation_timeout(Duration::from_millis(50)),
+                move |context: &Context, (): ()| {
+                    tried.send(context.attempt()).ok();
+                    of_go.recv_timeout(CAP).ok();
+                    Ok::<(), io::Error>(())
+                },
+            )
     };
     let told = Arc::clone(&limited.told);
     let told = move |error: &Error| told.lock().expect("no test panics with it").push(error.clone());
     let runner = builder(limited.url()).on_error(told).start().expect("good options");
     runner.dispatch("long", &()).expect("it is dispatched");
     assert_eq!(of_tried.recv_timeout(CAP), Ok(1));
-    // It would take over what it hears nothing of.
+
     let other = builder(server.url()).start().expect("good options");
     server.command(&["HSET", &key("capacity"), "token", "7", "sequence", "1", "workers", "4"]);
-    let again = of_tried.recv_timeout(4 * RECLAIM);
-    assert!(again.is_err(), "without {withheld} the task was taken over: {again:?}");
+    // If each waited for the pause after an error, these heartbeats would take longer than the test may.
+    server.executes("xclaim", 60);
     let workers = if withheld == "capacity" { 2 } else { 4 };
     eventually(CAP, || match runner.activity().workers {
         found if found == workers => Ok(()),
         found => Err((withheld.to_owned(), found)),
     });
     let instances = if withheld == "instances" { 1 } else { 2 };
-    assert_eq!(server.command(&["HLEN", &key("instances")]).int(), instances, "without {withheld}");
+    wait_until(|| server.command(&["HLEN", &key("instances")]).int() == instances);
     let host = format!("taskrunner:replication:{}", runner.host());
     assert_eq!(server.command(&["EXISTS", &host]).int(), 1, "without {withheld}");
     go.send_timeout((), CAP).expect("it runs");

@@ -7,8 +7,9 @@ use std::time::Duration;
 use rand::RngExt;
 use taskrunner::runner::{Client, ErrorKind, Task};
 
-use super::{Bench, STREAM, noting};
-use crate::support::{CAP, Cluster, Proxy, Server, eventually, unique_group};
+use super::hosted::nodes;
+use super::{Bench, CALL_LIMIT, STREAM, noting};
+use crate::support::{CAP, Proxy, Server, rounds, unique_group, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -49,13 +50,13 @@ fn each_of_many_tasks_is_in_the_queue_in_its_order_and_runs() {
 #[test]
 fn payloads_that_take_longer_than_the_call_limit_to_come_cost_nothing() {
     let bench = Bench::new("bulk-slow");
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task("note");
-    let limit = Duration::from_millis(200);
-    let client = client.call_limit(limit).connect().expect("good options");
+    let client = bench.client().task("note");
+
+    let client = client.call_limit(CALL_LIMIT).connect().expect("good options");
     let payloads = (0..3000).inspect(|number| {
         // The first while nothing is sent, the second while the server works.
         if [500, 1500].contains(number) {
-            thread::sleep(2 * limit);
+            thread::sleep(CALL_LIMIT + Duration::from_millis(100));
         }
     });
     for result in client.dispatch_many("note", payloads) {
@@ -92,25 +93,16 @@ fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
 /// An id means that the task is in the queue. Of the others, at most those whose outcome is unknown are.
 #[test]
 fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is_in_the_queue() {
-    const TASKS: u32 = 20_000;
-    for round in 0..10 {
+    let tasks = rounds(20_000, 6000);
+    for round in 0..rounds(10, 3) {
         let bench = Bench::new("bulk-broken");
         let proxy = Proxy::to(&bench.server);
         let client = client(proxy.url(), &bench);
-        let breaks_at = rand::rng().random_range(1000..TASKS * 3 / 4);
-        // What the server has read, it executes.
-        let stands_still = || {
-            let mut length = 0;
-            eventually(CAP, || {
-                let before = std::mem::replace(&mut length, bench.left().0);
-                thread::sleep(Duration::from_millis(20));
-                if before == length { Ok(()) } else { Err("it still adds") }
-            });
-        };
+        let breaks_at = rand::rng().random_range(1000..tasks * 3 / 4);
         // In some rounds no more replies arrive; in the others the connection is reset.
         let is_held = round % 5 == 0;
         // Payloads are read while the part before them is in flight, so the fault cannot miss the dispatch.
-        let payloads = (0..TASKS).inspect(|number| match *number == breaks_at {
+        let payloads = (0..tasks).inspect(|number| match *number == breaks_at {
             true if is_held => proxy.hold_replies(),
             true => {
                 proxy.refuse(true);
@@ -119,11 +111,13 @@ fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is
             false => {}
         });
         let results = client.dispatch_many("note", payloads);
-        assert_eq!(results.len(), TASKS as usize);
-        stands_still();
+        assert_eq!(results.len(), tasks as usize);
+        // The server executes all that it has read before it closes a connection.
+        drop((client, proxy));
+        wait_until(|| bench.server.command(&["INFO", "clients"]).text().contains("connected_clients:1\r"));
         let mut found: HashSet<u32> = in_stream(&bench.server).into_values().collect();
         let mut unknown = 0;
-        for (number, result) in (0..TASKS).zip(&results) {
+        for (number, result) in (0..tasks).zip(&results) {
             match result {
                 Ok(_) => assert!(found.remove(&number), "{number} is not in the queue"),
                 Err(error) if error.kind() == ErrorKind::Unknown => {
@@ -158,8 +152,8 @@ fn a_server_without_memory_refuses_the_rest_and_the_error_says_so() {
 
 #[test]
 fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
-    let mut cluster = Cluster::start();
-    let client = Client::builder(cluster.url(), unique_group("bulk")).call_limit(Duration::from_secs(1));
+    let nodes = nodes::<3>();
+    let client = Client::builder(format!("redis-cluster://{}", nodes[0].address()), unique_group("bulk"));
     let client = client.connect().expect("good options");
     let (plain, one) = (Task::<u32>::new("note"), Task::<u32>::new("one").unique_by(MINUTE, u32::to_string));
     assert!(plain.dispatch_many(&client, 0..1500).iter().all(Result::is_ok));
@@ -168,7 +162,7 @@ fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
     assert_eq!(client.stats().expect("an answer").length, 1502);
 
     // Each unique task takes calls of its own. After the first that fails, there are no others.
-    (0..3).for_each(|node| cluster.freeze(node));
+    nodes.iter().for_each(Server::freeze);
     let results = one.dispatch_many(&client, 3..1000);
     assert!(results[1..].iter().all(|result| {
         result.as_ref().is_err_and(|error| error.to_string().contains("since others before it failed"))

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
 
-use super::{Bench, QUIET, STREAM, leave_all, noting};
-use crate::support::{CAP, Reply, eventually};
+use super::{Bench, STREAM, leave_all, noting};
+use crate::support::{CAP, Reply, eventually, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ fn unique(name: &str) -> Task<u32> {
 }
 
 fn client(bench: &Bench, task: impl Into<AnyTask>) -> Client {
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task(task);
+    let client = bench.client().task(task);
     client.connect().expect("good options")
 }
 
@@ -44,52 +44,49 @@ fn a_task_that_is_cancelled_in_the_queue_or_while_it_is_delayed_never_starts_and
     assert_eq!(client.cancel(&first).expect("an answer"), Cancellation::Removed);
     assert_eq!(client.cancel(&first).expect("an answer"), Cancellation::NotFound);
     client.dispatch("note", &3).expect("the lock is free");
-    let delayed = client.dispatch_after("note", &4, MS(200)).expect("it is dispatched");
+    let delayed = client.dispatch_after("note", &4, MINUTE).expect("it is dispatched");
     assert_eq!(client.cancel(delayed.id()).expect("an answer"), Cancellation::Removed);
 
     let (work, runs) = noting::<u32>();
     let _runner = bench.builder().task(unique("note"), work).start().expect("it starts");
     assert_eq!(runs.recv_timeout(CAP), Ok((3, 1)));
-    assert!(runs.recv_timeout(MS(200) + QUIET).is_err());
     bench.forgets_all();
+    assert_eq!((runs.len(), client.stats().expect("an answer").delayed), (0, 0));
 }
 
 #[test]
 fn a_failed_task_that_is_cancelled_is_not_tried_again_whether_it_waits_or_is_back_in_the_queue() {
     let bench = Bench::new("cancel-failed");
-    let ((run, runs), (go, of_go)) = (unbounded(), bounded::<()>(0));
-    let fails = move |context: &Context, delay: u32| {
-        run.send(context.attempt()).ok();
-        Err::<(), _>(Retry::after(MS(delay.into()), "no luck"))
+    let (run, runs) = unbounded();
+    let fails = move |context: &Context, (): ()| {
+        run.send(context.id().to_owned()).ok();
+        Err("no luck")
     };
-    let runner = bench
-        .builder()
-        .workers(1)
-        .task(unique("fails"), fails)
-        .task("blocks", move |_: &Context, (): ()| {
-            of_go.recv_timeout(CAP).ok();
-            Ok::<(), io::Error>(())
-        })
-        .start()
-        .expect("it starts");
-    let waits = runner.dispatch("fails", &60_000).expect("it is dispatched");
-    eventually(CAP, || if bench.failing() == 1 { Ok(()) } else { Err("it has not failed") });
-    assert_eq!(runner.cancel(&waits).expect("an answer"), Cancellation::Removed);
+    let task = || Task::new("fails").unique(MINUTE).backoff(|_| MINUTE);
+    let client = client(&bench, task());
+    let start = || bench.builder().task(task(), fails.clone()).start().expect("it starts");
+    let fail_one = || {
+        let id = client.dispatch("fails", &()).expect("the lock is free");
+        assert_eq!(runs.recv_timeout(CAP).as_ref(), Ok(&id));
+        wait_until(|| bench.failing() == 1);
+        id
+    };
+    let runner = start();
+    assert_eq!(client.cancel(&fail_one()).expect("an answer"), Cancellation::Removed);
     assert_eq!(bench.failing(), 0);
 
-    let is_back = runner.dispatch("fails", &200).expect("the lock is free");
-    assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP)), [Ok(1), Ok(1)]);
-    runner.dispatch("blocks", &()).expect("it is dispatched");
-    eventually(CAP, || match (bench.failing(), bench.left()) {
-        (0, (2, 1)) => Ok(()),
-        left => Err(left),
-    });
-    assert_eq!(runner.cancel(&is_back).expect("an answer"), Cancellation::Removed);
-    drop(go);
+    let is_back = fail_one();
+    runner.stop(CAP).expect("it stops");
+    // This leader moves the task back, but fetches only from another queue.
+    let leader =
+        bench.builder().queue(bench.queue().weight(0)).add_queue("other").start().expect("it starts");
+    assert_eq!(client.retry_now(None).expect("an answer"), 1);
+    wait_until(|| (bench.failing(), bench.left()) == (0, (1, 0)));
+    assert_eq!(client.cancel(&is_back).expect("an answer"), Cancellation::Removed);
+    leader.stop(CAP).expect("it stops");
     bench.forgets_all();
-    runner.dispatch("fails", &60_000).expect("the lock is free");
-    assert_eq!(runs.recv_timeout(CAP), Ok(1));
-    assert!(runs.recv_timeout(QUIET).is_err());
+    let _runner = start();
+    fail_one();
 }
 
 #[test]
@@ -104,12 +101,7 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(context.sleep(CAP)?)
     };
     let task = || Task::new("waits").retries(1).unique(MINUTE).backoff(|_| MS(20));
-    let _runner = bench
-        .builder()
-        .queue(bench.queue().reclaim_delay(MINUTE))
-        .task(task(), work)
-        .start()
-        .expect("it starts");
+    let _runner = bench.builder().task(task(), work).start().expect("it starts");
     let client = client(&bench, task());
     // At its first attempt, at its second one, and after a delay.
     for (attempt, fails, delay) in [(1, false, None), (2, true, None), (1, false, Some(MS(20)))] {
@@ -123,7 +115,7 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
         bench.forgets_all();
         assert_eq!(client.cancel(&id).expect("an answer"), Cancellation::NotFound);
     }
-    assert!(runs.recv_timeout(QUIET).is_err());
+    assert!(runs.is_empty());
 }
 
 #[test]
@@ -153,8 +145,7 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
             Err(io::Error::other("no luck"))
         };
         let task = Task::new("fails").retries(retries).unique(MINUTE).backoff(|_| MS(20));
-        let queue = bench.queue().reclaim_delay(MINUTE);
-        let runner = bench.builder().queue(queue).task(task, work).start().expect("it starts");
+        let runner = bench.builder().task(task, work).start().expect("it starts");
         let id = runner.dispatch("fails", &()).expect("it is dispatched");
         runs.recv_timeout(CAP).expect("it runs");
         // What `cancel` does, without the message.
@@ -162,7 +153,7 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
         bench.server.command(&["ZADD", &cancelled, "1", &id]);
         drop(go);
         bench.forgets_all();
-        assert!(runs.recv_timeout(QUIET).is_err(), "with {retries} retries");
+        assert!(runs.is_empty(), "with {retries} retries");
         eventually(CAP, || runner.dispatch("fails", &()));
     }
 }

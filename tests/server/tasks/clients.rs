@@ -10,7 +10,8 @@ use super::{Bench, RECLAIM};
 use crate::support::cluster::join;
 use crate::support::command_line::queue;
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Server, eventually, in_own_process, run};
+use crate::support::{CAP, Server, eventually, in_own_process, run, wait_until};
+use std::sync::Mutex;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -157,19 +158,15 @@ fn a_task_that_was_cancelled_in_the_legacy_queue_loses_its_lock_in_the_migration
 fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_of_it() {
     let bench = Bench::new("unheard");
     let key = format!("{}:cancelled:{}", super::STREAM, bench.group);
-    let (ran, runs) = crossbeam_channel::unbounded();
+    let (admin, cancelled) = (Mutex::new(bench.server.admin()), key.clone());
     let waits = move |context: &Context, (): ()| {
-        let sent = ran.send(());
         context.sleep(HOUR).ok();
-        sent
+        // As `cancel` does, without the notification.
+        admin.lock().expect("no panic").try_command(&["ZADD", &cancelled, "1", context.id()]).map(drop)
     };
-    let runner = bench.builder().queue(bench.queue().reclaim_delay(HOUR)).task("t", waits).start();
-    let runner = runner.expect("it starts");
-    let id = runner.dispatch("t", &()).expect("it is dispatched");
-    runs.recv_timeout(CAP).expect("it runs");
-    thread::sleep(super::QUIET);
-    // As `cancel` does, without the notification.
-    bench.server.command(&["ZADD", &key, "1", &id]);
+    let runner = bench.builder().task("t", waits).start().expect("it starts");
+    runner.dispatch("t", &()).expect("it is dispatched");
+    wait_until(|| runner.activity().busy == 1 && bench.left() == (1, 1));
     runner.stop(CAP).expect("it stops");
     assert_eq!((bench.left(), bench.server.command(&["EXISTS", &key]).int()), ((0, 0), 0));
 }

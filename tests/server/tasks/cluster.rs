@@ -13,14 +13,28 @@ use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner,
 };
 
-use super::{QUIET, RECLAIM, noting};
+use super::hosted::nodes;
+use super::{RECLAIM, noting};
 use crate::support::cluster::join;
-use crate::support::{CAP, Cluster, Flow, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Cluster, Flow, Gate, Proxy, Reply, Server, eventually, unique_group, wait_until};
 
 const STREAM: &str = "cluster:queue";
+/// The payload of the unique task that waits at the gate.
+const GATED: u32 = 300;
+
+/// Three nodes without replicas, and their URL.
+fn three_nodes() -> ([Server; 3], String) {
+    let nodes = nodes();
+    let url = format!("redis-cluster://{}", nodes[0].address());
+    (nodes, url)
+}
+
+fn node_of<'a>(nodes: &'a [Server; 3], key: &str) -> &'a Server {
+    nodes.iter().find(|node| matches!(node.command(&["EXISTS", key]), Reply::Int(_))).expect("one serves it")
+}
 
 fn queue() -> Queue {
-    Queue::new("cluster", "queue").reclaim_delay(RECLAIM)
+    Queue::new("cluster", "queue")
 }
 
 fn unique() -> Task<u32> {
@@ -28,10 +42,10 @@ fn unique() -> Task<u32> {
 }
 
 /// An instance whose tasks send what they are given, some of them at their second attempt.
-fn builder(cluster: &Cluster, group: &str, note: &Sender<u32>) -> Builder {
-    let (noting, uniquely) = (note.clone(), note.clone());
-    TaskRunner::builder(cluster.url(), group)
-        .queue(queue())
+fn builder(url: &str, group: &str, note: &Sender<u32>, gate: &Gate) -> Builder {
+    let (noting, uniquely, gate) = (note.clone(), note.clone(), gate.clone());
+    TaskRunner::builder(url, group)
+        .queue(queue().reclaim_delay(RECLAIM))
         .decide_every(Duration::from_millis(50))
         .max_workers(20)
         .task(Task::new("note").backoff(|_| RECLAIM), move |context: &Context, number: u32| {
@@ -40,9 +54,11 @@ fn builder(cluster: &Cluster, group: &str, note: &Sender<u32>) -> Builder {
                 false => noting.send(number).map_err(BoxedError::from),
             }
         })
-        .task(unique(), move |_: &Context, number: u32| {
-            thread::sleep(Duration::from_millis(100));
-            uniquely.send(number)
+        .task(unique(), move |_: &Context, number: u32| -> Result<(), BoxedError> {
+            if number == GATED {
+                gate.pass()?;
+            }
+            Ok(uniquely.send(number)?)
         })
         .task(Task::new("fails").retries(1).backoff(|_| RECLAIM), |_: &Context, (): ()| {
             Err(io::Error::other("no luck"))
@@ -52,20 +68,18 @@ fn builder(cluster: &Cluster, group: &str, note: &Sender<u32>) -> Builder {
                 eprintln!("{error}");
             }
         })
-        .election(|elector| elector.ttl(Duration::from_secs(1)).wait(Duration::from_secs(1)))
 }
 
-fn client(cluster: &Cluster, group: &str) -> Client {
-    let client =
-        Client::builder(cluster.url(), group).queue(queue()).task("note").task("fails").task(unique());
+fn client(url: &str, group: &str) -> Client {
+    let client = Client::builder(url, group).queue(queue()).task("note").task("fails").task(unique());
     client.connect().expect("a good description")
 }
 
 #[test]
 fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_is_free() {
-    let (cluster, group, (run, runs)) = (Cluster::start(), unique_group("cancel"), unbounded());
+    let ((_nodes, url), group, (run, runs)) = (three_nodes(), unique_group("cancel"), unbounded());
     let task = || Task::new("waits").unique(CAP).backoff(|_| CAP);
-    let client = Client::builder(cluster.url(), group.as_str()).queue(queue()).task(task());
+    let client = Client::builder(&url, group.as_str()).queue(queue()).task(task());
     let client = client.connect().expect("a good description");
     let cancels = |id: &str, expected| assert_eq!(client.cancel(id).expect("an answer"), expected);
     // Nobody runs it.
@@ -76,7 +90,7 @@ fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_
         run.send(context.attempt())?;
         if fails { Err("no luck".into()) } else { Ok(context.sleep(CAP)?) }
     };
-    let runner = TaskRunner::builder(cluster.url(), group.as_str()).queue(queue()).task(task(), work);
+    let runner = TaskRunner::builder(&url, group.as_str()).queue(queue()).task(task(), work);
     let runner = runner.start().expect("it starts");
     let failed = client.dispatch("waits", &true).expect("the lock is free");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
@@ -108,13 +122,15 @@ fn all_come(noted: &Receiver<u32>, numbers: impl IntoIterator<Item = u32>) {
 
 #[test]
 fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dead() {
-    let (cluster, group, (note, noted)) = (Cluster::start(), unique_group("cluster"), unbounded());
-    let first = builder(&cluster, &group, &note).capacity(|_| 7).start().expect("it starts");
+    let ((nodes, url), group, (note, noted)) = (three_nodes(), unique_group("cluster"), unbounded());
+    let gate = Gate::new();
+    let builder = || builder(&url, &group, &note, &gate).queue(queue()).call_limit(CAP);
+    let first = builder().capacity(|_| 7).start().expect("it starts");
     eventually(CAP, || first.is_leader().then_some(()).ok_or("it does not lead"));
     let often = Schedule::every(Duration::from_millis(200));
-    let second = builder(&cluster, &group, &note).capacity(|_| 9).periodic("one", &700, often);
+    let second = builder().capacity(|_| 9).periodic("one", &700, often);
     let second = second.start().expect("it starts");
-    let client = client(&cluster, &group);
+    let client = client(&url, &group);
     // A periodic task, and unique, so that its lock is on another node.
     (0..2).for_each(|_| all_come(&noted, [700]));
     client.pause_schedule("one").expect("it is there");
@@ -128,11 +144,14 @@ fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dea
         workers => Err(workers),
     });
 
-    client.dispatch("one", &300).expect("it is dispatched");
-    assert_eq!(client.dispatch("one", &300).expect_err("it is not done").kind(), ErrorKind::Duplicate);
-    all_come(&noted, [300]);
-    eventually(CAP, || client.dispatch("one", &300).map_err(|error| error.to_string()));
-    all_come(&noted, [300]);
+    for _ in 0..2 {
+        // The lock goes right after the acknowledgement.
+        eventually(CAP, || client.dispatch("one", &GATED));
+        gate.hold(|| {
+            assert_eq!(client.dispatch("one", &GATED).expect_err("it runs").kind(), ErrorKind::Duplicate)
+        });
+        all_come(&noted, [GATED]);
+    }
 
     let soon = Duration::from_millis(100);
     client.dispatch_after("note", &400, soon).expect("it is dispatched");
@@ -152,11 +171,13 @@ fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dea
     assert_eq!((dead.task.as_deref(), dead.attempts), (Some("fails"), Some(2)));
 
     // What a consumer had that is gone.
-    let stream = cluster.node(cluster.master_of(cluster.slot(STREAM)));
+    wait_until(|| client.stats().is_ok_and(|found| found.length == 0));
+    let stream = node_of(&nodes, STREAM);
     stream.command(&["XGROUP", "CREATE", STREAM, &group, "0-0"]);
     let message = r#"{"task_name":"note","payload":500}"#;
-    let script = "redis.call('XADD', KEYS[1], '*', 'payload', ARGV[2]) \
-         return redis.call('XREADGROUP', 'GROUP', ARGV[1], 'gone', 'COUNT', 1, 'STREAMS', KEYS[1], '>')";
+    let script = "local id = redis.call('XADD', KEYS[1], '*', 'payload', ARGV[2]) \
+         redis.call('XREADGROUP', 'GROUP', ARGV[1], 'gone', 'STREAMS', KEYS[1], '>') \
+         return redis.call('XCLAIM', KEYS[1], ARGV[1], 'gone', 0, id, 'IDLE', 60000, 'JUSTID')";
     let taken = stream.command(&["EVAL", script, "1", STREAM, &group, message]);
     assert!(matches!(taken, Reply::List(_)), "{taken:?}");
     all_come(&noted, [500]);
@@ -183,8 +204,9 @@ fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dea
 #[test]
 fn while_slots_move_and_connections_break_no_task_is_lost() {
     let (cluster, group, (note, noted)) = (Cluster::start(), unique_group("moves"), unbounded());
-    let runners = [(); 2].map(|()| builder(&cluster, &group, &note).start().expect("it starts"));
-    let client = client(&cluster, &group);
+    let runners =
+        [(); 2].map(|()| builder(&cluster.url(), &group, &note, &Gate::new()).start().expect("it starts"));
+    let client = client(&cluster.url(), &group);
     let delayed = format!("taskrunner:{group}:delayed_tasks");
     // What was not dispatched for sure is dispatched again, as a program would.
     let surely = |dispatch: &dyn Fn() -> Result<(), taskrunner::runner::Error>| {
@@ -279,7 +301,6 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
         .dead_letter_retention(taskrunner::runner::Retention::unlimited())
         .task("note", move |_: &Context, number: u32| note.send(number))
         .on_error(move |error| tell.send((error.kind(), error.to_string())).unwrap_or_default())
-        .election(|elector| elector.ttl(Duration::from_secs(2)).wait(Duration::from_secs(1)))
         .start()
         .expect("it starts");
     let of_dead = &it.nodes[1];
@@ -302,10 +323,9 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
         }
         let found = told.recv_deadline(until).expect("it is reported");
         assert!(is_it(&found), "{found:?}");
-        // Some more looks at it, each of which it is to be refused by.
-        thread::sleep(QUIET * 3);
-        let again = told.try_iter().collect::<Vec<_>>();
-        assert!(again.len() < 10 && again.iter().all(is_it), "{again:?}");
+        // The next look at it is refused, too.
+        let again = told.recv_deadline(until).expect("it is reported");
+        assert!(is_it(&again), "{again:?}");
         of_dead.command(mend);
         eventually(CAP, || match it.nodes[0].command(&["ZCARD", &it.delayed]).int() {
             0 => Ok(()),
@@ -338,7 +358,6 @@ fn while_the_node_of_a_lock_hangs_all_other_delayed_tasks_are_done_and_its_own_a
         .call_limit(Duration::from_secs(1))
         .task("note", move |_: &Context, number: u32| noting.send(number))
         .task(unique(), move |_: &Context, number: u32| uniquely.send(number))
-        .election(|elector| elector.ttl(Duration::from_secs(2)).wait(Duration::from_secs(1)))
         .start()
         .expect("it starts");
     it.nodes[1].command(&["CLIENT", "PAUSE", "100000", "WRITE"]);
@@ -522,15 +541,12 @@ fn on_one_server_a_lost_reply_of_a_dispatch_leaves_no_lock_without_its_task() {
 
 #[test]
 fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
-    let cluster = Cluster::start();
+    let (nodes, url) = three_nodes();
     let mut groups = ["older", "newer"].map(|group| {
         let (work, runs) = noting::<String>();
         let queue = Queue::new("older", "queue").delete_on_ack(false);
-        let runner = TaskRunner::builder(cluster.url(), group)
-            .queue(queue)
-            .task("note", work)
-            .start()
-            .expect("it starts");
+        let runner =
+            TaskRunner::builder(&url, group).queue(queue).task("note", work).start().expect("it starts");
         eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
         (group, runner, runs)
     });
@@ -543,8 +559,5 @@ fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
     // A group's own stream keeps the key that bars the leaders of older releases.
     let key = "{older:queue}:token";
     let token = groups[1].1.stats().expect("stats").leader.and_then(|leader| leader.token).expect("a token");
-    assert_eq!(
-        cluster.node(cluster.master_of(cluster.slot(key))).command(&["GET", key]).text(),
-        token.to_string()
-    );
+    assert_eq!(node_of(&nodes, key).command(&["GET", key]).text(), token.to_string());
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Task, TaskRunner};
 
-use super::{Bench, DEAD, QUIET, STREAM, field, noting};
+use super::{Bench, DEAD, STREAM, field, noting};
 use crate::support::{CAP, Proxy, Reply, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const LOCK: &str = "taskrunner:unique:one";
 
 fn client(bench: &Bench) -> Client {
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     client.task(Task::<()>::new("one").unique(MINUTE)).connect().expect("a good description")
 }
 
@@ -211,12 +211,7 @@ fn tasks_that_die_again_while_all_are_requeued_are_not_requeued_again() {
         "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{\"task_name\":\"fails\"}') end";
     bench.server.command(&["EVAL", script, "1", DEAD, &TASKS.to_string()]);
     let work = |_: &Context, (): ()| Err(io::Error::other("no luck"));
-    let runner = bench
-        .builder()
-        .queue(bench.queue().reclaim_delay(MINUTE))
-        .task(Task::new("fails").retries(0), work)
-        .start()
-        .expect("it starts");
+    let runner = bench.builder().task(Task::new("fails").retries(0), work).start().expect("it starts");
     let requeued = client(&bench).requeue(&DeadLetterFilter::all()).expect("it is answered");
     assert_eq!(requeued.tasks, TASKS);
     bench.is_emptied();
@@ -243,7 +238,8 @@ fn in_a_queue_of_several_groups_a_task_runs_again_only_in_the_one_that_has_given
     // Whoever asks for it.
     assert_eq!(other.client().requeue(&DeadLetterFilter::all()).expect("it is answered").tasks, 1);
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
-    assert!(noted.recv_timeout(QUIET).is_err());
+    bench.has_acknowledged("other", 2);
+    assert!(noted.is_empty());
     other.stop(CAP).expect("it stops");
     runner.stop(CAP).expect("it stops");
 }
@@ -330,7 +326,7 @@ fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() 
     let bench = Bench::new("many");
     bench.pour(TASKS);
     let fails = |_: &Context, _: u32| Err::<(), _>(io::Error::other("no luck"));
-    let runner = bench.builder().queue(bench.queue().reclaim_delay(MINUTE));
+    let runner = bench.builder();
     let runner = runner.task(Task::new("note").retries(0), fails).start().expect("it starts");
     eventually(CAP, || match bench.left() {
         (0, 0) => Ok(()),

@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// An instance that reclaims nothing because of its age.
 fn patient(bench: &Bench) -> Builder {
-    bench.builder().queue(bench.queue().reclaim_delay(HOUR))
+    bench.builder()
 }
 
 /// An instance whose task `note` has no retries, reports its attempt, and sleeps until it is interrupted.
@@ -76,13 +76,10 @@ fn the_tasks_of_a_crashed_instance_do_not_wait_for_the_backlog() {
     leave_all(&bench);
     bench.pour(1000);
     let (ran, attempts) = unbounded();
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).workers(1).task(
-        "note",
-        move |context: &Context, _: u32| {
-            ran.send(context.attempt()).ok();
-            context.sleep(Duration::from_millis(2))
-        },
-    );
+    let builder = bench.builder().workers(1).task("note", move |context: &Context, _: u32| {
+        ran.send(context.attempt()).ok();
+        context.sleep(Duration::from_millis(2))
+    });
     let _runner = builder.start().expect("it starts");
     assert!((0..500).filter(|_| attempts.recv_timeout(CAP).expect("a task runs") == 2).nth(49).is_some());
 }
@@ -95,13 +92,10 @@ fn a_crash_uses_no_retry() {
     leave_all(&bench);
     let (ran, attempts) = unbounded();
     let task = Task::new("note").retries(2).backoff(|_| Duration::ZERO);
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).task(
-        task,
-        move |context: &Context, _: u32| {
-            ran.send(context.attempt()).ok();
-            Err(io::Error::other("no luck"))
-        },
-    );
+    let builder = bench.builder().task(task, move |context: &Context, _: u32| {
+        ran.send(context.attempt()).ok();
+        Err(io::Error::other("no luck"))
+    });
     let _runner = builder.start().expect("it starts");
     bench.tells(ErrorKind::Lost, "dead letter");
     assert_eq!(Vec::from_iter(attempts.try_iter()), [2, 3, 4]);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
-use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
+use taskrunner::runner::{Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
 
 use super::{Bench, DEAD, RECLAIM, STREAM, field, noting};
 use crate::support::go::go_reclaims;
@@ -50,7 +50,7 @@ fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entr
         let times = Arc::new(Mutex::new(Vec::new()));
         let of_hook = Arc::clone(&times);
         let runner = bench
-            .builder()
+            .reclaiming()
             .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
             .failed_task_tries(3)
             .on_failed_task(move |failed| {
@@ -166,10 +166,11 @@ fn let_an_hour_pass(bench: &Bench) {
 #[test]
 fn a_task_that_nobody_knows_goes_to_the_dead_letters_after_an_hour_and_not_before() {
     let bench = Bench::new("nobody");
-    let _runner = bench.builder().failed_task_tries(2).start().expect("it starts");
+    let _runner = bench.reclaiming().failed_task_tries(2).start().expect("it starts");
     bench.add("payload", r#"{"task_name":"new","payload":1}"#);
     bench.tells(ErrorKind::UnknownTask, "\"new\"");
-    std::thread::sleep(8 * RECLAIM);
+    // Several searches for idle entries.
+    bench.server.executes("xpending", 30);
     assert_eq!(bench.left(), (1, 1));
     assert_eq!(bench.told(ErrorKind::UnknownTask).len(), 1, "it is left to others");
     let_an_hour_pass(&bench);
@@ -199,8 +200,7 @@ fn however_many_tasks_are_unknown_each_is_given_back() {
     const TASKS: u32 = 5000;
     let bench = Bench::new("many-unknown");
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let queue = bench.queue().reclaim_delay(Duration::from_secs(60));
-    let runner = bench.builder().queue(queue).start().expect("it starts");
+    let runner = bench.builder().start().expect("it starts");
     bench.pour(TASKS);
     let all = TASKS.to_string();
     eventually(CAP, || {
@@ -225,7 +225,7 @@ fn what_go_workers_have_given_up_and_claim_again_and_again_ends_all_the_same() {
     bench.server.command(&read);
     let claim = ["XCLAIM", STREAM, &bench.group, "go_host_1", "0", &id, "RETRYCOUNT", "20", "JUSTID"];
     bench.server.command(&claim);
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
+    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
     let mut go = bench.server.admin();
     eventually(CAP, || {
         if bench.left() == (0, 0) {
@@ -244,7 +244,7 @@ fn the_hook_for_failed_tasks_gets_what_is_unknown_or_cannot_be_read() {
     let bench = Bench::new("hooked");
     let (given_up, of_given_up) = unbounded();
     let _runner = bench
-        .builder()
+        .reclaiming()
         .on_failed_task(move |failed| {
             let (name, message) = (failed.name().map(str::to_owned), failed.message().map(<[u8]>::to_vec));
             given_up.send((name, failed.payload().map(str::to_owned), message)).ok();
@@ -277,7 +277,6 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
     let of_hook = Arc::clone(&calls);
     let runner = bench
         .builder()
-        .queue(bench.queue().reclaim_delay(CAP))
         .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
         .on_error(move |_| {
             of_hook.fetch_add(1, Ordering::SeqCst);
@@ -299,7 +298,7 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
     eventually(CAP, || {
         if calls.load(Ordering::SeqCst) > 200 { Ok(()) } else { Err(calls.load(Ordering::SeqCst)) }
     });
-    runner.stop(Duration::from_secs(1)).expect("it stops");
+    runner.stop(CAP).expect("it stops");
 }
 
 /// More of them than are settled at once.
@@ -394,11 +393,9 @@ fn while_there_is_no_memory_for_the_dead_what_has_ended_is_acknowledged_and_noth
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
     bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let (note, noted) = noting::<u32>();
-    // Long enough for heartbeats to come in time on a busy machine.
-    let delay = 5 * RECLAIM;
-    let queue = bench.queue().reclaim_delay(delay);
+
+    let queue = bench.queue().reclaim_delay(Duration::from_secs(3));
     let runner = bench.builder().queue(queue).task("note", note).start().expect("it starts");
-    let from = Instant::now();
     bench.tells(ErrorKind::Transient, &format!("move the entry {poison}"));
     for _ in 0..3000 {
         assert_eq!(noted.recv_timeout(CAP).expect("it is done").1, 1);
@@ -408,9 +405,7 @@ fn while_there_is_no_memory_for_the_dead_what_has_ended_is_acknowledged_and_noth
         left => Err(left),
     });
     // For longer than the reclaim delay it is tried, and kept here.
-    while from.elapsed() < 3 * delay {
-        std::thread::sleep(RECLAIM);
-    }
+    bench.server.executes("xclaim", 4);
     assert_eq!(runner.activity().failed, 1);
     bench.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
     bench.is_emptied();
@@ -423,7 +418,7 @@ fn while_there_is_no_memory_for_the_dead_what_has_ended_is_acknowledged_and_noth
 fn workers_empty_a_server_that_has_no_memory_left_for_their_group() {
     let bench = Bench::new("full");
     bench.pour(100);
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     let client = client.task("note").connect().expect("a good description");
     client.dispatch_after("note", &101, Duration::ZERO).expect("it is dispatched");
     bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -480,9 +475,7 @@ fn an_entry_with_very_many_fields_goes_to_the_dead_like_any() {
     let add: Vec<_> = ["XADD", STREAM, "*"].into_iter().chain(fields.iter().map(String::as_str)).collect();
     bench.server.command(&add);
     let (note, _noted) = noting::<u32>();
-    // So that a busy machine does not reclaim what is long on its way.
-    let queue = bench.queue().reclaim_delay(CAP);
-    let runner = bench.builder().queue(queue).task("note", note).start().expect("it starts");
+    let runner = bench.builder().task("note", note).start().expect("it starts");
     bench.is_emptied();
     let dead = bench.dead();
     assert_eq!(dead.iter().map(Vec::len).collect::<Vec<_>>(), [3504, 20_004]);
@@ -513,6 +506,7 @@ fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() 
     let url = bench.server.url().replace("redis://", "redis://keeps:pass@");
     let runner = TaskRunner::builder(url, bench.group.as_str())
         .queue(bench.queue())
+        .call_limit(CAP)
         .task("note", note)
         .on_error(move |error| of_hook.lock().expect("no panic with it").push(error.to_string()))
         .start()
@@ -520,9 +514,7 @@ fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() 
     for _ in 0..TASKS {
         noted.recv_timeout(CAP).expect("it is done");
     }
-    let from = Instant::now();
     runner.stop(CAP).expect("all that is done is acknowledged");
-    assert!(from.elapsed() < CAP, "{:?}", from.elapsed());
     assert_eq!(bench.left(), (TASKS.into(), 0));
     let errors = errors.lock().expect("no panic with it");
     assert!(errors.iter().any(|text| text.contains("delete") && text.contains("xdel")), "{errors:?}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
-use super::{Bench, QUIET, STREAM, noting};
+use super::{Bench, STREAM, noting};
 use crate::support::{CAP, Server, cluster, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -110,10 +110,7 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
         let id = other.command(&["CLUSTER", "MYID"]);
         assert_eq!(node.command(&["CLUSTER", "SETSLOT", &slot.to_string(), state, id.text()]).text(), "OK");
     }
-    let before = from.admin().calls("xclaim");
-    eventually(CAP, || {
-        (from.admin().calls("xclaim") > before + 20).then_some(()).ok_or("too few heartbeats")
-    });
+    from.executes("xclaim", 20);
     assert!(attempts.is_empty());
 }
 
@@ -123,7 +120,7 @@ fn three_busy_runners_fit_into_20_connections() {
     let mut admin = bench.server.admin();
     bench.pour(3000);
     let runners = [(); 3].map(|()| {
-        let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).task("note", noting::<u32>().0);
+        let builder = bench.builder().task("note", noting::<u32>().0);
         builder.periodic("note", &0, Schedule::every(Duration::from_millis(50))).start().expect("it starts")
     });
     eventually(CAP, || match runners.iter().map(|runner| runner.activity().done).sum::<u64>() {
@@ -144,7 +141,8 @@ fn an_instance_that_cannot_acknowledge_does_not_fetch() {
     let (note, noted) = noting::<u32>();
     let _runner = bench.builder().task("note", note).start().expect("it starts");
     bench.tells(ErrorKind::Permanent, "xack");
-    assert!(noted.recv_timeout(QUIET).is_err());
+    bench.tells_again(ErrorKind::Permanent, 2);
+    assert_eq!(bench.left(), (1, 0));
     bench.server.command(&["ACL", "SETUSER", "default", "+xack"]);
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
 }

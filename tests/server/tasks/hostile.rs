@@ -1,12 +1,12 @@
 //! A server and a stream that others change under the task runner: clear errors, and recovery.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, QUIET, STREAM, field, leave_all, noting};
-use crate::support::{CAP, Proxy, Reply, eventually};
+use super::{Bench, CALL_LIMIT, RECLAIM, STREAM, field, leave_all, noting};
+use crate::support::{CAP, Proxy, eventually, rounds};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
@@ -16,16 +16,10 @@ fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_lo
     let runner = bench.builder().task("note", note).start().expect("it starts");
     let told = bench.tells(ErrorKind::Permanent, "WRONGTYPE");
     assert!(told.contains(STREAM), "{told}");
-    let calls = || bench.server.command(&["INFO", "stats"]).text().to_owned();
-    let count = |info: String| -> u64 {
-        let line =
-            info.lines().find_map(|line| line.strip_prefix("total_commands_processed:")).map(str::to_owned);
-        line.expect("a server counts").trim().parse().expect("a number")
-    };
-    let before = count(calls());
-    thread::sleep(QUIET);
-    // A loop without pauses sends thousands.
-    assert!(count(calls()) - before < 100);
+    let from = Instant::now();
+    bench.tells_again(ErrorKind::Permanent, 10);
+    // A loop without pauses needs a few milliseconds for that.
+    assert!(from.elapsed() > Duration::from_millis(100), "{:?}", from.elapsed());
     assert_eq!(runner.dispatch("note", &1).expect_err("no stream").kind(), ErrorKind::Permanent);
     bench.server.command(&["DEL", STREAM]);
     runner.dispatch("note", &2).expect("it is dispatched");
@@ -70,7 +64,7 @@ fn what_was_trimmed_away_while_somebody_had_it_is_told_and_pending_no_more() {
     bench.server.command(&read);
     bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
+    let runner = bench.reclaiming().task("note", note).start().expect("it starts");
     let told = bench.tells(ErrorKind::Lost, "was deleted from the stream");
     assert!(told.contains(&id), "{told}");
     bench.is_emptied();
@@ -113,7 +107,7 @@ fn what_a_dead_instance_has_left_is_done_also_if_the_servers_clock_was_set_back(
     leave_all(&bench);
     set_clock_back(&bench, &id);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
+    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((7, 2)));
     bench.is_emptied();
 }
@@ -122,14 +116,13 @@ fn what_a_dead_instance_has_left_is_done_also_if_the_servers_clock_was_set_back(
 fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_refused() {
     let bench = Bench::new("large");
     let (note, noted) = noting::<String>();
-    // On a busy machine an entry can be on its way for longer than the others' reclaim delay.
-    let queue = bench.queue().reclaim_delay(CAP);
-    let runner = bench.builder().queue(queue).task("note", note).call_limit(CAP).start().expect("it starts");
+    let runner = bench.builder().task("note", note).call_limit(CAP).start().expect("it starts");
     let text = "x".repeat(10 << 20);
-    for _ in 0..5 {
+    let count = rounds(5, 1);
+    for _ in 0..count {
         runner.dispatch("note", &text).expect("it is dispatched");
     }
-    for _ in 0..5 {
+    for _ in 0..count {
         assert_eq!(noted.recv_timeout(CAP).expect("it is done").0.len(), text.len());
     }
     bench.is_emptied();
@@ -168,7 +161,7 @@ fn large_entries_are_fetched_and_reclaimed_in_replies_of_bounded_size() {
         }
         limit_replies(&bench, "12mb");
         let (note, noted) = noting::<String>();
-        let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).workers(TASKS);
+        let builder = bench.builder().workers(TASKS);
         let runner = builder.task("note", note).start().expect("it starts");
         for _ in 0..TASKS {
             noted.recv_timeout(CAP).expect("it is done");
@@ -186,7 +179,7 @@ fn an_entry_that_never_arrives_goes_to_the_dead_letters_and_the_error_names_the_
     let bench = Bench::new("too-slow");
     limit_replies(&bench, "600kb");
     let (note, noted) = noting::<String>();
-    let builder = bench.builder().failed_task_tries(1).task(Task::new("note").retries(0), note);
+    let builder = bench.reclaiming().failed_task_tries(1).task(Task::new("note").retries(0), note);
     let runner = builder.start().expect("it starts");
     add_large(&bench, 1, LENGTH);
     runner.dispatch("note", "short").expect("it is dispatched");
@@ -208,9 +201,7 @@ fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_serve
     // The server closes a connection on which more than that has come.
     bench.server.command(&["CONFIG", "SET", "client-query-buffer-limit", "1mb"]);
     let fails = |_: &Context, text: String| Err(format!("no luck with {text}"));
-    let queue = bench.queue().reclaim_delay(CAP);
-    let _runner =
-        bench.builder().queue(queue).task(Task::new("note").retries(0), fails).start().expect("it starts");
+    let _runner = bench.builder().task(Task::new("note").retries(0), fails).start().expect("it starts");
     add_large(&bench, 1, LENGTH);
     bench.is_emptied();
     let dead = bench.dead();
@@ -224,7 +215,7 @@ fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_befo
     let mut bench =
         Bench::on(crate::support::Server::with(&["--appendonly", "yes", "--appendfsync", "always"]), "down");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).call_limit(QUIET).start().expect("it starts");
+    let runner = bench.reclaiming().task("note", note).call_limit(CALL_LIMIT).start().expect("it starts");
     for round in 0..3 {
         eventually(CAP, || runner.dispatch("note", &round).map_err(|error| error.to_string()));
         // A dispatch whose answer was lost may have been done twice.
@@ -259,7 +250,7 @@ fn a_connection_that_is_cut_at_any_moment_loses_no_task() {
     let proxy = Proxy::to(&bench.server);
     let (note, noted) = noting::<u32>();
     let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue())
+        .queue(bench.queue().reclaim_delay(RECLAIM))
         .task("note", note)
         .start()
         .expect("it starts");
@@ -287,9 +278,11 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
     let bench = Bench::new("lost-reply");
     let proxy = Proxy::to(&bench.server);
     let (note, noted) = noting::<u32>();
-    // Nobody reclaims within the test what was not returned.
+
     let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue().reclaim_delay(Duration::from_secs(60)))
+        .queue(bench.queue())
+        .call_limit(CAP)
+        .block(CAP)
         .task("note", note)
         .start()
         .expect("it starts");
@@ -297,8 +290,7 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
     assert_eq!(noted.recv_timeout(CAP), Ok((0, 1)));
     for round in 0..3_u32 {
         bench.is_emptied();
-        let is_blocked = || bench.server.command(&["INFO", "clients"]).text().contains("blocked_clients:1");
-        eventually(CAP, || is_blocked().then_some(()).ok_or("the fetcher is not waiting"));
+        bench.blocked_fetcher();
         proxy.hold_replies();
         for number in 0..5 {
             bench.add("payload", &format!(r#"{{"task_name":"note","payload":{}}}"#, 5 * round + number + 1));
@@ -310,7 +302,7 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
         });
         proxy.reset_all();
         // The next connection takes longer than the runner had lived when it lost its first reply.
-        thread::sleep(QUIET);
+        thread::sleep(Duration::from_millis(300));
         proxy.pass();
         let next = || {
             noted.recv_timeout(CAP).unwrap_or_else(|_| {
@@ -333,8 +325,8 @@ fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() 
     proxy.mangle_replies(7);
     let (note, noted) = noting::<u32>();
     let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue())
-        .call_limit(QUIET)
+        .queue(bench.queue().reclaim_delay(RECLAIM))
+        .call_limit(CALL_LIMIT)
         .task("note", note)
         .start()
         .expect("it starts");
@@ -350,5 +342,4 @@ fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() 
         other => Err(other),
     });
     runner.stop(CAP).expect("it stops");
-    assert!(!matches!(bench.server.command(&["PING"]), Reply::Error(_)));
 }

@@ -116,8 +116,7 @@ fn a_backlog_with_slow_unique_keys_is_moved_exactly_once() {
         number.to_string()
     });
     let (note, noted) = noting::<u32>();
-    let _runner =
-        bench.builder().queue(bench.queue().reclaim_delay(CAP)).task(task, note).start().expect("it starts");
+    let _runner = bench.builder().task(task, note).start().expect("it starts");
     let mut found: Vec<_> = (0..TASKS).map(|_| noted.recv_timeout(CAP).expect("a run").0).collect();
     found.sort_unstable();
     assert!(found.into_iter().eq(1..=TASKS));

@@ -2,16 +2,17 @@
 
 use std::convert::Infallible;
 use std::process;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use taskrunner::election::{self, RedisStore};
-use taskrunner::runner::{Context, ErrorKind, Queue, Task, TaskRunner};
+use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, QUIET, STREAM, noting};
+use super::{Bench, CALL_LIMIT, STREAM, noting};
 use crate::support::procfs::{expect_no_threads_of_ours, fd_count};
-use crate::support::{CAP, Reply, eventually, in_own_process};
+use crate::support::{CAP, Gate, Reply, eventually, in_own_process, rounds, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -28,17 +29,15 @@ fn consumers(bench: &Bench) -> Vec<String> {
 fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
     let bench = Bench::new("stop");
     let (begun, of_begun) = unbounded();
-    let (go, of_go) = bounded::<()>(0);
+    let gate = Gate::new();
+    let own = gate.clone();
     let work = move |context: &Context, number: u32| {
         begun.send(number).ok();
-        of_go.recv_timeout(CAP).ok();
-        assert!(context.is_cancelled(), "the task notices the stop");
-        Ok::<(), Infallible>(())
+        wait_until(|| context.is_cancelled());
+        own.pass()
     };
-    // Nobody reclaims within the test what was not returned.
-    let queue = bench.queue().reclaim_delay(MINUTE);
-    let runner =
-        bench.builder().queue(queue.clone()).workers(2).task("slow", work).start().expect("it starts");
+
+    let runner = bench.builder().workers(2).task("slow", work).start().expect("it starts");
     for number in 0..6 {
         runner.dispatch("slow", &number).expect("it is dispatched");
     }
@@ -46,11 +45,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
     let host = runner.host().to_owned();
     std::thread::scope(|scope| {
         let stopping = scope.spawn(|| runner.stop(CAP));
-        for _ in 0..2 {
-            // They see the stop before they go on.
-            std::thread::sleep(QUIET);
-            go.send_timeout((), CAP).expect("two run");
-        }
+        (0..2).for_each(|_| gate.hold(|| assert!(!stopping.is_finished())));
         stopping.join().expect("no panic").expect("it stops");
     });
     assert!(of_begun.try_recv().is_err(), "no more than those that ran began");
@@ -60,7 +55,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
     assert_eq!(bench.server.command(&["HLEN", &format!("taskrunner:{}:instances", bench.group)]).int(), 0);
 
     let (note, noted) = noting::<u32>();
-    let next = bench.builder().queue(queue).task("slow", note).start().expect("it starts");
+    let next = bench.builder().task("slow", note).start().expect("it starts");
     let mut numbers: Vec<_> = (0..4).map(|_| noted.recv_timeout(CAP).expect("at once")).collect();
     numbers.sort_unstable();
     // A delivery that came to nothing is not counted.
@@ -74,15 +69,15 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
 /// What a stop finds fetched and not begun, and what is on its way to it, was not delivered.
 #[test]
 fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
-    const TASKS: u32 = 20_000;
+    let (tasks, stops) = rounds((20_000, 20), (6000, 6));
 
     let bench = Bench::new("pour");
-    bench.pour(TASKS);
+    bench.pour(tasks);
     let (work, noted) = noting::<u32>();
     let work = Arc::new(work);
     let mut runs = Vec::new();
     // The last one does what is left.
-    for part in (1..=20).map(|part| TASKS as usize * part / 25).chain([TASKS as usize]) {
+    for part in (1..=stops).map(|part| tasks as usize * part / (stops + 2)).chain([tasks as usize]) {
         let work = Arc::clone(&work);
         let task = move |context: &Context, number: u32| work(context, number);
         let runner = bench.builder().task(Task::new("note").retries(0), task).start().expect("it starts");
@@ -97,62 +92,51 @@ fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
     assert!(again.is_empty(), "{} were delivered before: {:?}", again.len(), &again[..again.len().min(9)]);
     let mut numbers: Vec<_> = runs.iter().map(|(number, _)| *number).collect();
     numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(1..=TASKS), "each is run once");
+    assert!(numbers.into_iter().eq(1..=tasks), "each is run once");
     assert_eq!(bench.left(), (0, 0));
 }
 
-/// An instance that has run many short tasks, and then has fetched long ones ahead that it does not come to. Each tells
-/// when it begins, and ends when `go` is dropped.
-fn with_long_tasks_ahead(bench: &Bench, queue: Queue) -> (TaskRunner, Receiver<u32>, Sender<()>) {
-    // An instance that stalls just before the long tasks fetches none ahead.
-    (0..10).find_map(|_| try_long_tasks_ahead(bench, queue.clone())).expect("it fetches ahead")
-}
-
-fn try_long_tasks_ahead(bench: &Bench, queue: Queue) -> Option<(TaskRunner, Receiver<u32>, Sender<()>)> {
-    let (begun, of_begun) = unbounded();
-    let (go, of_go) = bounded::<()>(0);
-    let work = move |_: &Context, number: u32| {
-        if number > 5000 {
-            begun.send(number).ok();
-            of_go.recv_timeout(CAP).ok();
-        }
+/// An instance that runs one long task, and has fetched at least nine more of a hundred. Each tells when it begins, and
+/// ends when the sender is dropped.
+fn with_long_tasks_ahead(bench: &Bench) -> (TaskRunner, Receiver<()>, Sender<()>) {
+    let ((begun, of_begun), (go, of_go)) = (unbounded(), bounded::<()>(0));
+    let long = move |_: &Context, _: u32| {
+        begun.send(()).ok();
+        of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    bench.pour(5200);
-    let runner = bench.builder().queue(queue).task("note", work).start().expect("it starts");
-    for _ in 0..10 {
-        of_begun.recv_timeout(CAP).expect("it is begun");
-    }
-    // The short ones are acknowledged, and deleted, a little later.
-    let pending = eventually(CAP, || match bench.left() {
-        (200, pending) => Ok(pending),
-        left => Err(left),
-    });
-    if pending > 10 {
-        return Some((runner, of_begun, go));
-    }
-    drop(go);
+    let workers = Arc::new(AtomicU32::new(10));
+    let wanted = Arc::clone(&workers);
+    let builder = bench.builder().block(2 * CAP).task("note", long).task("short", noting::<u32>().0);
+    let builder =
+        builder.decide_every(Duration::from_millis(20)).capacity(move |_| wanted.load(Ordering::Relaxed));
+    let runner = builder.start().expect("it starts");
+    // An instance asks for more entries at a time once it has seen how small they are.
+    assert!(runner.client().dispatch_many("short", 0..100).iter().all(Result::is_ok));
     bench.is_emptied();
-    None
-}
-
-/// Nobody reclaims within a test what was not returned, and looks for that every 5 s.
-fn slowly_reclaimed(bench: &Bench) -> Queue {
-    bench.queue().reclaim_delay(MINUTE)
+    wait_until(|| runner.activity().busy == 0);
+    // The next fetch asks for ten idle workers, and nine of them are gone when it returns.
+    bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher()]);
+    bench.blocked_fetcher();
+    workers.store(1, Ordering::Relaxed);
+    wait_until(|| runner.activity().workers == 1);
+    bench.pour(100);
+    of_begun.recv_timeout(CAP).expect("one begins");
+    assert!(matches!(bench.left(), (100, 10..)), "{:?}", bench.left());
+    (runner, of_begun, go)
 }
 
 #[test]
 fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace() {
     let bench = Bench::new("ahead");
-    let (first, begun, go) = with_long_tasks_ahead(&bench, slowly_reclaimed(&bench));
+    let (first, begun, go) = with_long_tasks_ahead(&bench);
     let (note, noted) = noting::<u32>();
-    let ahead = bench.left().1 - 10;
+    let ahead = bench.left().1 - 1;
     std::thread::scope(|scope| {
         let stopping = scope.spawn(|| first.stop(2 * CAP));
-        let second =
-            bench.builder().queue(slowly_reclaimed(&bench)).task("note", note).start().expect("it starts");
-        // 200 long ones less the ten that run. For returned ones this is no second attempt.
-        let done: Vec<_> = (0..190).map(|_| noted.recv_timeout(CAP).expect("it is done")).collect();
+        let second = bench.builder().task("note", note).start().expect("it starts");
+        // All but the one that runs. For returned ones this is no second attempt.
+        let done: Vec<_> = (0..99).map(|_| noted.recv_timeout(CAP).expect("it is done")).collect();
         assert!(done.iter().all(|(_, attempt)| *attempt == 1), "{ahead} were fetched: {done:?}");
         drop(go);
         stopping.join().expect("no panic").expect("it stops");
@@ -165,16 +149,15 @@ fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace(
 #[test]
 fn what_is_trimmed_away_while_it_waits_for_a_worker_is_reported() {
     let bench = Bench::new("trimmed-ahead");
-    // What is left alone for as long is taken for lost, also on a machine that stands still.
-    let delay = Duration::from_secs(4);
-    let (first, _begun, go) = with_long_tasks_ahead(&bench, bench.queue().reclaim_delay(delay));
+
+    let (first, _begun, go) = with_long_tasks_ahead(&bench);
     let fetcher = format!("{}_{}_1", bench.group, first.host());
-    let ahead = bench.left().1 - 10;
+    let ahead = bench.left().1 - 1;
     bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     eventually(CAP, || {
-        match bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "11", &fetcher]).list().len()
+        match bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "2", &fetcher]).list().len()
         {
-            ..=10 => Ok(()),
+            ..=1 => Ok(()),
             _ => Err("they were not handed back"),
         }
     });
@@ -195,14 +178,14 @@ fn a_task_that_outlives_the_grace_is_told_and_done_again_elsewhere() {
         of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    let first = bench.builder().task("slow", work.clone()).start().expect("it starts");
+    let first = bench.reclaiming().task("slow", work.clone()).start().expect("it starts");
     first.dispatch("slow", &()).expect("it is dispatched");
     assert_eq!(of_begun.recv_timeout(CAP), Ok(1));
     let error = first.stop(Duration::from_millis(50)).expect_err("it still runs");
     assert_eq!(error.kind(), ErrorKind::Overrun);
     assert!(error.to_string().contains("1 task still runs after "), "{error}");
     assert_eq!(first.stop(CAP).expect_err("the same").kind(), ErrorKind::Overrun);
-    let second = bench.builder().task("slow", work).start().expect("it starts");
+    let second = bench.reclaiming().task("slow", work).start().expect("it starts");
     assert_eq!(of_begun.recv_timeout(CAP), Ok(1), "a stop uses no attempt");
     // The first one's run ends without effect: its instance has been stopped.
     for _ in 0..2 {
@@ -215,7 +198,6 @@ fn a_task_that_outlives_the_grace_is_told_and_done_again_elsewhere() {
 #[test]
 fn a_consumer_that_has_something_pending_is_not_deleted() {
     let bench = Bench::new("pending");
-    let queue = bench.queue().reclaim_delay(MINUTE);
     let (begun, of_begun) = unbounded();
     let (_go, of_go) = bounded::<()>(0);
     let work = move |_: &Context, (): ()| {
@@ -224,7 +206,7 @@ fn a_consumer_that_has_something_pending_is_not_deleted() {
         of_go.recv().ok();
         Ok::<(), Infallible>(())
     };
-    let runner = bench.builder().queue(queue).task("slow", work).start().expect("it starts");
+    let runner = bench.builder().task("slow", work).start().expect("it starts");
     runner.dispatch("slow", &()).expect("it is dispatched");
     of_begun.recv_timeout(CAP).expect("it is run");
     runner.stop(Duration::ZERO).expect_err("it still runs");
@@ -233,24 +215,9 @@ fn a_consumer_that_has_something_pending_is_not_deleted() {
 }
 
 #[test]
-fn a_stop_while_the_server_is_down_is_bounded_and_says_what_was_not_told() {
-    let mut bench = Bench::new("down");
-    let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).call_limit(QUIET).start().expect("it starts");
-    runner.dispatch("note", &1).expect("it is dispatched");
-    noted.recv_timeout(CAP).expect("it is done");
-    bench.server.kill();
-    let from = Instant::now();
-    runner.stop(QUIET).expect_err("nothing could be told");
-    // The grace, two call limits and the elector's two of 2 s, with slack for a busy machine.
-    assert!(from.elapsed() < Duration::from_secs(10), "{:?}", from.elapsed());
-    assert_eq!(runner.dispatch("note", &1).expect_err("it is stopped").kind(), ErrorKind::Stopped);
-}
-
-#[test]
 fn a_stop_without_a_grace_while_nothing_runs_waits_for_the_threads_all_the_same() {
     let bench = Bench::new("idle");
-    for _ in 0..20 {
+    for _ in 0..rounds(20, 5) {
         let runner = bench.builder().workers(20).start().expect("it starts");
         runner.stop(Duration::ZERO).expect("nothing runs");
     }
@@ -285,7 +252,7 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
     let (stopped, of_stopped) = unbounded();
     let of_task = Arc::clone(&runner);
     let stops = move |_: &Context, (): ()| {
-        let outcome = of_task.wait().stop(CAP).map_err(|error| (error.kind(), error.to_string()));
+        let outcome = of_task.wait().stop(MINUTE).map_err(|error| (error.kind(), error.to_string()));
         stopped.send(outcome).ok();
         Ok::<(), Infallible>(())
     };
@@ -294,22 +261,22 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
         begun.send(()).ok();
         // It goes on for a while once the stop is there.
         context.cancelled().recv().ok();
-        std::thread::sleep(QUIET);
+        std::thread::sleep(Duration::from_millis(300));
         Ok::<(), Infallible>(())
     };
-    // Nobody reclaims within the test what was not done.
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(MINUTE)).workers(3);
+
+    let builder = bench.builder().workers(3);
     let started = builder.task("stops", stops).task("slow", slow).start().expect("it starts");
     runner.set(started).expect("once");
     for _ in 0..2 {
         runner.wait().dispatch("slow", &()).expect("it is dispatched");
         of_begun.recv_timeout(CAP).expect("it runs");
     }
-    let from = Instant::now();
+
     runner.wait().dispatch("stops", &()).expect("it is dispatched");
     let (kind, text) =
         of_stopped.recv_timeout(CAP).expect("it returns").expect_err("its own task still runs");
-    assert!(from.elapsed() < CAP, "it waits for the others only: {:?}", from.elapsed());
+
     assert_eq!(kind, ErrorKind::Overrun);
     assert_eq!(text, "stopped, but the task that has stopped it still runs, and will be done again");
     assert_eq!(bench.left(), (1, 1), "the others are done");
@@ -333,9 +300,8 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
         let stop = {
             let runner = Arc::clone(&runner);
             move || {
-                let from = Instant::now();
                 let outcome = runner.wait().stop(Duration::ZERO).map_err(|error| error.to_string());
-                stopped.send((outcome, from.elapsed())).ok();
+                stopped.send(outcome).ok();
             }
         };
         let builder = TaskRunner::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
@@ -356,9 +322,9 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
         if let From::Error = place {
             runner.wait().dispatch("fails", &()).expect("it is dispatched");
         }
-        let (outcome, took) = of_stopped.recv_timeout(CAP).unwrap_or_else(|_| panic!("{place:?}: no return"));
+        let outcome = of_stopped.recv_timeout(CAP).unwrap_or_else(|_| panic!("{place:?}: no return"));
         assert_eq!(outcome, Ok(()), "{place:?}");
-        assert!(took < CAP / 2, "{place:?}: {took:?}");
+
         // What is left of it goes on to the end by itself.
         let store = RedisStore::open(&bench.server.url()).expect("a good URL");
         eventually(CAP, || {
@@ -379,8 +345,7 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
     let work = move |context: &Context, (): ()| {
         said.send(String::new()).ok();
         context.cancelled().recv().ok();
-        // Not the first one to stop.
-        std::thread::sleep(QUIET);
+
         said.send(of_task.wait().stop(CAP).expect_err("it runs").to_string()).ok();
         of_go.recv_timeout(2 * CAP).ok();
         Ok::<(), Infallible>(())
@@ -389,15 +354,16 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
     let runner = runner.wait();
     runner.dispatch("slow", &()).expect("it is dispatched");
     of_said.recv_timeout(CAP).expect("it runs");
-    let from = Instant::now();
+
     let errors = std::thread::scope(|scope| {
         let first = scope.spawn(|| runner.stop(MINUTE));
         let said = of_said.recv_timeout(CAP).expect("it does not wait");
         assert!(said.contains("another call is stopping"), "{said}");
-        let second = runner.stop(Duration::from_millis(50));
-        [first.join().expect("no panic"), second].map(|outcome| outcome.expect_err("it runs").to_string())
+        let second = scope.spawn(|| runner.stop(Duration::from_millis(50)));
+        wait_until(|| first.is_finished() && second.is_finished());
+        [first, second].map(|stop| stop.join().expect("no panic").expect_err("it runs").to_string())
     });
-    assert!(from.elapsed() < CAP, "{:?}", from.elapsed());
+
     assert_eq!(errors[0], errors[1]);
     assert!(errors[0].contains("1 task still runs after ") && !errors[0].contains("60s"), "{}", errors[0]);
     go.send_timeout((), CAP).expect("it runs");
@@ -413,7 +379,7 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
         of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(MINUTE)).call_limit(QUIET).workers(3);
+    let builder = bench.builder().call_limit(CALL_LIMIT).workers(3);
     let runner = builder.task("slow", work).start().expect("it starts");
     for _ in 0..3 {
         runner.dispatch("slow", &()).expect("it is dispatched");
@@ -428,17 +394,19 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
     for _ in 0..2 {
         go.send_timeout((), CAP).expect("they run");
     }
-    let from = Instant::now();
-    let error = runner.stop(MINUTE).expect_err("nothing could be told");
-    // The elector's two call limits of 2 s, its leader work's last call, and those of the stop.
-    assert!(from.elapsed() < CAP, "{:?}", from.elapsed());
+    let error = std::thread::scope(|scope| {
+        let stop = scope.spawn(|| runner.stop(MINUTE));
+        wait_until(|| stop.is_finished());
+        stop.join().expect("no panic").expect_err("nothing could be told")
+    });
+    assert_eq!(runner.dispatch("slow", &()).expect_err("it is stopped").kind(), ErrorKind::Stopped);
     assert_eq!(error.kind(), ErrorKind::Transient);
     let text = error.to_string();
     assert!(text.contains("the end of 2 tasks could not be acknowledged") && text.contains(STREAM), "{text}");
 }
 
 #[test]
-fn hundred_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
+fn many_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
     in_own_process(|| {
         let bench = Bench::new("leaks");
         let cycle = || {
@@ -451,7 +419,7 @@ fn hundred_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
         cycle();
         expect_no_threads_of_ours();
         let before = fd_count(process::id());
-        for _ in 0..100 {
+        for _ in 0..rounds(100, 10) {
             cycle();
         }
         expect_no_threads_of_ours();

@@ -12,7 +12,7 @@ use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult, TaskRunner,
 };
 
-use super::{Bench, QUIET, field};
+use super::{Bench, field};
 use crate::support::{CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -54,10 +54,7 @@ struct Fleet {
 impl Fleet {
     fn new() -> Self {
         let bench = Bench::new("limits");
-        let client = Client::builder(bench.server.url(), &*bench.group)
-            .queue(bench.queue())
-            .connect()
-            .expect("a client");
+        let client = bench.client().connect().expect("a client");
         Self { bench, client, runs: unbounded() }
     }
 
@@ -75,13 +72,7 @@ impl Fleet {
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
             }
         };
-        // A stalled machine must not repeat a run.
-        builder
-            .queue(self.bench.queue().reclaim_delay(HOUR))
-            .workers(4)
-            .task(task, work)
-            .start()
-            .expect("it starts")
+        builder.queue(self.bench.queue()).workers(4).task(task, work).start().expect("it starts")
     }
 
     fn send(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
@@ -267,7 +258,7 @@ fn a_key_function_that_panics_fails_the_dispatch_or_makes_a_dead_letter() {
     fleet.leaves_nothing();
     let dead = fleet.bench.dead();
     assert!(field(&dead[0], "error").contains(r#"the limit key of task "hook" panicked"#), "{dead:?}");
-    fleet.runs.1.recv_timeout(QUIET).expect_err("it never ran");
+    assert!(fleet.runs.1.is_empty(), "it never ran");
 }
 
 #[test]

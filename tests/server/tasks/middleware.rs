@@ -10,7 +10,7 @@ use crate::support::CAP;
 
 /// With a reclaim delay so long that a stalled machine runs no task twice.
 pub(super) fn instance(bench: &Bench) -> Builder {
-    bench.builder().queue(bench.queue().reclaim_delay(CAP))
+    bench.builder()
 }
 
 /// Ends as its payload says.

@@ -7,12 +7,12 @@ use crossbeam_channel::{Receiver, unbounded};
 use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
-use super::{QUIET, RECLAIM};
+use super::RECLAIM;
 use crate::logins::set_user;
 use crate::support::cluster::join;
 use crate::support::command_line::{queue, queue_fails};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, Server, eventually, in_own_process, run};
+use crate::support::{CAP, Reply, Server, eventually, in_own_process, run, wait_until};
 
 const OLD: &str = "default:queue";
 const OLD_DEAD: &str = "default:queue:dead";
@@ -52,7 +52,7 @@ fn runner(url: &str) -> (Builder, Receiver<Run>) {
     let (ran, runs) = unbounded();
     let note =
         move |context: &Context, number: u32| ran.send((number, context.id().to_owned(), context.attempt()));
-    (TaskRunner::builder(url, "shop").queue(default_queue()).task("note", note), runs)
+    (TaskRunner::builder(url, "shop").queue(default_queue()).call_limit(CAP).task("note", note), runs)
 }
 
 /// Returns once a leader has been through all its chores: it moves the second delayed task in a later round.
@@ -238,7 +238,9 @@ fn nothing_is_taken_while_there_is_any_sign_of_an_old_instance() {
     is_used_by(Queue::default(), "\"shop_old_1\"");
     // A busy Go instance.
     shop.run("SET taskrunner:replication:old id");
-    thread::sleep(QUIET);
+    wait_until(|| {
+        shop.run("XINFO CONSUMERS default:queue shop").list()[0].list()[5].int() > RECLAIM.as_millis() as i64
+    });
     is_used_by(default_queue(), "\"old\"");
     // Its successor has the same host name.
     let (builder, runs) = runner(&shop.url);
@@ -355,7 +357,8 @@ fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     let (builder, runs) = runner(&shop.url);
     let runner = builder.start().expect("it starts");
     wait_for_chores(&runner, &runs);
-    thread::sleep(5 * QUIET);
+    // Two regular scripts, which take longer than a migrator that keeps checking would pause.
+    shop.server.executes("eval", 2);
     runner.stop(CAP).expect("it stops");
     assert_eq!(shop.run("KEYS *default*").list(), []);
     let lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().to_owned());

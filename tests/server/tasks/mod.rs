@@ -39,15 +39,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use taskrunner::runner::{Builder, Context, Error, ErrorKind, Queue, TaskRunner};
+use taskrunner::runner::{Builder, Client, ClientBuilder, Context, Error, ErrorKind, Queue, TaskRunner};
 
-use crate::support::{CAP, Reply, Server, unique_group};
+use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
-/// How long to look for something that must not happen.
-pub(crate) const QUIET: Duration = Duration::from_millis(300);
+/// The usual reclaim delay. It is longer than any test, so a stalled machine repeats no task.
+const NO_RECLAIM: Duration = Duration::from_secs(60);
 
-/// A reclaim delay that a test can wait for.
+/// A reclaim delay that a test can wait for. With it, a task may run twice on a busy machine.
 pub(crate) const RECLAIM: Duration = Duration::from_millis(200);
+
+/// The default call limit, for tests that wait until a call times out. The others use [`CAP`].
+const CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// A server, and a group of its own there, with its queue.
 pub(crate) struct Bench {
@@ -71,7 +74,7 @@ impl Bench {
     }
 
     pub(crate) fn queue(&self) -> Queue {
-        Queue::new("tests", "queue").reclaim_delay(RECLAIM)
+        Queue::new("tests", "queue").reclaim_delay(NO_RECLAIM)
     }
 
     /// An instance, whose errors are noted.
@@ -79,7 +82,17 @@ impl Bench {
         let errors = Arc::clone(&self.errors);
         TaskRunner::builder(self.server.url(), self.group.as_str())
             .queue(self.queue())
+            .call_limit(CAP)
             .on_error(move |error| errors.lock().expect("no test panics with it").push(error.clone()))
+    }
+
+    /// An instance that takes over idle entries after [`RECLAIM`].
+    pub(crate) fn reclaiming(&self) -> Builder {
+        self.builder().queue(self.queue().reclaim_delay(RECLAIM))
+    }
+
+    pub(crate) fn client(&self) -> ClientBuilder {
+        Client::builder(self.server.url(), self.group.as_str()).queue(self.queue()).call_limit(CAP)
     }
 
     /// What was told so far, of this kind.
@@ -91,10 +104,44 @@ impl Bench {
     /// Waits for an error of this kind whose text has this in it.
     #[track_caller]
     pub(crate) fn tells(&self, kind: ErrorKind, part: &str) -> String {
-        crate::support::eventually(CAP, || {
+        eventually(CAP, || {
             let told = self.told(kind);
             told.iter().find(|text| text.contains(part)).cloned().ok_or((part.to_owned(), told))
         })
+    }
+
+    /// Waits for `count` more errors of this kind.
+    #[track_caller]
+    pub(crate) fn tells_again(&self, kind: ErrorKind, count: usize) {
+        let before = self.told(kind).len();
+        wait_until(|| self.told(kind).len() >= before + count);
+    }
+
+    /// Waits until a fetcher is blocked. Returns the id of its connection.
+    #[track_caller]
+    pub(crate) fn blocked_fetcher(&self) -> String {
+        eventually(CAP, || {
+            let clients = self.server.command(&["CLIENT", "LIST"]).text().to_owned();
+            let fetcher =
+                clients.lines().find(|line| line.contains("cmd=xreadgroup") && line.contains("flags=b"));
+            fetcher
+                .and_then(|line| line.strip_prefix("id=")?.split(' ').next().map(str::to_owned))
+                .ok_or(clients.clone())
+        })
+    }
+
+    /// Waits until a group that keeps its entries has acknowledged `count` of them, and the stream has no others.
+    #[track_caller]
+    pub(crate) fn has_acknowledged(&self, group: &str, count: usize) {
+        eventually(CAP, || {
+            let entries = self.server.command(&["XRANGE", STREAM, "-", "+"]);
+            let groups = self.server.command(&["XINFO", "GROUPS", STREAM]);
+            // Its name, consumers, pending entries and last delivered id, each after a label.
+            let info = groups.list().iter().map(Reply::list).find(|info| info[1].text() == group);
+            let has_all =
+                |info: &[Reply]| info[5].int() == 0 && info[7] == entries.list()[count - 1].list()[0];
+            (entries.list().len() == count && info.is_some_and(has_all)).then_some(()).ok_or(groups.clone())
+        });
     }
 
     /// Adds an entry with this one field, as another program would.
@@ -134,7 +181,7 @@ impl Bench {
         // In one step, since a failed task goes from the stream to the others and back.
         let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
         let stored = || self.server.command(&["EVAL", count, "2", STREAM, &self.retries()]).int();
-        crate::support::eventually(CAP, || match (stored(), self.left()) {
+        eventually(CAP, || match (stored(), self.left()) {
             (0, (0, 0)) => Ok(()),
             left => Err((left, self.told(ErrorKind::Failed))),
         });

@@ -8,11 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Schedule, Task};
 
-use super::{Bench, QUIET, STREAM, noting};
+use super::{Bench, STREAM, noting};
+use crate::support::calendar::{distant_cron, distant_interval};
 use crate::support::electors::key_of;
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually};
+use crate::support::{CAP, eventually, wait_until};
 
 const TICK: Duration = Duration::from_millis(50);
 
@@ -60,12 +61,12 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
 
 #[test]
 fn what_was_missed_while_no_instance_ran_runs_once_or_not_or_each_time() {
-    const HOURS: u64 = 3;
-    for (missed, expected) in [(Missed::Once, 1), (Missed::Skip, 0), (Missed::All, HOURS)] {
+    let interval = distant_interval();
+    for (missed, expected) in [(Missed::Once, 1), (Missed::Skip, 0), (Missed::All, 3)] {
         let bench = Bench::new("missed");
         let start = || {
             let (builder, dues) = noting_due(&bench);
-            let schedule = Schedule::cron("0 * * * *", "Asia/Kolkata").missed(missed);
+            let schedule = Schedule::every(interval).missed(missed);
             (builder.periodic("tick", &(), schedule).start().expect("it starts"), dues)
         };
         let (runner, _) = start();
@@ -77,15 +78,17 @@ fn what_was_missed_while_no_instance_ran_runs_once_or_not_or_each_time() {
         };
         assert_eq!((declared("tick").missed, declared("tick").last), (missed, None));
         runner.stop(CAP).expect("it stops");
-        // As if it had run three hours ago, and been declared long before.
-        let ago = SystemTime::now() - Duration::from_secs(HOURS * 60 * 60);
+        // As if it had run three intervals ago, and been declared long before.
+        let ago = SystemTime::now() - 3 * interval;
         let ago = ago.duration_since(UNIX_EPOCH).expect("a time of today").as_millis().to_string();
         server_sets_done(&bench, &ago);
         let (runner, dues) = start();
-        for _ in 0..expected {
-            dues.recv_timeout(CAP).expect("a run").expect("it was due");
-        }
-        assert!(dues.recv_timeout(QUIET).is_err(), "{missed:?}: another one runs");
+        // The leader has dealt with the last due time once it has recorded it.
+        let key = format!("{STREAM}:schedules:{}", bench.group);
+        let done = || bench.server.command(&["HGET", &key, "done:tick"]).text().parse().expect("a time");
+        wait_until(|| UNIX_EPOCH + Duration::from_millis(done()) + interval > SystemTime::now());
+        bench.is_emptied();
+        assert_eq!(dues.try_iter().flatten().count(), expected, "{missed:?}");
         runner.stop(CAP).expect("it stops");
     }
 }
@@ -99,17 +102,20 @@ fn server_sets_done(bench: &Bench, ms: &str) {
 fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
     let bench = Bench::new("by-hand");
     let (builder, dues) = noting_due(&bench);
-    let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin").name("nightly");
+    let cron = distant_cron();
+    let nightly = Schedule::cron(&cron, "Europe/Berlin").name("nightly");
     let builder = builder.periodic("tick", &(), Schedule::every(TICK)).periodic("tick", &(), nightly);
     let runner = builder.start().expect("it starts");
     dues.recv_timeout(CAP).expect("a run").expect("it was due");
     let client = runner.client();
     client.pause_schedule("tick").expect("it is there");
-    eventually(CAP, || if dues.recv_timeout(QUIET).is_err() { Ok(()) } else { Err("it runs") });
+    let paused = SystemTime::now();
+    bench.is_emptied();
+    dues.try_iter().for_each(drop);
 
     let found = client.schedules().expect("an answer");
     let [nightly, tick] = &found[..] else { panic!("{found:?}") };
-    assert_eq!((nightly.timing.as_str(), nightly.task.as_str()), ("0 3 * * * Europe/Berlin", "tick"));
+    assert_eq!((nightly.timing.as_str(), nightly.task.as_str()), (&*format!("{cron} Europe/Berlin"), "tick"));
     assert!(
         nightly.next.is_some_and(|next| next > SystemTime::now()) && nightly.last.is_none(),
         "{nightly:?}"
@@ -122,11 +128,10 @@ fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
     let ms = ran.last.expect("it ran").duration_since(UNIX_EPOCH).expect("a time of today").as_millis();
     assert!(id.starts_with(&ms.to_string()) && ran.next == nightly.next, "{id} {ran:?}");
 
+    wait_until(|| SystemTime::now() > paused + 4 * TICK);
     client.resume_schedule("tick").expect("it is there");
     let resumed = dues.recv_timeout(CAP).expect("a run").expect("it was due");
-    let paused_for =
-        u128::from(resumed) - tick.last.expect("it ran").duration_since(UNIX_EPOCH).expect("ms").as_millis();
-    assert!(paused_for > QUIET.as_millis() - TICK.as_millis(), "it makes up for the pause");
+    assert!(UNIX_EPOCH + Duration::from_millis(resumed) > paused + 2 * TICK, "it makes up for the pause");
     for refused in
         [client.run_schedule("none").map(drop), client.pause_schedule("none"), client.resume_schedule("none")]
     {
@@ -142,9 +147,13 @@ fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
 fn a_unique_periodic_task_runs_by_hand_only_if_another_one_has_ended() {
     let bench = Bench::new("by-hand-unique");
     let unique = Task::new("note").unique_by(Duration::from_secs(60), |number: &u32| number.to_string());
-    let hourly = || Schedule::every(Duration::from_secs(60 * 60));
     // Nobody runs it.
-    let runner = bench.builder().declare(unique).periodic("note", &7, hourly()).start().expect("it starts");
+    let runner = bench
+        .builder()
+        .declare(unique)
+        .periodic("note", &7, Schedule::every(distant_interval()))
+        .start()
+        .expect("it starts");
     let run = || runner.client().run_schedule("note");
     eventually(CAP, run);
     let error = run().expect_err("it has not ended");

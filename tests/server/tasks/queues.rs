@@ -5,8 +5,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
 
+use super::Bench;
 use super::hosted::nodes;
-use super::{Bench, QUIET};
 use crate::support::{CAP, Server, eventually};
 
 const NAMES: [&str; 3] = ["urgent", "queue", "bulk"];
@@ -151,12 +151,7 @@ fn a_node_that_hangs_costs_the_queues_of_other_nodes_nothing() {
         .map(|name| Client::builder(&url, "shop").queue(name.into()).connect().expect("valid options"));
     clients.iter().for_each(|client| _ = task.dispatch(client, &()).expect("it is dispatched"));
     // Each queue's connections have found their node by the time it has had heartbeats.
-    let has_heartbeats = |node: &Server| {
-        let before = node.admin().calls("xclaim");
-        eventually(CAP, || {
-            (node.admin().calls("xclaim") > before + 5).then_some(()).ok_or("too few heartbeats")
-        });
-    };
+    let has_heartbeats = |node: &Server| node.executes("xclaim", 6);
     nodes.iter().for_each(has_heartbeats);
     nodes[hung].freeze();
     has_heartbeats(&nodes[healthy]);
@@ -172,7 +167,9 @@ fn a_pause_survives_a_restart_and_ends_even_without_a_notification() {
     NAMES.iter().for_each(|queue| fill(&server.url(), queue, 5));
     let (_runner, queues) = start(three_queues(&server.url()).strict_priority());
     assert_eq!(shares(&queues, 10), [0, 5, 5]);
-    assert!(queues.recv_timeout(QUIET).is_err());
+    // An urgent task would go before this one.
+    fill(&server.url(), "bulk", 1);
+    assert_eq!(shares(&queues, 1), [0, 0, 1]);
     server.command(&["DEL", "shop:urgent:paused:shop"]);
     assert_eq!(shares(&queues, 5), [5, 0, 0]);
 }

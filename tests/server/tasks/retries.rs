@@ -10,11 +10,11 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Retry, Task};
 
-use super::{Bench, DEAD, QUIET, STREAM, field, noting};
+use super::{Bench, DEAD, STREAM, field, noting};
 use crate::support::electors::key_of;
 use crate::support::go::{GoInstance, go_reclaims};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, eventually, in_own_process};
+use crate::support::{CAP, Reply, eventually, in_own_process, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -61,8 +61,6 @@ fn a_failed_task_is_tried_again_when_its_backoff_says_under_the_same_id_and_then
     let (given_up, of_given_up) = unbounded();
     let runner = bench
         .builder()
-        // Nothing here waits for this.
-        .queue(bench.queue().reclaim_delay(MINUTE))
         .task(Task::new("fails").retries(3).backoff(|attempt| MS(100) * attempt), work)
         .on_failed_task(move |failed| {
             let (id, name) = (failed.id().to_owned(), failed.name().map(str::to_owned));
@@ -204,7 +202,7 @@ fn under_a_go_leader_a_failed_task_stays_pending_for_whoever_takes_it_over() {
     assert!(go.acquire());
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").retries(2).backoff(|_| MINUTE);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = bench.reclaiming().task(task, work).start().expect("it starts");
     eventually(CAP, || runner.elector().status().leader.ok_or("it has not seen the leader"));
     // Whatever is in place of the failed tasks, this goes on.
     bench.server.command(&["SET", &bench.retries(), "text"]);
@@ -378,8 +376,7 @@ fn a_task_that_fails_after_another_instance_has_taken_it_over_is_left_to_that_on
         let bench = Bench::new("late-failure");
         let (work, begun, go) = failing_when_told();
         let task = Task::new("fails").retries(retries).backoff(|_| MINUTE);
-        let queue = bench.queue().reclaim_delay(MINUTE);
-        let runner = bench.builder().queue(queue).task(task, work).start().expect("it starts");
+        let runner = bench.builder().task(task, work).start().expect("it starts");
         runner.dispatch("fails", &()).expect("it is dispatched");
         let id = begun.recv_timeout(CAP).expect("it runs");
         let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
@@ -408,12 +405,8 @@ fn in_a_queue_that_several_groups_use_only_the_one_in_which_a_task_has_failed_tr
     one.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2]);
     assert_eq!(noted.recv_timeout(CAP), Ok(((), 1)));
-    // Both groups have got both entries.
-    eventually(CAP, || match other.left() {
-        (2, 0) => Ok(()),
-        left => Err(left),
-    });
-    assert!(noted.recv_timeout(QUIET).is_err());
+    other.has_acknowledged(&other.group, 2);
+    assert!(noted.is_empty());
     two.stop(CAP).expect("it stops");
 }
 
@@ -424,23 +417,25 @@ fn a_large_task_that_waits_for_a_retry_is_not_read_before_it_is_due() {
     let bench = Bench::new("large-waits");
     let fill = "redis.call('ZADD', KEYS[1], 9e15, string.rep('x', 2e7))";
     bench.server.command(&["EVAL", fill, "1", &bench.retries()]);
-    // How long the server has taken for this command, in µs.
-    let taken = || {
-        let stats = bench.server.command(&["INFO", "commandstats"]).text().to_owned();
-        let line = stats.lines().find_map(|line| line.strip_prefix("cmdstat_zrange:")).expect("some calls");
-        line.split([',', '=']).nth(3).and_then(|micros| micros.parse::<u64>().ok()).expect("a number")
+    let log_slower_than = |micros: i64| {
+        bench.server.command(&["CONFIG", "SET", "slowlog-log-slower-than", &micros.to_string()]);
+        bench.server.command(&["SLOWLOG", "RESET"]);
     };
-    let read = "return #redis.call('ZRANGE', KEYS[1], 0, 0)[1]";
-    bench.server.command(&["EVAL", read, "1", &bench.retries()]);
-    let once = taken();
+    let slow_reads = || {
+        let log = bench.server.command(&["SLOWLOG", "GET", "128"]);
+        let reads = log.list().iter().filter(|entry| entry.list()[3].list()[0].text() == "ZRANGE");
+        Vec::from_iter(reads.map(|entry| entry.list()[2].int()))
+    };
+    log_slower_than(0);
+    bench.server.command(&["EVAL", "return #redis.call('ZRANGE', KEYS[1], 0, 0)[1]", "1", &bench.retries()]);
+    log_slower_than(slow_reads()[0] / 10);
     let task = Task::new("fails").retries(LOOKS).backoff(|_| MS(20));
     let (work, runs) = failing(no_luck);
-    let runner = bench.builder().queue(bench.queue().reclaim_delay(MINUTE)).task(task, work);
-    let runner = runner.start().expect("it starts");
+    let runner = bench.builder().task(task, work).start().expect("it starts");
     runner.dispatch("fails", &()).expect("it is dispatched");
     (0..LOOKS).for_each(|_| _ = runs.recv_timeout(CAP).expect("it is tried"));
-    let all = taken() - once;
-    assert!(all < once * u64::from(LOOKS) / 4, "{once} µs for one, {all} µs for all looks");
+    // A busy machine can make any read slow, but not most of them.
+    assert!(slow_reads().len() < LOOKS as usize / 2, "{:?}", slow_reads());
 }
 
 #[test]
@@ -451,7 +446,7 @@ fn without_memory_failed_tasks_are_kept_and_tried_again_like_any() {
     bench.add("payload", r#"{"task_name":"fails","payload":null}"#);
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
     bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
-    let _runner = bench.builder().queue(bench.queue().reclaim_delay(MINUTE)).task(task, work).start();
+    let _runner = bench.builder().task(task, work).start();
     assert_eq!([(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2, 3]);
     bench.is_emptied();
     assert_eq!(bench.told(ErrorKind::Transient), [""; 0]);
@@ -466,7 +461,7 @@ fn of_many_failed_tasks_those_of_one_name_are_made_due_and_the_others_later() {
                   redis.call('ZADD', KEYS[1], 9e12 + math.floor(i / 2), \
                   cmsgpack.pack(i .. '-0', {'payload', message, 'retry', i .. '-0 1 group'}, 'no luck')) end";
     bench.server.command(&["EVAL", script, "1", &bench.retries()]);
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     let client = client.connect().expect("a good description");
     let found = client.failing(2500).expect("it is answered");
     let ids: HashSet<_> = found.iter().map(|task| &task.id).collect();
@@ -492,7 +487,7 @@ fn what_does_not_belong_among_the_failed_tasks_is_told_and_delays_none() {
     let task = Task::new("fails").retries(2).backoff(|_| MS(50));
     // No key of ours: failed tasks wait for the reclaim delay.
     bench.server.command(&["SET", &bench.retries(), "text"]);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = bench.reclaiming().task(task, work).start().expect("it starts");
     runner.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2]);
     assert!(bench.tells(ErrorKind::Permanent, "for the next attempt").contains("WRONGTYPE"));
@@ -501,7 +496,8 @@ fn what_does_not_belong_among_the_failed_tasks_is_told_and_delays_none() {
     bench.server.command(&["ZADD", &bench.retries(), "1", "poison", "2", "\u{1}"]);
     assert_eq!(runs.recv_timeout(CAP).expect("it is tried").1, 3);
     bench.is_emptied();
-    thread::sleep(QUIET);
+    wait_until(|| bench.dead().len() >= 3);
+    runner.stop(CAP).expect("it stops");
     assert_eq!(bench.server.command(&["XLEN", DEAD]).int(), 3, "{:?}", bench.dead());
 }
 

@@ -12,7 +12,7 @@ use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group};
 #[test]
 fn a_queue_that_is_not_there_is_empty() {
     let bench = Bench::new("stats-none");
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     let client = client.connect().expect("a good description");
     let found = client.stats().expect("it is answered");
     assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
@@ -76,7 +76,7 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
     assert!(found.leader.as_ref().is_some_and(|leader| leader.id.starts_with("web-1/")), "{found:?}");
     assert_eq!(found.timings["fails"].count, 2);
 
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     let client = client.connect().expect("a good description");
     let told = client.stats().expect("it is answered");
     assert_eq!((told.length, told.leader, told.next_due), (5, found.leader, found.next_due));
@@ -146,7 +146,7 @@ fn however_large_they_are_delayed_tasks_and_dead_letters_are_listed_in_replies_o
         admin.command(&["XADD", DEAD, &format!("{}-0", number + 1), "delayed", &entry]);
     }
     limit_replies(&bench, "12mb");
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+    let client = bench.client();
     let client = client.call_limit(CAP).connect().expect("a good description");
     for limit in [TASKS - 1, 10 * TASKS] {
         let count = limit.min(TASKS);
@@ -169,7 +169,7 @@ fn a_key_of_another_type_is_named() {
             name => format!("taskrunner:{}:{name}", bench.group),
         };
         bench.server.command(&["SET", &key, "text"]);
-        let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+        let client = bench.client();
         let error =
             client.connect().expect("a good description").stats().expect_err("a text is in its place");
         assert_eq!(error.kind(), ErrorKind::Permanent, "{error:?}");

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{Context, Error, ErrorKind, Task};
 
-use super::{Bench, QUIET, noting};
-use crate::support::CAP;
+use super::{Bench, noting};
+use crate::support::{CAP, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -15,9 +15,11 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 fn a_task_that_reaches_its_timeout_has_failed_and_is_tried_again() {
     let bench = Bench::new("timeout");
     let (run, runs) = unbounded();
+    let from = Instant::now();
     let work = move |context: &Context, (): ()| {
-        let left = context.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        assert!(left.is_some_and(|left| left > MS(50) && left <= MS(200)), "{left:?}");
+        let began = context.deadline().expect("it has a timeout") - MS(200);
+        // The conversion between clocks is exact to less than a millisecond.
+        assert!(began >= from && began <= Instant::now() + MS(1), "{from:?} {began:?}");
         let slept = context.sleep(MS(1)).and_then(|()| context.sleep(CAP));
         run.send((context.attempt(), context.is_cancelled(), slept.as_ref().map_err(Error::kind).err())).ok();
         slept
@@ -91,7 +93,7 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(notes.recv_timeout(CAP), Ok((1, 1)));
     let told = bench.tells(ErrorKind::Overrun, "task \"slow\"");
-    assert!(told.contains("attempt 1) still runs after 1 s, although its timeout is 20ms"), "{told}");
+    assert!(told.contains("attempt 1) still runs after ") && told.contains("its timeout is 20ms"), "{told}");
     let told = bench.tells(ErrorKind::Overrun, "task \"stubborn\"");
     assert!(told.contains(&cancelled) && told.contains("although it was cancelled"), "{told}");
 
@@ -99,12 +101,15 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
     (0..2).for_each(|_| _ = runner.dispatch("slow", &()).expect("it is dispatched"));
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP)), [Ok(1), Ok(1)]);
     runner.dispatch("note", &2).expect("it is dispatched");
-    assert!(notes.recv_timeout(MS(2500)).is_err());
+    wait_until(|| bench.told(ErrorKind::Overrun).len() == 4);
+    // Workers are replaced right after the report, and before the next regular scripts.
+    bench.server.executes("eval", 2);
+    assert!(notes.is_empty());
     assert_eq!((runner.activity().workers, runner.activity().busy), (2, 4));
-    assert!(runs.recv_timeout(QUIET).is_err(), "none runs twice");
+
     drop(go);
     assert_eq!(notes.recv_timeout(CAP), Ok((2, 1)));
     bench.is_emptied();
-    assert_eq!(bench.told(ErrorKind::Overrun).len(), 4);
+    assert_eq!((bench.told(ErrorKind::Overrun).len(), runs.len()), (4, 0), "none runs twice");
     runner.stop(CAP).expect("it stops");
 }

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
-use taskrunner::runner::{Client, Context, ErrorKind, Task};
+use taskrunner::runner::{Context, ErrorKind, Task};
 
 use super::{Bench, noting};
 use crate::support::{CAP, Reply, eventually};
@@ -19,8 +19,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[test]
 fn of_ten_threads_that_dispatch_it_at_once_one_gets_it_in() {
     let bench = Bench::new("ten");
-    let client = Client::builder(bench.server.url(), bench.group.as_str())
-        .queue(bench.queue())
+    let client = bench
+        .client()
         .task(Task::new("mail").unique_by(MINUTE, |to: &String| to.clone()))
         .connect()
         .expect("a good description");
@@ -133,7 +133,7 @@ fn a_dispatch_that_fails_keeps_no_lock() {
     let bench = Bench::new("fails");
     bench.server.command(&["SET", super::STREAM, "no stream"]);
     let task = Task::<()>::new("one").unique(MINUTE);
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task(task);
+    let client = bench.client().task(task);
     let client = client.connect().expect("a good description");
     let error = client.dispatch("one", &()).expect_err("no stream");
     assert_eq!(error.kind(), ErrorKind::Permanent);

@@ -12,7 +12,7 @@ use crate::support::warnings::warnings;
 use crate::support::{CAP, Reply, eventually, in_own_process};
 
 fn client(bench: &Bench, task: impl Into<AnyTask>) -> Client {
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task(task);
+    let client = bench.client().task(task);
     client.connect().expect("a good description")
 }
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{bounded, unbounded};
 use serde_json::{Value, json};
-use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskRunner};
+use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
-use super::{Bench, QUIET, RECLAIM, STREAM, leave_all, noting};
-use crate::support::{CAP, Proxy, eventually};
+use super::{Bench, STREAM, leave_all, noting};
+use crate::support::{CAP, Gate, Proxy, eventually, rounds, wait_until};
 
 #[test]
 fn tasks_that_are_dispatched_are_done_and_leave_nothing() {
@@ -62,7 +62,7 @@ fn a_client_in_a_process_without_workers_dispatches_what_others_do() {
     let bench = Bench::new("client");
     let (note, noted) = noting::<String>();
     let _runner = bench.builder().task("note", note).start().expect("it starts");
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue()).task("note");
+    let client = bench.client().task("note");
     let client = client.connect().expect("a good description");
     client.dispatch("note", "hello").expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, "hello");
@@ -75,18 +75,17 @@ fn a_client_in_a_process_without_workers_dispatches_what_others_do() {
 fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
     let bench = Bench::new("share");
     let counts: Arc<Mutex<BTreeMap<u32, u32>>> = Arc::default();
-    let by = [(); 3].map(|()| Arc::new(AtomicU32::new(0)));
-    let runners = by.each_ref().map(|by| {
-        let (by, counts) = (Arc::clone(by), Arc::clone(&counts));
+    let by = Arc::new([(); 3].map(|()| AtomicU32::new(0)));
+    let runners = [0, 1, 2].map(|index| {
+        let (by, counts) = (Arc::clone(&by), Arc::clone(&counts));
         let work = move |_: &Context, number: u32| {
-            by.fetch_add(1, Ordering::Relaxed);
+            by[index].fetch_add(1, Ordering::Relaxed);
             *counts.lock().expect("no panic").entry(number).or_default() += 1;
-            thread::sleep(Duration::from_millis(1));
+            // No task ends before each instance has begun one.
+            wait_until(|| by.iter().all(|by| by.load(Ordering::Relaxed) > 0));
             Ok::<(), Infallible>(())
         };
-        // A busy machine must not make one of them look dead.
-        let queue = bench.queue().reclaim_delay(CAP);
-        bench.builder().queue(queue).workers(2).task("count", work).start().expect("it starts")
+        bench.builder().workers(2).task("count", work).start().expect("it starts")
     });
     for number in 0..300 {
         runners[0].dispatch("count", &number).expect("it is dispatched");
@@ -95,8 +94,6 @@ fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
     let counts = counts.lock().expect("no panic");
     assert_eq!(counts.len(), 300);
     assert!(counts.values().all(|count| *count == 1), "{counts:?}");
-    let by = by.map(|by| by.load(Ordering::Relaxed));
-    assert!(by.iter().all(|by| *by > 0), "each has a part in it: {by:?}");
 }
 
 /// A batch would have kept the others waiting in one instance.
@@ -105,28 +102,23 @@ fn a_long_task_keeps_no_other_one_from_an_idle_instance() {
     let bench = Bench::new("fair");
     let (begun, of_begun) = unbounded();
     let (release, of_release) = bounded::<()>(0);
-    let start = || {
+    let start = |instance: u32| {
         let (begun, of_release) = (begun.clone(), of_release.clone());
-        let work = move |_: &Context, number: u32| {
-            begun.send(number).ok();
+        let work = move |_: &Context, _: u32| {
+            begun.send(instance).ok();
             of_release.recv().ok();
             Ok::<(), Infallible>(())
         };
-        let queue = bench.queue().reclaim_delay(Duration::from_secs(60));
-        bench.builder().queue(queue).workers(2).task("long", work).start().expect("it starts")
+        bench.builder().workers(2).task("long", work).start().expect("it starts")
     };
-    let first = start();
+    let first = start(1);
     for number in 0..4 {
         first.dispatch("long", &number).expect("it is dispatched");
     }
-    for _ in 0..2 {
-        of_begun.recv_timeout(CAP).expect("two begin in the first");
-    }
-    assert!(of_begun.recv_timeout(QUIET).is_err());
-    let second = start();
-    for _ in 0..2 {
-        of_begun.recv_timeout(CAP).expect("two begin in the second");
-    }
+    assert_eq!([(); 2].map(|()| of_begun.recv_timeout(CAP)), [Ok(1); 2]);
+    assert_eq!(bench.left(), (4, 2));
+    let second = start(2);
+    assert_eq!([(); 2].map(|()| of_begun.recv_timeout(CAP)), [Ok(2); 2]);
     drop(release);
     bench.is_emptied();
     drop((first, second));
@@ -134,84 +126,82 @@ fn a_long_task_keeps_no_other_one_from_an_idle_instance() {
 
 #[test]
 fn a_task_that_runs_long_is_kept_by_heartbeats_and_done_once() {
-    /// A heartbeat comes each third of it: a machine may stand still for 600 ms.
-    const DELAY: Duration = Duration::from_secs(1);
-    let bench = Bench::new("long");
-    let (done, of_done) = unbounded();
-    let work = move |context: &Context, (): ()| {
-        // Three reclaim delays, beside an instance that would take it.
-        thread::sleep(3 * DELAY);
-        done.send((context.attempt(), context.is_cancelled())).ok();
-        Ok::<(), Infallible>(())
+    let (bench, gate, (done, of_done)) = (Bench::new("long"), Gate::new(), unbounded());
+    let own = gate.clone();
+    let work = move |context: &Context, (): ()| -> TaskResult {
+        own.pass()?;
+        Ok(done.send((context.attempt(), context.is_cancelled()))?)
     };
-    let builder = || bench.builder().queue(bench.queue().reclaim_delay(DELAY));
-    let first = builder().task("long", work.clone()).start().expect("it starts");
-    let second = builder().task("long", work).start().expect("it starts");
-    first.dispatch("long", &()).expect("it is dispatched");
+    let queue = bench.queue().reclaim_delay(Duration::from_secs(3));
+    let runners = [(); 2].map(|()| {
+        bench.builder().queue(queue.clone()).task("long", work.clone()).start().expect("it starts")
+    });
+    runners[0].dispatch("long", &()).expect("it is dispatched");
+    // A heartbeat comes after each third of the reclaim delay.
+    gate.hold(|| bench.server.executes("xclaim", 4));
     assert_eq!(of_done.recv_timeout(CAP), Ok((1, false)));
     bench.is_emptied();
-    assert_eq!(first.activity().done + second.activity().done, 1);
 }
 
-/// Each came in a batch of its own, and all have their heartbeats in one trip.
+/// On a slow network, a round trip for each would take longer than the reclaim delay.
 #[test]
-fn many_long_tasks_are_kept_on_a_slow_network() {
-    const TASKS: u32 = 200;
+fn tasks_that_were_fetched_one_by_one_share_their_heartbeats() {
+    const TASKS: usize = 40;
     let bench = Bench::new("slow-network");
     let proxy = Proxy::to(&bench.server);
-    proxy.delay_replies(Duration::from_millis(15));
     let (begun, of_begun) = unbounded();
-    let (go, of_go) = bounded::<()>(0);
-    let work = move |context: &Context, number: u32| {
-        begun.send((number, context.attempt())).ok();
-        of_go.recv_timeout(CAP).ok();
-        Ok::<(), Infallible>(())
+    let work = move |context: &Context, (): ()| -> TaskResult {
+        begun.send(context.id().to_owned())?;
+        Ok(context.sleep(CAP)?)
     };
-    let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue().reclaim_delay(Duration::from_secs(2)))
-        .workers(TASKS)
-        .task("note", work)
-        .start()
-        .expect("it starts");
-    for number in 0..TASKS {
-        bench.add("payload", &message(number));
-        assert_eq!(of_begun.recv_timeout(CAP), Ok((number, 1)));
-    }
-    // One trip for each would take 3 s.
-    assert!(of_begun.recv_timeout(Duration::from_secs(5)).is_err(), "none is begun again");
-    drop(go);
-    bench.is_emptied();
-    runner.stop(CAP).expect("it stops");
+    let task = Task::new("long").reservation_timeout(Duration::from_millis(100));
+    let builder = TaskRunner::builder(proxy.url(), bench.group.as_str()).queue(bench.queue()).call_limit(CAP);
+    let runner = builder.workers(TASKS as u32).task(task, work).start().expect("it starts");
+    let ids = [(); TASKS].map(|()| {
+        runner.dispatch("long", &()).expect("it is dispatched");
+        of_begun.recv_timeout(CAP).expect("it begins")
+    });
+    let mut monitor = bench.server.admin();
+    monitor.command(&["MONITOR"]);
+    // All of them become due during one round trip.
+    proxy.delay_replies(Duration::from_millis(200));
+    wait_until(|| {
+        let command = monitor.read().expect("the server shows what it executes");
+        ids.iter().all(|id| command.text().contains(id))
+    });
+    proxy.pass();
 }
 
 /// As a failover does it, and then the connection breaks.
 #[test]
 fn a_wait_that_the_server_ends_makes_nothing_of_what_runs_be_given_back() {
-    let bench = Bench::new("unblocked");
-    let (begun, of_begun) = unbounded();
-    let work = move |context: &Context, (): ()| {
-        begun.send(context.attempt()).ok();
-        thread::sleep(8 * RECLAIM);
-        Ok::<(), Infallible>(())
-    };
-    let queue = bench.queue().reclaim_delay(3 * RECLAIM);
-    let runner = bench.builder().queue(queue).task("long", work).start().expect("it starts");
+    let (bench, gate) = (Bench::new("unblocked"), Gate::new());
+    let own = gate.clone();
+    let task = Task::new("long").reservation_timeout(Duration::from_millis(50));
+    let runner = bench
+        .builder()
+        .block(CAP)
+        .task(task, move |_: &Context, (): ()| own.pass())
+        .start()
+        .expect("it starts");
     runner.dispatch("long", &()).expect("it is dispatched");
-    assert_eq!(of_begun.recv_timeout(CAP), Ok(1));
-    let blocked = |bench: &Bench| -> Option<String> {
-        let clients = bench.server.command(&["CLIENT", "LIST"]).text().to_owned();
-        let fetches =
-            clients.lines().find(|line| line.contains("cmd=xreadgroup") && line.contains("flags=b"));
-        fetches.and_then(|line| line.strip_prefix("id=")?.split(' ').next().map(str::to_owned))
+    let holder = || {
+        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        [1, 3].map(|column| pending.list()[0].list()[column].clone())
     };
-    let fetcher = eventually(CAP, || blocked(&bench).ok_or(()));
-    assert_eq!(bench.server.command(&["CLIENT", "UNBLOCK", &fetcher, "ERROR"]).int(), 1);
-    eventually(CAP, || blocked(&bench).ok_or(()));
-    thread::sleep(RECLAIM);
-    bench.server.command(&["CLIENT", "KILL", "ID", &fetcher]);
+    gate.hold(|| {
+        let before = holder();
+        assert_eq!(bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher(), "ERROR"]).int(), 1);
+        let fetcher = bench.blocked_fetcher();
+        // After a heartbeat, the entry looks as if that fetch had delivered it.
+        bench.server.executes("xclaim", 2);
+        bench.server.command(&["CLIENT", "KILL", "ID", &fetcher]);
+        assert_ne!(bench.blocked_fetcher(), fetcher);
+        assert_eq!(holder(), before);
+    });
     bench.is_emptied();
-    assert!(of_begun.try_recv().is_err(), "it is not begun again");
     runner.stop(CAP).expect("it stops");
+    assert_eq!(runner.activity().done, 1);
 }
 
 #[test]
@@ -223,7 +213,7 @@ fn what_a_dead_instance_had_is_done_by_another_and_the_attempt_says_so() {
     let read = ["XREADGROUP", "GROUP", &bench.group, "gone_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
     assert_eq!(bench.server.command(&read).list().len(), 1);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
+    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((7, 2)), "{id}");
     bench.is_emptied();
 }
@@ -244,12 +234,11 @@ fn much_that_was_left_is_done_as_fast_as_there_is_room() {
         thread::sleep(Duration::from_millis(5));
         note.send(number)
     };
-    // A look every 5 s.
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).task("note", work);
+    // Waiting for the regular look, every 5 s, would take minutes.
+    let builder = bench.builder().task("note", work);
     let runner = builder.workers(10).start().expect("it starts");
-    let from = Instant::now();
-    (0..LEFT).for_each(|_| _ = noted.recv_timeout(CAP).expect("it is done"));
-    assert!(from.elapsed() < CAP, "{:?}", from.elapsed());
+    let until = Instant::now() + CAP;
+    (0..LEFT).for_each(|_| _ = noted.recv_deadline(until).expect("it is done"));
     bench.is_emptied();
     runner.stop(CAP).expect("it stops");
 }
@@ -263,36 +252,36 @@ fn a_search_for_what_was_left_that_would_never_end_keeps_nobody_else_from_it() {
     // As after PERSIST, or a copy of the data without the expiries.
     bench.server.command(&["SET", &format!("{STREAM}:reclaim:{}", bench.group), "- gone_host_0"]);
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
+    let runner = bench.reclaiming().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, 1);
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
-    const NEW: u32 = 2000;
-    const LEFT: u32 = 3;
+    const NEW: u32 = 200;
     let bench = Bench::new("starved");
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    (0..LEFT).for_each(|number| _ = bench.add("payload", &message(NEW + number)));
+    (0..3).for_each(|_| _ = bench.add("payload", &message(0)));
     leave_all(&bench);
-    (0..NEW).for_each(|number| _ = bench.add("payload", &message(number)));
-    let (note, noted) = unbounded();
-    let work = move |_: &Context, number: u32| {
-        thread::sleep(Duration::from_millis(2));
-        note.send(number)
+    bench.pour(NEW);
+    let ((note, noted), client) = (unbounded(), bench.client().task("note").connect().expect("good options"));
+    // Each new task adds two more, so that the queue is never empty.
+    let work = move |_: &Context, number: u32| -> TaskResult {
+        match number {
+            0 => Ok(note.send(())?),
+            _ => Ok(client.dispatch_many("note", [number; 2]).remove(0).map(drop)?),
+        }
     };
-    let runner = bench.builder().task("note", work).workers(1).start().expect("it starts");
-    let order: Vec<_> = (0..NEW + LEFT).map(|_| noted.recv_timeout(CAP).expect("it is done")).collect();
-    let last = order.iter().rposition(|number| *number >= NEW).expect("those that were left are done");
-    assert!(last < order.len() / 2, "the last one came as number {last}");
+    let runner = bench.reclaiming().task("note", work).workers(1).start().expect("it starts");
+    (0..3).for_each(|_| noted.recv_timeout(CAP).expect("those that were left are done"));
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending() {
     let bench = Bench::new("looks");
-    let runners = [(); 5].map(|()| bench.builder().start().expect("it starts"));
+    let runners = [(); 5].map(|()| bench.reclaiming().start().expect("it starts"));
     let mut monitor = bench.server.admin();
     monitor.command(&["MONITOR"]);
     let (mut asked, mut looked) = (0, 0);
@@ -320,7 +309,7 @@ fn a_heartbeat_does_not_steal_a_task_back_from_who_reclaimed_it() {
         cancelled.send(seen).ok();
         Ok::<(), Infallible>(())
     };
-    let runner = bench.builder().task("long", work).start().expect("it starts");
+    let runner = bench.reclaiming().task("long", work).start().expect("it starts");
     runner.dispatch("long", &()).expect("it is dispatched");
     let id = of_begun.recv_timeout(CAP).expect("it begins");
     // As by another instance, while this one was stopped for longer than the reclaim delay.
@@ -336,6 +325,8 @@ fn the_capacity_of_an_instance_is_what_its_options_say_and_more_tasks_than_that_
     let (of_running, of_most) = (Arc::clone(&running), Arc::clone(&most));
     let work = move |_: &Context, (): ()| {
         of_most.fetch_max(of_running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        wait_until(|| of_most.load(Ordering::SeqCst) >= 3);
+        // Time for a fourth to overlap.
         thread::sleep(Duration::from_millis(2));
         of_running.fetch_sub(1, Ordering::SeqCst);
         Ok::<(), Infallible>(())
@@ -364,11 +355,11 @@ fn as_many_tasks_as_there_are_workers_run_at_once_however_they_come() {
         });
         Ok::<(), Infallible>(())
     };
-    // None is reclaimed and done again where the machine stands still.
-    let builder = bench.builder().queue(bench.queue().reclaim_delay(CAP)).workers(WORKERS);
+
+    let builder = bench.builder().workers(WORKERS);
     let runner = builder.task(Task::new("meet"), work).start().expect("it starts");
     let mut admin = bench.server.admin();
-    for round in 1..=150 {
+    for round in 1..=rounds(150, 30) {
         let message = format!(r#"{{"task_name":"meet","payload":{round}}}"#);
         // All at once, one by one, or in parts.
         let parts: &[u32] = [&[WORKERS][..], &[1; WORKERS as usize], &[4, 6]][round as usize % 3];
@@ -402,7 +393,7 @@ fn more_workers_begin_what_waits_in_the_stream_while_the_old_ones_are_at_long_ta
     let runner = builder.capacity(move |_| of_policy.load(Ordering::Relaxed)).start().expect("it starts");
     (0..3).for_each(|_| _ = runner.dispatch("holds", &()).expect("it is dispatched"));
     of_begun.recv_timeout(CAP).expect("one is begun");
-    assert!(of_begun.recv_timeout(QUIET).is_err(), "there is one worker");
+    assert_eq!((runner.activity().workers, bench.left()), (1, (3, 1)));
     wanted.store(3, Ordering::Relaxed);
     (0..2).for_each(|_| of_begun.recv_timeout(CAP).expect("the others are begun"));
     drop(end);

@@ -7,12 +7,12 @@ mod results;
 
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::Receiver;
 use taskrunner::runner::{
     BatchInfo, Builder, Client, Context, Retry, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
 
-use crate::support::{CAP, Proxy, Reply, Server, eventually};
+use crate::support::{CAP, Gate, Proxy, Reply, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const RECORDS: &str = "shop:queue:records:shop";
@@ -31,14 +31,7 @@ impl Shop {
 
     /// A cluster of one node, which refuses scripts with keys in several slots like any other.
     fn on_cluster() -> Self {
-        let server = Server::with(&["--cluster-enabled", "yes"]);
-        let slots = Vec::from_iter((0..16384).map(|slot| slot.to_string()));
-        server.command(&Vec::from_iter(
-            ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots.iter().map(String::as_str)),
-        ));
-        eventually(CAP, || {
-            server.command(&["CLUSTER", "INFO"]).text().contains("state:ok").then_some(()).ok_or("down")
-        });
+        let [server] = super::hosted::nodes();
         Self::on(server)
     }
 
@@ -122,30 +115,5 @@ fn act(context: &Context, script: String) -> TaskResult {
         (_, "fail") => Err("no luck".into()),
         (_, "hang") => Ok(context.sleep(HOUR)?),
         _ => Ok(()),
-    }
-}
-
-/// Holds a task until the test lets it go on.
-#[derive(Clone)]
-struct Gate {
-    arrivals: (Sender<()>, Receiver<()>),
-    passes: (Sender<()>, Receiver<()>),
-}
-
-impl Gate {
-    fn new() -> Self {
-        Self { arrivals: unbounded(), passes: unbounded() }
-    }
-
-    fn pass(&self) -> TaskResult {
-        self.arrivals.0.send(())?;
-        Ok(self.passes.1.recv_timeout(CAP)?)
-    }
-
-    /// Waits for a task, and lets it go on after `meanwhile`.
-    fn hold(&self, meanwhile: impl FnOnce()) {
-        self.arrivals.1.recv_timeout(CAP).expect("the task starts");
-        meanwhile();
-        self.passes.0.send(()).expect("the gate has a receiver");
     }
 }

@@ -1,16 +1,16 @@
 //! The schedules follow the instances that are alive, through deploys, crashes and rollbacks.
 
 use std::io;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
 use super::TICK;
+use crate::support::calendar::distant_interval;
 use crate::support::cluster::join;
 use crate::support::electors::key_of;
 use crate::support::{CAP, Reply, Server, eventually};
-use crate::tasks::QUIET;
 
 const INSTANCES: &str = "taskrunner:shop:instances";
 const OFTEN: &str = "every 50ms";
@@ -216,7 +216,7 @@ fn a_rollback_leaves_a_released_leader_only_its_own_definitions() {
 
 #[test]
 fn a_unique_task_runs_every_missed_occurrence_in_turn_and_still_skips_overlapping_ones() {
-    const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+    let long = distant_interval();
     for group in [Group::on_server(), Group::on_cluster()] {
         let ((began, dues), (finish, finished), (report, errors)) = (unbounded(), unbounded(), unbounded());
         let start = |interval| {
@@ -232,14 +232,14 @@ fn a_unique_task_runs_every_missed_occurrence_in_turn_and_still_skips_overlappin
                 .start()
                 .expect("it starts")
         };
-        let year = YEAR.as_millis();
-        let done = (now() / year - 8) * year;
-        group.set("timing:one", "every 365d");
+        let step = long.as_millis();
+        let done = (now() / step - 8) * step;
+        group.set("timing:one", format!("every {}d", long.as_secs() / (24 * 60 * 60)));
         group.set("done:one", done);
-        let runner = start(YEAR);
+        let runner = start(long);
         for number in 1..=8 {
-            assert_eq!(dues.recv_timeout(CAP), Ok(Some(done + number * year)));
-            assert!(number > 1 || dues.recv_timeout(QUIET).is_err(), "two run at once");
+            assert_eq!(dues.recv_timeout(CAP), Ok(Some(done + number * step)));
+            assert_eq!(group.get("done:one"), Some((done + number * step).to_string()), "two run at once");
             finish.send(()).expect("it is open");
         }
         assert_eq!(errors.try_recv().ok(), None);

@@ -11,7 +11,6 @@ use taskrunner::runner::{
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, act, step};
 use crate::support::{CAP, eventually};
-use crate::tasks::QUIET;
 
 fn echo() -> TaskWithResult<String, String> {
     step().retries(1).backoff(|_| Duration::ZERO).returning(HOUR)
@@ -80,7 +79,8 @@ fn waiters_share_one_subscription_do_not_poll_and_learn_of_a_purge() -> TaskResu
         let waiters = Vec::from_iter(ids.iter().map(|id| scope.spawn(|| echo().wait(client, id, CAP))));
         eventually(CAP, || {
             let before = admin.calls("eval");
-            thread::sleep(QUIET);
+            // Long enough to see a waiter that polls.
+            thread::sleep(Duration::from_millis(300));
             let seen = (
                 admin.calls("eval") - before,
                 admin.command(&["PUBSUB", "NUMSUB", &channel]).list()[1].int(),
