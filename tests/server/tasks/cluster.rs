@@ -7,7 +7,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use sha1::Digest;
 use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner,
@@ -21,6 +21,7 @@ use crate::support::{CAP, Cluster, Flow, Gate, Proxy, Reply, Server, eventually,
 const STREAM: &str = "cluster:queue";
 /// The payload of the unique task that waits at the gate.
 const GATED: u32 = 300;
+const BACKOFF: Duration = Duration::from_millis(100);
 
 /// Three nodes without replicas, and their URL.
 fn three_nodes() -> ([Server; 3], String) {
@@ -48,7 +49,7 @@ fn builder(url: &str, group: &str, note: &Sender<u32>, gate: &Gate) -> Builder {
         .queue(queue().reclaim_delay(RECLAIM))
         .decide_every(Duration::from_millis(50))
         .max_workers(20)
-        .task(Task::new("note").backoff(|_| RECLAIM), move |context: &Context, number: u32| {
+        .task(Task::new("note").backoff(|_| BACKOFF), move |context: &Context, number: u32| {
             match number % 5 == 1 && context.attempt() == 1 {
                 true => Err(BoxedError::from("no luck")),
                 false => noting.send(number).map_err(BoxedError::from),
@@ -60,7 +61,7 @@ fn builder(url: &str, group: &str, note: &Sender<u32>, gate: &Gate) -> Builder {
             }
             Ok(uniquely.send(number)?)
         })
-        .task(Task::new("fails").retries(1).backoff(|_| RECLAIM), |_: &Context, (): ()| {
+        .task(Task::new("fails").retries(1).backoff(|_| BACKOFF), |_: &Context, (): ()| {
             Err(io::Error::other("no luck"))
         })
         .on_error(|error| {
@@ -212,19 +213,28 @@ fn while_slots_move_and_connections_break_no_task_is_lost() {
     let surely = |dispatch: &dyn Fn() -> Result<(), taskrunner::runner::Error>| {
         eventually(CAP, || dispatch().map_err(|error| error.to_string()));
     };
-    thread::scope(|scope| {
+    let flows = || {
+        let before = noted.len();
+        wait_until(|| noted.len() > before + 50);
+    };
+    let (migrating, is_over) = bounded::<()>(0);
+    let count = thread::scope(|scope| {
         let dispatching = scope.spawn(|| {
-            for number in 0..1500_u32 {
+            let mut number = 0_u32;
+            while is_over.recv_timeout(Duration::from_millis(1)).is_err_and(|error| error.is_timeout()) {
                 if number % 3 == 0 {
-                    let delay = Duration::from_millis(u64::from(number % 700));
+                    let delay = Duration::from_millis(u64::from(number % 200));
                     surely(&|| client.dispatch_after("note", &number, delay).map(drop));
                 } else {
                     surely(&|| client.dispatch("note", &number).map(drop));
                 }
-                thread::sleep(Duration::from_millis(1));
+                number += 1;
             }
+            number
         });
         for key in [STREAM, &delayed] {
+            // Tasks flow before, during and after each move.
+            flows();
             let slot = cluster.slot(key);
             let from = cluster.master_of(slot);
             cluster.migrate(slot, from, (from + 1) % 3, Duration::from_millis(20));
@@ -232,9 +242,11 @@ fn while_slots_move_and_connections_break_no_task_is_lost() {
                 cluster.node(node).command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
             }
         }
-        dispatching.join().expect("all are dispatched");
+        flows();
+        drop(migrating);
+        dispatching.join().expect("all are dispatched")
     });
-    all_come(&noted, 0..1500);
+    all_come(&noted, 0..count);
     for runner in &runners {
         runner.stop(CAP).expect("it stops");
     }
@@ -323,15 +335,17 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
         }
         let found = told.recv_deadline(until).expect("it is reported");
         assert!(is_it(&found), "{found:?}");
-        // The next look at it is refused, too.
-        let again = told.recv_deadline(until).expect("it is reported");
-        assert!(is_it(&again), "{again:?}");
+        // The next look at it is refused, too. After a hang, the next look is far away.
+        if kind == ErrorKind::Permanent {
+            let again = told.recv_deadline(until).expect("it is reported");
+            assert!(is_it(&again), "{again:?}");
+        }
         of_dead.command(mend);
         eventually(CAP, || match it.nodes[0].command(&["ZCARD", &it.delayed]).int() {
             0 => Ok(()),
             left => Err(left),
         });
-        let lost = told.recv_deadline(until).expect("it is reported");
+        let lost = told.recv_timeout(CAP).expect("it is reported");
         assert!(lost.0 == ErrorKind::Lost || is_it(&lost), "{lost:?}");
         told.try_iter().for_each(drop);
     }

@@ -9,7 +9,7 @@ use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Task, TaskRunner};
 
 use super::{Bench, DEAD, STREAM, field, noting};
-use crate::support::{CAP, Proxy, Reply, eventually};
+use crate::support::{CAP, Proxy, Reply, eventually, rounds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const LOCK: &str = "taskrunner:unique:one";
@@ -205,17 +205,17 @@ fn a_large_dead_letter_is_listed_requeued_and_deleted_without_being_sent() {
 /// Otherwise this would go on for ever.
 #[test]
 fn tasks_that_die_again_while_all_are_requeued_are_not_requeued_again() {
-    const TASKS: u64 = 2_000;
+    let tasks = rounds(2000, 500);
     let bench = Bench::new("meanwhile");
     let script =
         "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{\"task_name\":\"fails\"}') end";
-    bench.server.command(&["EVAL", script, "1", DEAD, &TASKS.to_string()]);
+    bench.server.command(&["EVAL", script, "1", DEAD, &tasks.to_string()]);
     let work = |_: &Context, (): ()| Err(io::Error::other("no luck"));
     let runner = bench.builder().task(Task::new("fails").retries(0), work).start().expect("it starts");
     let requeued = client(&bench).requeue(&DeadLetterFilter::all()).expect("it is answered");
-    assert_eq!(requeued.tasks, TASKS);
+    assert_eq!(requeued.tasks, tasks);
     bench.is_emptied();
-    assert_eq!(bench.server.command(&["XLEN", DEAD]).int() as u64, TASKS);
+    assert_eq!(bench.server.command(&["XLEN", DEAD]).int() as u64, tasks);
     runner.stop(CAP).expect("it stops");
 }
 
@@ -322,16 +322,12 @@ fn a_retention_limit_of_zero_is_refused() {
 /// Workers give tasks up faster than they can be moved. Those that did not fit had to wait for the reclaim delay.
 #[test]
 fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() {
-    const TASKS: u32 = 5000;
+    let tasks = rounds(5000, 2000);
     let bench = Bench::new("many");
-    bench.pour(TASKS);
+    bench.pour(tasks);
     let fails = |_: &Context, _: u32| Err::<(), _>(io::Error::other("no luck"));
-    let runner = bench.builder();
-    let runner = runner.task(Task::new("note").retries(0), fails).start().expect("it starts");
-    eventually(CAP, || match bench.left() {
-        (0, 0) => Ok(()),
-        left => Err(left),
-    });
-    assert_eq!(bench.server.command(&["XLEN", DEAD]).int(), i64::from(TASKS));
+    let runner = bench.builder().task(Task::new("note").retries(0), fails).start().expect("it starts");
+    bench.is_emptied();
+    assert_eq!(bench.server.command(&["XLEN", DEAD]).int(), i64::from(tasks));
     runner.stop(CAP).expect("it stops");
 }

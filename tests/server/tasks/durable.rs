@@ -64,8 +64,13 @@ fn a_user_who_may_not_wait_learns_that() {
 #[test]
 fn a_runner_dispatches_durably_and_an_unconfirmed_task_still_runs() {
     let (bench, (note, ran)) = (Bench::new("durable"), noting::<u32>());
-    let runner =
-        bench.builder().wait_for_replicas(1).task(Task::new("note"), note).start().expect("good options");
+    let runner = bench
+        .builder()
+        .call_limit(CALL_LIMIT)
+        .wait_for_replicas(1)
+        .task(Task::new("note"), note)
+        .start()
+        .expect("good options");
     assert_eq!(
         runner.client().dispatch("note", &1).expect_err("the dispatch fails").kind(),
         ErrorKind::Unknown

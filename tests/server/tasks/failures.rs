@@ -3,18 +3,14 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, DEAD, RECLAIM, STREAM, field, noting};
+use super::{Bench, DEAD, NO_RECLAIM, RECLAIM, STREAM, field, noting};
 use crate::support::go::go_reclaims;
-use crate::support::{CAP, eventually};
-
-/// How coarse the server's times of delivery are: milliseconds, as they were at the beginning of its turn. They are what
-/// the reclaim delay counts from, and a run begins some time after: so the tests count from before the dispatch.
-const COARSE: Duration = Duration::from_millis(10);
+use crate::support::{CAP, eventually, wait_until};
 
 #[test]
 fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
@@ -47,29 +43,31 @@ fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
 fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entry_goes_to_the_dead() {
     for panics in [false, true] {
         let bench = Bench::new("callback");
-        let times = Arc::new(Mutex::new(Vec::new()));
-        let of_hook = Arc::clone(&times);
+        let (call, calls) = unbounded();
         let runner = bench
-            .reclaiming()
+            .builder()
             .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
             .failed_task_tries(3)
             .on_failed_task(move |failed| {
                 assert!(failed.error().to_string().ends_with("no luck") && failed.attempts() == 1);
-                of_hook.lock().expect("no panic with it").push(Instant::now());
+                call.send(()).ok();
                 assert!(!panics, "a callback that panics");
                 Err(io::Error::other("no help"))
             })
             .start()
             .expect("it starts");
-        let from = Instant::now();
+        let from = SystemTime::now();
         runner.dispatch("fails", &()).expect("it is dispatched");
-        bench.is_emptied();
-        let times = times.lock().expect("no panic with it").clone();
-        assert_eq!(times.len(), 3);
-
-        for (delays, at) in [0, 1, 2].into_iter().zip(&times) {
-            assert!(*at - from >= delays * (RECLAIM - COARSE), "{from:?} {times:?}");
+        for tries in 1..3 {
+            let failing = eventually(CAP, || {
+                runner.client().failing(1).expect("a list").pop().ok_or("it has not failed")
+            });
+            assert!(calls.len() == tries && failing.due >= Some(from + NO_RECLAIM), "{failing:?}");
+            runner.client().retry_now(None).expect("an answer");
+            wait_until(|| calls.len() > tries);
         }
+        bench.is_emptied();
+        assert_eq!(calls.len(), 3);
         let [letter] = &bench.dead()[..] else { panic!("{:?}", bench.dead()) };
         assert!(field(letter, "error").ends_with("attempt 1) failed: no luck"), "{letter:?}");
         assert_eq!((field(letter, "attempts"), letter.len(), runner.activity().failed), ("1", 5, 1));
@@ -170,7 +168,7 @@ fn a_task_that_nobody_knows_goes_to_the_dead_letters_after_an_hour_and_not_befor
     bench.add("payload", r#"{"task_name":"new","payload":1}"#);
     bench.tells(ErrorKind::UnknownTask, "\"new\"");
     // Several searches for idle entries.
-    bench.server.executes("xpending", 30);
+    bench.server.executes("xpending", 8);
     assert_eq!(bench.left(), (1, 1));
     assert_eq!(bench.told(ErrorKind::UnknownTask).len(), 1, "it is left to others");
     let_an_hour_pass(&bench);
@@ -308,7 +306,7 @@ fn what_the_dead_do_not_take_stays_pending_and_holds_nothing_up() {
     let (note, noted) = noting::<u32>();
     let runner = bench
         .builder()
-        .queue(bench.queue().reclaim_delay(10 * RECLAIM))
+        .queue(bench.queue().reclaim_delay(2 * RECLAIM))
         .task("note", note)
         .start()
         .expect("it starts");

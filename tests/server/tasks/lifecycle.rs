@@ -100,25 +100,28 @@ fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
 /// ends when the sender is dropped.
 fn with_long_tasks_ahead(bench: &Bench) -> (TaskRunner, Receiver<()>, Sender<()>) {
     let ((begun, of_begun), (go, of_go)) = (unbounded(), bounded::<()>(0));
-    let long = move |_: &Context, _: u32| {
-        begun.send(()).ok();
-        of_go.recv_timeout(CAP).ok();
+    let workers = Arc::new(AtomicU32::new(10));
+    let (wanted, current) = (Arc::clone(&workers), Arc::clone(&workers));
+    let work = move |_: &Context, _: u32| {
+        // Only the last worker gets long tasks.
+        if current.load(Ordering::SeqCst) == 1 {
+            begun.send(()).ok();
+            of_go.recv_timeout(CAP).ok();
+        }
         Ok::<(), Infallible>(())
     };
-    let workers = Arc::new(AtomicU32::new(10));
-    let wanted = Arc::clone(&workers);
-    let builder = bench.builder().block(2 * CAP).task("note", long).task("short", noting::<u32>().0);
-    let builder =
-        builder.decide_every(Duration::from_millis(20)).capacity(move |_| wanted.load(Ordering::Relaxed));
-    let runner = builder.start().expect("it starts");
-    // An instance asks for more entries at a time once it has seen how small they are.
-    assert!(runner.client().dispatch_many("short", 0..100).iter().all(Result::is_ok));
-    bench.is_emptied();
-    wait_until(|| runner.activity().busy == 0);
-    // The next fetch asks for ten idle workers, and nine of them are gone when it returns.
-    bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher()]);
-    bench.blocked_fetcher();
-    workers.store(1, Ordering::Relaxed);
+    let builder = bench.builder().block(2 * CAP).task("note", work).decide_every(Duration::from_millis(20));
+    let runner = builder.capacity(move |_| wanted.load(Ordering::SeqCst)).start().expect("it starts");
+    // A fetch asks for as many entries as workers are idle, but for at most twice as many as came last.
+    for count in [1, 2, 4, 8] {
+        bench.pour(count);
+        bench.is_emptied();
+        wait_until(|| runner.activity().busy == 0);
+        bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher()]);
+        bench.blocked_fetcher();
+    }
+    // This fetch has asked for ten workers, and nine of them are gone when it returns.
+    workers.store(1, Ordering::SeqCst);
     wait_until(|| runner.activity().workers == 1);
     bench.pour(100);
     of_begun.recv_timeout(CAP).expect("one begins");

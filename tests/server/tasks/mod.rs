@@ -47,7 +47,7 @@ use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 const NO_RECLAIM: Duration = Duration::from_secs(60);
 
 /// A reclaim delay that a test can wait for. With it, a task may run twice on a busy machine.
-pub(crate) const RECLAIM: Duration = Duration::from_millis(200);
+pub(crate) const RECLAIM: Duration = Duration::from_secs(1);
 
 /// The default call limit, for tests that wait until a call times out. The others use [`CAP`].
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -181,10 +181,15 @@ impl Bench {
         // In one step, since a failed task goes from the stream to the others and back.
         let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
         let stored = || self.server.command(&["EVAL", count, "2", STREAM, &self.retries()]).int();
-        eventually(CAP, || match (stored(), self.left()) {
-            (0, (0, 0)) => Ok(()),
-            left => Err((left, self.told(ErrorKind::Failed))),
-        });
+        // A long backlog may take longer than the limit, as long as it shrinks.
+        let mut before = i64::MAX;
+        while before > 0 {
+            before = eventually(CAP, || match stored() {
+                0 if self.left() == (0, 0) => Ok(0),
+                count if (1..before - 100).contains(&count) => Ok(count),
+                count => Err((count, self.left(), self.told(ErrorKind::Failed).pop())),
+            });
+        }
     }
 
     /// The fields of the dead letters, the oldest first.

@@ -8,11 +8,11 @@ use std::{fs, io, iter, thread};
 use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
 
 use crate::support::cluster::join;
-use crate::support::{CAP, Reply, Server, eventually};
-use crate::tasks::RECLAIM;
+use crate::support::{CAP, Reply, Server, eventually, wait_until};
 
 const END: &str = "the workload has ended";
 const HOUR: Duration = Duration::from_secs(60 * 60);
+const MOMENT: Duration = Duration::from_millis(200);
 
 #[test]
 fn on_a_server_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
@@ -109,11 +109,11 @@ fn run_workload(server: &Server, url: &str) {
     let fail = |_: &Context, (): ()| Err(io::Error::other("as planned"));
     let mut builder = TaskRunner::builder(url, "shop")
         .call_limit(CAP)
-        .measure_every(RECLAIM)
+        .measure_every(MOMENT)
         .on_measured(|_| ())
         .capacity(|_| 5)
-        .task(Task::new("slow").reservation_timeout(RECLAIM / 2), |context: &Context, (): ()| {
-            context.sleep(RECLAIM)
+        .task(Task::new("slow").reservation_timeout(MOMENT / 2), |context: &Context, (): ()| {
+            context.sleep(MOMENT)
         })
         .task(Task::new("fails").unique(HOUR).retries(1).backoff(|_| HOUR), fail)
         .task(Task::new("tick").unique(HOUR), succeed)
@@ -142,10 +142,10 @@ fn run_workload(server: &Server, url: &str) {
     client.requeue(&DeadLetterFilter::all().task("fails")).expect("a requeue");
     wait_for((0, 1, 1));
     client.cancel(&id).expect("a cancellation");
-    eventually(CAP, || {
-        let last = client.schedules().expect("a list").pop().and_then(|tick| tick.last);
-        last.ok_or_else(|| thread::sleep(RECLAIM))
-    });
+    // Listing this many schedules is slow, so wait on the record.
+    let key = server.command(&["KEYS", "*:schedules:shop"]).list()[0].text().to_owned();
+    wait_until(|| server.command(&["HEXISTS", &key, "last:tick"]).int() == 1);
+    client.schedules().expect("a list");
     client.pause_schedule("tick").expect("a pause");
     eventually(CAP, || match server.command(&["EXISTS", "{taskrunner:shop:metrics}:7"]).int() {
         0 => Ok(()),
