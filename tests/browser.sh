@@ -7,16 +7,9 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-if ! type -P chromedriver >/dev/null; then
-    if ! type -P apt-get >/dev/null; then
-        echo "$0: install Chromium or Chrome, and put its chromedriver on the PATH" >&2
-        exit 1
-    fi
-    apt=(env DEBIAN_FRONTEND=noninteractive timeout 600 apt-get -q -y -o DPkg::Lock::Timeout=300)
-    [ "$(id -u)" = 0 ] || apt=(sudo --non-interactive "${apt[@]}")
-    # An old index may still be good enough.
-    "${apt[@]}" update || true
-    "${apt[@]}" install --no-install-recommends chromium-driver chromium-headless-shell
+if ! type -P chromedriver >/dev/null && ! tests/apt.sh chromium-driver chromium-headless-shell; then
+    echo "$0: install Chromium or Chrome, and put its chromedriver on the PATH" >&2
+    exit 1
 fi
 REDIS_SERVER=$(tests/servers.sh)
 # The headless shell needs less CPU than the full browser, which chromedriver finds by itself.

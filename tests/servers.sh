@@ -35,13 +35,7 @@ one() {
 
 # Debian's redis-tools have the server, too, under another name; the package redis-server would start a service.
 install_debians() {
-    local root=()
-    type -P apt-get >/dev/null || fail "no server: install redis-server or valkey-server, or set REDIS_SERVER"
-    [ "$(id -u)" = 0 ] || root=(sudo)
-    local apt=("${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -q -y -o DPkg::Lock::Timeout=300)
-    # An old index may still be good enough.
-    "${apt[@]}" update || true
-    "${apt[@]}" install --no-install-recommends redis-tools || fail "apt-get can't install redis-tools; set REDIS_SERVER"
+    tests/apt.sh redis-tools || fail "no server: install redis-server or valkey-server, or set REDIS_SERVER"
     ln -sf /usr/bin/redis-check-rdb "$1"
 }
 

@@ -35,6 +35,7 @@ models       9  every interleaving of the threads that share the proof of leader
 bugs         4  bugs planted on purpose, each of which a test must notice
 mutants     60  changes to the pure code, each of which a test must notice; needs cargo-mutants
 tools        1  tests of the test tools
+loops        5  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 '
 
@@ -81,7 +82,7 @@ run() {
             # This version lets scripts write in spite of min-replicas-to-write, so it cannot produce these tests' fault.
             [[ $server != */redis-6.2.6 ]] ||
                 skip+=(--skip too_few_replicas_to_write --skip recovery::a_fault_that_ --skip check::each_setting_that_)
-            REDIS_SERVER=$server cargo test --quiet --no-fail-fast --lib --test server -- \
+            SOAK_FULL=0 REDIS_SERVER=$server cargo test --quiet --no-fail-fast --lib --test server -- \
                 --include-ignored "${skip[@]}" "${only[@]}" || status=1
         done 3<<<"$servers"
         return "$status"
@@ -105,6 +106,7 @@ run() {
         SIMULATION_SEED=1 CARGO_TARGET_DIR=$PWD/target/mutants cargo mutants --output target "${slice[@]}"
         ;;
     tools) cargo test --test tools ;;
+    loops) tests/run.sh ;;
     speed) cargo bench --bench runner -- --check $( ((!short)) || echo --quick) ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac
@@ -122,7 +124,7 @@ while [[ ${1:-} = --* ]]; do
     esac
     shift
 done
-((!short)) || export SOAK_SHORT=1
+export SOAK_FULL=$((!short))
 [ "$#" -gt 0 ] || set -- $(awk '{ print $1 }' <<<"$list")
 
 REDIS_SERVER=$(tests/servers.sh)
