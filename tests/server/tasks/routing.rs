@@ -162,12 +162,12 @@ fn a_delayed_task_is_unique_in_its_queue_even_if_the_leader_does_not_know_it() {
 #[test]
 fn durable_dispatch_waits_for_replicas_in_every_queue() {
     let server = Server::start();
-    let builder =
-        Client::builder(server.url(), "shop").wait_for_replicas(1).call_limit(Duration::from_millis(300));
+    let builder = Client::builder(server.url(), "shop").wait_for_replicas(1);
     let client = builder.connect().expect("valid options");
     for dispatch in [note().prepare(&client).queue("bulk"), note().prepare(&client).queue("bulk").delay(HOUR)]
     {
-        becomes(true, || dispatch.send(&1).expect_err("no replica").to_string().contains("0 of 1 replicas"));
+        let error = dispatch.send(&1).expect_err("no replica").to_string();
+        assert!(error.contains("0 of 1 replicas"), "{error}");
     }
 }
 
