@@ -1,9 +1,13 @@
 //! A server for one test, with a directory for the test's files.
 
-use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::{env, fs};
 
-use super::{Cli, wait_until};
+use serde_json::Value;
+
+use super::{Cli, LIMIT, fits, wait_until};
+use crate::support::eventually;
 use crate::support::server::{Reply, Server};
 use crate::support::tls::{self, Authority, TlsServer, Validity};
 
@@ -97,8 +101,35 @@ impl Redis {
         )
     }
 
+    /// Makes it an error to count what the group `example` has left in `default:queue`.
+    pub(crate) fn make_legacy_queue_unreadable(&self) {
+        self.command("SET default:queue:migration:example wrong-type");
+    }
+
     /// `taskrunner` with these arguments, split at spaces, and with this server in `REDIS_URL`.
     pub(crate) fn cli(&self, args: impl AsRef<str>) -> Cli {
         Cli::new(args.as_ref(), self.server.dir()).env("REDIS_URL", &self.url())
+    }
+
+    /// Repeats a command that only reads, with `--format json`, until a line matches the pattern. Returns that line.
+    ///
+    /// Status 1 is repeated too, because a busy machine can exceed the command line's fixed call limit.
+    #[track_caller]
+    pub(crate) fn shows(&self, args: &str, pattern: Value) -> Value {
+        eventually(LIMIT, || {
+            let mut process = self.cli(format!("{args} --format json")).spawn();
+            let status = process.wait();
+            assert!(matches!(status, 0 | 1), "{args} exited with status {status}");
+            let found = process.json_lines().into_iter().find(|line| status == 0 && fits(line, &pattern));
+            found.ok_or_else(|| format!("{args}: no {pattern} in {}{}", process.stdout(), process.stderr()))
+        })
+    }
+
+    /// A value for `PATH` in which the demo finds the server program of the tests.
+    pub(crate) fn path_for_demo(&self) -> String {
+        if let Some(program) = env::var_os("REDIS_SERVER").and_then(|path| fs::canonicalize(path).ok()) {
+            symlink(program, self.file("redis-server")).expect("the directory is writable");
+        }
+        format!("{}:{}", self.server.dir().display(), env::var("PATH").unwrap_or_default())
     }
 }
