@@ -17,3 +17,6 @@ mod release_39bf2e0;
 #[rustfmt::skip]
 #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
 mod release_4f39bc6;
+#[rustfmt::skip]
+#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+mod release_9215a0f;
