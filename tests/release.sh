@@ -23,8 +23,10 @@ source=$target/releases/$commit
 
 mkdir -p "$source"
 git archive "$commit" | tar -x -C "$source"
-# Both builds share the target directory, so that dependencies are compiled once. Cargo tells their libraries apart only
-# if the versions differ.
+# Both builds share the target directory, the lock file and the profile, so that dependencies are compiled once.
+cp Cargo.lock "$source"
+export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
+# Cargo tells the two libraries apart only if their versions differ.
 git show "$commit:Cargo.toml" | sed "s/^version = \"\(.*\)\"/version = \"\1-g$commit\"/" >"$source/Cargo.toml"
 cat >>"$source/Cargo.toml" <<TOML
 
