@@ -1,8 +1,11 @@
-//! Leases, fencing tokens and the record of `once_per`.
+//! Leases, fencing tokens, shards, and the records of terms and runs.
 
 use std::time::SystemTime;
 
-use taskrunner::election::{Elector, once_per};
+use taskrunner::election::{
+    Elector, GroupKind, Reason, RunLog, RunOutcome, Shards, Strict, TermEnd, groups, history, inspect,
+    inspect_shards, once_per,
+};
 
 use super::{CAP, Fixture, HOUR};
 use crate::support::eventually;
@@ -21,7 +24,7 @@ pub(super) fn the_lease_is_respected_and_the_next_token_is_greater(fixture: Fixt
 
     // The lease ends. The next elector has never seen its token.
     assert_eq!(redis.server.command(&["DEL", follower.key()]).int(), 1);
-    assert_eq!(start().wait_for_leadership(CAP).expect("the lease is free").token(), stored + 1);
+    assert!(start().wait_for_leadership(CAP).expect("the lease is free").token() > stored);
 }
 
 pub(super) fn a_recorded_run_is_not_repeated_within_its_period(fixture: Fixture) {
@@ -29,4 +32,83 @@ pub(super) fn a_recorded_run_is_not_repeated_within_its_period(fixture: Fixture)
     let backup = |period| once_per(&redis.store(), "backup", period, |_| Ok(())).expect("the server answers");
     assert!(backup(10 * fixture.age).is_some(), "the work ran again");
     assert_eq!(backup(fixture.age), None, "a whole period has passed");
+}
+
+pub(super) fn terms_and_runs_are_listed_and_continued(fixture: Fixture) {
+    let redis = fixture.load();
+    let store = redis.store();
+    let groups = groups(&store).expect("a list");
+    let kind =
+        |name| groups.iter().find(|group| group.name.as_deref() == Some(name)).and_then(|group| group.kind);
+    assert_eq!(
+        ["invoices", "sync", "shop"].map(kind),
+        [GroupKind::Election, GroupKind::Job, GroupKind::Queue].map(Some)
+    );
+
+    let stored = history(&store, "sync").expect("a history");
+    let ends = Vec::from_iter(stored.terms.iter().map(|term| term.end));
+    let latest = [TermEnd::Abandoned, TermEnd::Released(Reason::SteppedDown)];
+    let earlier = [TermEnd::Released(Reason::Stopped); 48];
+    assert_eq!(ends, Vec::from_iter(latest.into_iter().chain(earlier).map(Some)));
+    let outcomes = Vec::from_iter(stored.runs.iter().map(|run| (run.outcome, run.detail.clone())));
+    let latest =
+        [(RunOutcome::Abandoned, String::new()), (RunOutcome::Failed, "exit status 2\nno disk".into())];
+    let earlier = (3..=50).rev().map(|number| (RunOutcome::Succeeded, format!("run {number}")));
+    assert_eq!(outcomes, Vec::from_iter(latest.into_iter().chain(earlier)));
+    for (term, run) in stored.terms.iter().zip(&stored.runs) {
+        assert_eq!((term.token, &term.instance), (run.token, &run.instance));
+        let times = [Some(term.started_at), run.due, Some(run.started_at), run.ended_at, term.ended_at];
+        assert!(times.iter().flatten().is_sorted(), "{term:?} {run:?}");
+    }
+    let (status, last, succeeded) = (&stored.status, &stored.runs[0], &stored.runs[2]);
+    assert_eq!(status.last_run.as_ref(), Some(last));
+    assert_eq!((status.last_success, status.last_due), (succeeded.ended_at, succeeded.due));
+    assert_eq!(status.next_due, last.due.map(|due| due + 24 * HOUR));
+
+    let elector = Elector::builder(store.clone(), "sync").ttl(HOUR).start().expect("valid options");
+    let leadership = elector.wait_for_leadership(CAP).expect("the lease has expired");
+    let run = RunLog::open(&store, "sync").and_then(|log| log.start(&leadership, None)).expect("a new run");
+    let continued = history(&store, "sync").expect("a history");
+    assert_eq!((continued.terms[0].token, &continued.runs[0]), (leadership.token(), &run));
+    assert_eq!((&continued.terms[1..], &continued.runs[1..]), (&stored.terms[..49], &stored.runs[..49]));
+}
+
+pub(super) fn a_parked_lease_and_its_longest_ttl_are_respected(fixture: Fixture) {
+    let redis = fixture.load_as_written_at(SystemTime::now());
+    let lease = || inspect(&redis.store(), "ledger").expect("the server answers");
+    let parked = lease();
+    assert!(parked.leader.is_none() && parked.remaining.is_some(), "{parked:?}");
+
+    // The lease is lost. An elector with a ttl of seconds parks it for the stored hour.
+    assert_eq!(redis.server.command(&["DEL", &parked.key]).int(), 1);
+    let elector = Elector::builder(redis.store(), "ledger").strict(Strict::replicas(0)).start();
+    let _elector = elector.expect("valid options");
+    let remaining = eventually(CAP, || lease().remaining.ok_or("the lease is free"));
+    assert!(remaining > HOUR / 2 && lease().leader.is_none(), "{:?}", lease());
+}
+
+pub(super) fn shards_are_listed_and_their_next_tokens_are_greater(fixture: Fixture) {
+    const NAMES: [&str; 3] = ["acme", "globex", "initech"];
+    // The stored tokens are ahead of the server's clock, so greater ones can only come from reading them.
+    let redis = fixture.load_as_written_at(SystemTime::now() + HOUR);
+    let stored = inspect_shards(&redis.store(), "feeds").expect("the server answers");
+    let members = Vec::from_iter(stored.members.iter().map(|it| (it.is_candidate, it.known, it.held)));
+    assert_eq!(members, [(false, 2, 0), (true, 3, 3)]);
+    assert_eq!(Vec::from_iter(stored.shards.iter().map(|shard| &shard.name)), NAMES);
+    for shard in &stored.shards {
+        let leader = shard.leader.as_ref().expect("each shard is held");
+        assert_eq!((leader.name(), leader.metadata.as_deref()), (Some("writer"), Some("10.0.0.7:80")));
+        assert_eq!(redis.server.command(&["DEL", &shard.key]).int(), 1);
+    }
+
+    // The membership ends, like the leases.
+    let (tag, _) = stored.shards[0].key.split_once(":shard:").expect("the key of a shard");
+    assert_eq!(redis.server.command(&["DEL", &format!("{tag}:shards")]).int(), 1);
+    let shards = Shards::builder(redis.store(), "feeds", NAMES).ttl(HOUR).start().expect("valid options");
+    let held =
+        eventually(CAP, || Some(shards.held()).filter(|held| held.len() == 3).ok_or("a shard is free"));
+    for shard in stored.shards {
+        let token = shard.leader.and_then(|leader| leader.token).expect("the lease had a token");
+        assert!(held[&shard.name].token() > token, "{}", shard.name);
+    }
 }

@@ -1,17 +1,18 @@
 //! Loads the files of `tests/fixtures` into a server.
 //!
-//! Every timestamp is moved by the same amount, so that the data has a chosen age whatever today's date is. Only
-//! the idle times of consumers start at zero, because no command sets them.
+//! Every timestamp is moved by the same amount, so that the data has a chosen age whatever today's date is.
 
+use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fs, str};
 
+use redis::{Cmd, Connection};
 use taskrunner::election::RedisStore;
+use taskrunner::runner::Client;
+use tempfile::TempDir;
 
 use super::CAP;
-use crate::support::{Server, cluster};
-
-const DAY: i64 = 24 * 60 * 60;
+use super::timestamps::{Shift, backdate_consumers};
+use crate::support::{Server, eventually};
 
 #[derive(Clone, Copy)]
 pub(super) struct Fixture {
@@ -25,6 +26,8 @@ pub(super) struct Fixture {
 pub(super) struct Loaded {
     pub(super) server: Server,
     pub(super) url: String,
+    /// Holds a cluster node's configuration.
+    _dir: TempDir,
 }
 
 impl Fixture {
@@ -33,32 +36,37 @@ impl Fixture {
     }
 
     pub(super) fn load_as_written_at(self, time: SystemTime) -> Loaded {
-        let (server, topology, scheme) = if self.is_cluster {
-            let node = Server::with(&["--cluster-enabled", "yes"]);
-            cluster::join(&[(&node, node.port())]);
-            (node, "cluster", "redis-cluster")
-        } else {
-            (Server::start(), "server", "redis")
-        };
-        let path =
-            format!("{}/tests/fixtures/format-{}-{topology}.tsv", env!("CARGO_MANIFEST_DIR"), self.format);
-        let text = fs::read_to_string(path).expect("each format has its fixtures");
-        let mut lines = text.lines().filter(|line| !line.starts_with('#'));
-        let recorded = lines.next().and_then(|line| line.parse().ok()).expect("the time of the recording");
-        let wanted = time.duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (server, scheme) =
+            if self.is_cluster { (start_cluster(&dir), "redis-cluster") } else { (Server::start(), "redis") };
+        let time = time.duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
+        let (recorded, commands) = self.read();
+        let shift = Shift { from: recorded, to: time };
+        let mut pipeline = redis::pipe();
+        for command in &commands {
+            pipeline.add_command(Cmd::new().arg(shift.command(command)).take());
+        }
 
         // The harness's own client cannot send binary data.
         let client = redis::Client::open(server.url()).expect("a valid URL");
         let mut connection = client.get_connection_with_timeout(CAP).expect("the server accepts");
         connection.set_read_timeout(Some(CAP)).expect("a valid timeout");
-        for line in lines {
-            let mut command = redis::Cmd::new();
-            for argument in line.split('\t') {
-                command.arg(move_timestamps(&decode(argument), recorded, wanted));
-            }
-            command.exec(&mut connection).unwrap_or_else(|error| panic!("{line}: {error}"));
+        pipeline.exec(&mut connection).expect("the fixture has valid commands");
+        for command in commands.iter().filter(|command| command[0] == b"XSETID") {
+            make_consumers_idle(&mut connection, &command[1], time);
         }
-        Loaded { url: format!("{scheme}://{}", server.address()), server }
+        Loaded { url: format!("{scheme}://{}", server.address()), server, _dir: dir }
+    }
+
+    /// Returns the time of the recording in Unix seconds, and the commands.
+    pub(super) fn read(self) -> (i64, Vec<Vec<Vec<u8>>>) {
+        let topology = if self.is_cluster { "cluster" } else { "server" };
+        let path =
+            format!("{}/tests/fixtures/format-{}-{topology}.tsv", env!("CARGO_MANIFEST_DIR"), self.format);
+        let text = fs::read_to_string(path).expect("each format has its fixtures");
+        let mut lines = text.lines().filter(|line| !line.starts_with('#'));
+        let recorded = lines.next().and_then(|line| line.parse().ok()).expect("the time of the recording");
+        (recorded, lines.map(|line| line.split('\t').map(decode).collect()).collect())
     }
 }
 
@@ -66,10 +74,61 @@ impl Loaded {
     pub(super) fn store(&self) -> RedisStore {
         RedisStore::open(&self.url).expect("a valid URL")
     }
+
+    pub(super) fn client(&self, group: &str) -> Client {
+        Client::builder(self.store(), group).call_limit(CAP).connect().expect("valid options")
+    }
+
+    /// The id that the writer has left under this name.
+    pub(super) fn id(&self, name: &str) -> String {
+        self.server.command(&["HGET", super::tasks::IDS, name]).text().to_owned()
+    }
+
+    /// Waits until no key matches the pattern.
+    #[track_caller]
+    pub(super) fn expect_no_keys(&self, pattern: &str) {
+        eventually(CAP, || match self.server.command(&["KEYS", pattern]) {
+            keys if keys.list().is_empty() => Ok(()),
+            keys => Err(keys),
+        });
+    }
+}
+
+/// Starts a cluster of one node. A new primary refuses commands for 2 s, so the node starts as a replica and takes
+/// over from a primary that has no address. Valkey still waits.
+fn start_cluster(dir: &TempDir) -> Server {
+    let (own, primary, path) = ("a".repeat(40), "b".repeat(40), dir.path().join("nodes.conf"));
+    let nodes = format!(
+        "{primary} :0@0 master,noaddr - 0 0 0 disconnected 0-16383\n{own} :0@0 myself,slave {primary} 0 0 0 connected\n"
+    );
+    fs::write(&path, nodes).expect("the directory is writable");
+    let path = path.to_string_lossy();
+    let node = Server::with(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-config-file",
+        &path,
+        "--cluster-node-timeout",
+        "1000",
+    ]);
+    assert_eq!(node.command(&["CLUSTER", "FAILOVER", "TAKEOVER"]).text(), "OK");
+    assert_eq!(node.command(&["CLUSTER", "FORGET", &primary]).text(), "OK");
+    eventually(CAP, || match node.command(&["CLUSTER", "INFO"]) {
+        info if info.text().contains("cluster_state:ok") => Ok(()),
+        info => Err(info),
+    });
+    node
+}
+
+/// No command sets when a consumer was last seen, so this edits a dump of the stream.
+fn make_consumers_idle(connection: &mut Connection, stream: &[u8], since: i64) {
+    let mut dump: Vec<u8> = redis::cmd("DUMP").arg(stream).query(connection).expect("the stream exists");
+    backdate_consumers(&mut dump, since);
+    redis::cmd("RESTORE").arg(stream).arg(0).arg(dump).arg("REPLACE").exec(connection).expect("a valid dump");
 }
 
 /// Undoes percent-encoding.
-fn decode(argument: &str) -> Vec<u8> {
+pub(super) fn decode(argument: &str) -> Vec<u8> {
     let mut parts = argument.split('%');
     let mut bytes = Vec::from(parts.next().unwrap_or_default());
     for (hex, rest) in parts.map(|part| part.split_at(2)) {
@@ -77,25 +136,4 @@ fn decode(argument: &str) -> Vec<u8> {
         bytes.extend(rest.bytes());
     }
     bytes
-}
-
-/// Moves timestamps by `to - from` seconds. A timestamp is a Unix time in s, ms or µs between a day before `from` and
-/// 400 days after it. It keeps its length, so MessagePack around it stays valid.
-fn move_timestamps(bytes: &[u8], from: i64, to: i64) -> Vec<u8> {
-    let moved = |run: &[u8]| {
-        let (seconds, fraction) = run.split_at_checked(10)?;
-        let seconds: i64 = str::from_utf8(seconds).ok()?.parse().ok()?;
-        let is_timestamp =
-            matches!(fraction.len(), 0 | 3 | 6) && (-DAY..400 * DAY).contains(&(seconds - from));
-        is_timestamp.then(|| [(seconds - from + to).to_string().as_bytes(), fraction].concat())
-    };
-    let runs = bytes.chunk_by(|left, right| left.is_ascii_digit() && right.is_ascii_digit());
-    runs.flat_map(|run| moved(run).unwrap_or_else(|| run.to_vec())).collect()
-}
-
-#[test]
-fn timestamps_of_every_unit_are_moved_and_other_numbers_are_not() {
-    let before = decode("%AF1800000001234-0 1800003600.5 1799999999000001 31536000 1000000000");
-    let after = b"\xAF2100000001234-0 2100003600.5 2099999999000001 31536000 1000000000";
-    assert_eq!(move_timestamps(&before, 1_800_000_000, 2_100_000_000), after);
 }

@@ -2,8 +2,15 @@
 
 mod election;
 mod fixture;
+mod instance;
+mod limits;
 mod queue;
+mod queues;
 mod readme;
+#[path = "../../fixtures/writer/format_3/tasks.rs"]
+mod tasks;
+mod timestamps;
+mod workflows;
 
 use std::time::Duration;
 
@@ -13,6 +20,12 @@ use fixture::Fixture;
 const CAP: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
+fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut items = Vec::from_iter(items);
+    items.sort();
+    items
+}
+
 /// Declares a test for each check that applies to every format, and for each further one in the brackets.
 macro_rules! tests {
     ($name:ident, format: $format:expr, age: $age:expr, [$($module:ident::$check:ident),* $(,)?]) => {
@@ -21,7 +34,8 @@ macro_rules! tests {
             queue::the_default_queue_finishes_every_task_once,
             queue::a_named_queue_finishes_every_task_once,
             readme::the_election_program_leads,
-            readme::the_queue_program_runs_old_and_new_tasks
+            readme::the_queue_program_runs_old_and_new_tasks,
+            timestamps::no_time_of_the_recording_is_left
             $(, $module::$check)*
         ]);
     };
@@ -48,4 +62,18 @@ tests!(format_1, format: 1, age: 40 * 24 * HOUR, []);
 tests!(format_2, format: 2, age: 2 * HOUR, [
     election::a_recorded_run_is_not_repeated_within_its_period,
     queue::retries_and_schedules_are_listed,
+]);
+tests!(format_3, format: 3, age: 2 * HOUR, [
+    election::a_recorded_run_is_not_repeated_within_its_period,
+    election::terms_and_runs_are_listed_and_continued,
+    election::a_parked_lease_and_its_longest_ttl_are_respected,
+    election::shards_are_listed_and_their_next_tokens_are_greater,
+    limits::held_back_tasks_run_once_in_the_order_of_their_key,
+    queue::retries_and_schedules_are_listed,
+    queues::each_queue_keeps_its_tasks_locks_and_pause,
+    queues::counts_schedules_and_timings_are_taken_over,
+    queues::the_history_of_a_queue_is_listed,
+    queues::a_migration_is_finished,
+    workflows::batches_finish_and_results_and_checkpoints_are_read,
+    workflows::an_outbox_is_forwarded_once,
 ]);

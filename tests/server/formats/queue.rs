@@ -1,12 +1,12 @@
 //! Tasks in every state, with their locks, dead letters and schedules.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, unbounded};
-use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner};
+use taskrunner::runner::{Client, DeadLetterFilter, ErrorKind, Queue, Schedule, Task};
 
 use super::fixture::Loaded;
-use super::{CAP, Fixture, HOUR};
+use super::instance::Instance;
+use super::{CAP, Fixture, HOUR, sorted};
 use crate::support::eventually;
 
 pub(super) fn the_default_queue_finishes_every_task_once(fixture: Fixture) {
@@ -19,7 +19,7 @@ pub(super) fn a_named_queue_finishes_every_task_once(fixture: Fixture) {
 
 pub(super) fn retries_and_schedules_are_listed(fixture: Fixture) {
     let redis = fixture.load();
-    let client = Client::builder(redis.store(), "shop").connect().expect("valid options");
+    let client = redis.client("shop");
 
     let failing = client.failing(10).expect("a list");
     let tasks = sorted(failing.iter().map(|it| (it.task.as_deref(), it.attempts)));
@@ -62,7 +62,11 @@ fn finish_every_task(fixture: Fixture, group: &'static str, queue: Queue) {
     }
 
     let redis = fixture.load();
-    let client = Client::builder(redis.store(), group).queue(queue.clone()).connect().expect("valid options");
+    let client = Client::builder(redis.store(), group)
+        .queue(queue.clone())
+        .call_limit(CAP)
+        .connect()
+        .expect("valid options");
     let dispatch_invoice = |state| unique("invoice").dispatch(&client, &format!("{group} {state}"));
     let locked = ["waiting", "running", "failed"];
     for state in locked {
@@ -73,7 +77,7 @@ fn finish_every_task(fixture: Fixture, group: &'static str, queue: Queue) {
         );
     }
 
-    let instance = Instance::start(&redis, group, queue.clone());
+    let instance = start(&redis, group, queue.clone());
     for run in instance.expect_runs(&unfinished).iter().filter(|run| run.label.ends_with(" failed")) {
         assert_eq!(run.attempt, 2, "{run:?}");
     }
@@ -90,7 +94,7 @@ fn finish_every_task(fixture: Fixture, group: &'static str, queue: Queue) {
 
     // A new leader applies the retention in its first round of chores, so before it moves a second delayed task.
     instance.stop();
-    let instance = Instance::start(&redis, group, queue);
+    let instance = start(&redis, group, queue);
     for _ in 0..2 {
         let delay = Duration::from_millis(100);
         instance.runner.dispatch_after("mail", &format!("{group} new"), delay).expect("a dispatch");
@@ -114,65 +118,17 @@ fn finish_every_task(fixture: Fixture, group: &'static str, queue: Queue) {
     }
 }
 
-/// A runner that reports every task that it runs.
-struct Instance {
-    runner: TaskRunner,
-    runs: Receiver<Run>,
-}
-
-#[derive(Debug)]
-struct Run {
-    /// The task's name, and the state in which the release left it.
-    label: String,
-    id: String,
-    attempt: u32,
-}
-
-impl Instance {
-    fn start(redis: &Loaded, group: &'static str, queue: Queue) -> Self {
-        let (sender, runs) = unbounded();
-        let recent = SystemTime::now() - Duration::from_secs(60);
-        let report = move |context: &Context, payload: String| {
-            // A new hour may begin during the test. Only the run that was missed counts.
-            if context.due().is_some_and(|due| due > recent) {
-                return Ok(());
-            }
-            let label = payload.replace(group, context.task());
-            sender.send(Run { label, id: context.id().to_owned(), attempt: context.attempt() })
-        };
-        let mut builder = TaskRunner::builder(redis.store(), group).queue(queue);
-        let plain = ["mail", "fax", "letter", "report"].map(Task::new);
-        for task in plain.into_iter().chain(["invoice", "refund"].map(unique)) {
-            builder = builder.task(task, report.clone());
-        }
+fn start(redis: &Loaded, group: &'static str, queue: Queue) -> Instance {
+    let plain = ["mail", "fax", "letter", "report"].map(Task::new);
+    let tasks = plain.into_iter().chain(["invoice", "refund"].map(unique));
+    Instance::start(redis, group, tasks, |mut builder, _| {
         for name in ["hourly", "paused"] {
             builder = builder.periodic("mail", &format!("{group} {name}"), Schedule::every(HOUR).name(name));
         }
-        Self { runner: builder.start().expect("valid options"), runs }
-    }
-
-    /// Checks that these are the next runs, in any order.
-    #[track_caller]
-    fn expect_runs(&self, labels: &[&str]) -> Vec<Run> {
-        let runs: Vec<_> = labels.iter().map_while(|_| self.runs.recv_timeout(CAP).ok()).collect();
-        assert_eq!(sorted(runs.iter().map(|run| run.label.as_str())), sorted(labels.iter().copied()));
-        runs
-    }
-
-    /// Stops the runner, and checks that nothing else ran.
-    fn stop(self) {
-        self.runner.stop(CAP).expect("a clean stop");
-        let unexpected: Vec<_> = self.runs.try_iter().collect();
-        assert!(unexpected.is_empty(), "{unexpected:?}");
-    }
+        builder.queue(queue)
+    })
 }
 
 fn unique(name: &str) -> Task<String> {
     Task::new(name).unique_by(HOUR, String::clone)
-}
-
-fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
-    let mut items: Vec<_> = items.collect();
-    items.sort();
-    items
 }
