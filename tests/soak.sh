@@ -12,8 +12,9 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The last release, which `upgrade` runs beside the current build.
-release=4f39bc6
+# The releases that `upgrade` runs beside the current build: the last one, and the last without limits and workflows.
+release=9215a0f
+basic_release=4f39bc6
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -28,7 +29,7 @@ monitoring   2  what proxies, Prometheus and other programs see; needs haproxy a
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade      4  the last release and this build in one group, rolled forward and back; needs the git history
+upgrade      7  each of two releases and this build in one group, rolled forward and back; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
@@ -68,9 +69,13 @@ run() {
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth) SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth:: ;;
     upgrade)
-        local instance
+        # These tests mostly wait and measure no time, so the server and the cluster run side by side.
+        local instance tests=(cargo test --test soak -- --test-threads=2 --show-output upgrade::)
         instance=$(tests/release.sh "$release" tests/soak/upgrade/instance.rs)
-        UPGRADE_RELEASE=$release UPGRADE_INSTANCE=$instance soak upgrade::
+        UPGRADE_RELEASE=$release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip a_release_without_limits
+        ((!short)) || return 0
+        instance=$(tests/release.sh "$basic_release" tests/soak/upgrade/basic.rs)
+        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}"
         ;;
     versions)
         local server servers skip only=() status=0

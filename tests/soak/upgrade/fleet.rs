@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::ledger::{Build, InstanceId, Ledger};
 use crate::support::eventually;
+use crate::support::process::{freeze, thaw};
 
 /// The limit for anything that must happen, long enough for the slowest machine.
 const CAP: Duration = Duration::from_secs(60);
@@ -47,8 +48,19 @@ impl Fleet {
         assert!(status.success(), "{:?}: {status}", process.id);
     }
 
-    pub(super) fn kill_oldest(&mut self) {
+    /// Kills the oldest instance at a moment when `condition` holds for it.
+    pub(super) fn kill_oldest(&mut self, condition: impl Fn(&Ledger, InstanceId) -> bool) {
         let mut process = self.processes.pop_front().expect("an instance runs");
+        eventually(CAP, || {
+            freeze(process.id.pid);
+            process.read(&mut self.ledger);
+            if condition(&self.ledger, process.id) {
+                return Ok(());
+            }
+            thaw(process.id.pid);
+            thread::sleep(Duration::from_millis(10));
+            Err("no moment for the kill")
+        });
         process.child.kill().and_then(|()| process.child.wait()).expect("a child can be killed");
         process.read(&mut self.ledger);
         self.ledger.killed.push(process.id);

@@ -1,119 +1,159 @@
-//! An instance that dispatches and runs tasks of every kind until its standard input closes, and logs what it does.
+//! The basic instance, with limits and workflows.
 //!
 //! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
 //! only what that release has.
 
-use std::error::Error;
-use std::io::{self, Write};
-use std::time::{Duration, UNIX_EPOCH};
-use std::{env, process, thread};
+#[allow(dead_code, reason = "it is a program, too")]
+#[path = "basic.rs"]
+pub(crate) mod basic;
 
-use rustix::time::{ClockId, clock_gettime};
-use taskrunner::election::Leadership;
+use std::error::Error as StdError;
+use std::time::Duration;
+use std::{process, thread};
+
+use basic::{Payload, RECLAIM_DELAY, log, log_task, now};
 use taskrunner::runner::{
-    Client, Context, DeadLetterFilter, Missed, Queue, Retry, Schedule, Task, TaskRunner,
+    Builder, Client, Completion, Context, Error, Queue, Retry, Task, TaskResult, TaskWithResult,
 };
 
-pub(crate) const GROUP: &str = "shop";
-pub(crate) const KINDS: [&str; 5] = ["plain", "unique", "delayed", "retried", "requeued"];
-pub(crate) const TICK_MS: u64 = 100;
+#[allow(dead_code, reason = "only the test uses it")]
+pub(crate) const KINDS: [&str; 7] = ["ordered", "capped", "member", "follow-up", "import", "final", "reader"];
+/// How many `capped` tasks may run at once.
+pub(crate) const CONCURRENCY: u32 = 2;
+const PAGES: u32 = 4;
+const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// How long a task is delayed, waits for its retry, or keeps becoming a dead letter. An instance that stops therefore
-/// always leaves some of each behind.
-const DELAY: Duration = Duration::from_millis(500);
-
-/// The process that dispatched the task, and when.
-type Payload = (u32, Duration);
-
-pub(crate) fn main() -> Result<(), Box<dyn Error>> {
-    env_logger::Builder::new().parse_filters("warn").init();
-    let tick = Schedule::every(Duration::from_millis(TICK_MS)).missed(Missed::All);
-    let mut builder = TaskRunner::builder(env::var("REDIS_URL")?, GROUP)
-        .queue(Queue::default().reclaim_delay(Duration::from_secs(5)))
-        .election(|elector| {
-            elector.ttl(Duration::from_secs(2)).wait(Duration::from_secs(1)).on_promote(|leadership| {
-                thread::spawn(move || sample(&leadership));
-            })
-        })
-        .on_error(|error| log(format!("error {:?} {error}", error.kind())))
-        .task(Task::new("tick"), run_tick)
-        .periodic("tick", &(), tick);
-    for kind in KINDS {
-        builder = builder.task(task(kind), run);
-    }
-    let runner = builder.start()?;
-    let operator = Client::builder(env::var("OPERATOR_URL")?, GROUP).connect()?;
-
-    let input = thread::spawn(|| io::stdin().lines().count());
-    for round in (0..).take_while(|_| !input.is_finished()) {
-        let mut result = KINDS.into_iter().try_for_each(|kind| dispatch(runner.client(), kind));
-        // Only the leader: on a cluster, concurrent calls can requeue the same letter twice.
-        if round % 10 == 0 && runner.is_leader() {
-            result = result.and(operator.requeue(&DeadLetterFilter::all().task("requeued")).map(drop));
+/// Each kind of work is dispatched again once its last round has ended. So limits always hold tasks back, and a slow
+/// machine builds up no backlog.
+pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
+    let (mut bursts, mut batch) = ([("ordered", None::<String>), ("capped", None)], None::<String>);
+    basic::main_with(register, move |client| {
+        for (kind, last) in &mut bursts {
+            if last.as_ref().map_or(Ok(true), |id| client.result_json(id).map(|result| result.is_some()))? {
+                *last = Some(dispatch_burst(client, kind)?);
+            }
         }
-        if let Err(error) = result {
-            log(format!("error {:?} {error}", error.kind()));
+        let unfinished = batch.as_ref().map(|id| client.batch_info(id)).transpose()?.flatten();
+        if unfinished.is_none_or(|batch| batch.is_finished) {
+            batch = Some(dispatch_batch(client)?);
         }
-        thread::sleep(Duration::from_millis(20));
-    }
-    Ok(runner.stop(Duration::from_secs(30))?)
+        Ok(())
+    })
+}
+
+/// The key of an `ordered` task. All producers share the keys.
+pub(crate) fn key(dispatched_at: Duration) -> u128 {
+    dispatched_at.as_millis() % 3
+}
+
+fn register(builder: Builder) -> Builder {
+    builder
+        .add_queue(Queue::named("other").reclaim_delay(RECLAIM_DELAY))
+        .task(task("ordered"), run_limited)
+        .task(task("capped"), run_limited)
+        .task(task("member"), run_member)
+        .task(task("follow-up"), run_limited)
+        .task(task("import"), run_import)
+        .task_with_result(final_task(), run_final)
+        .task(reader(), run_reader)
 }
 
 fn task(kind: &str) -> Task<Payload> {
+    let task = Task::new(kind).backoff(|_| Duration::from_millis(30));
     match kind {
-        "unique" => Task::new(kind).unique_by(Duration::from_secs(60), |payload| format!("{payload:?}")),
-        _ => Task::new(kind).backoff(|_| DELAY),
+        "ordered" => task.concurrency_by(1, |(_, at): &Payload| key(*at).to_string()),
+        "capped" => task.concurrency(CONCURRENCY).rate_limit(100, Duration::from_secs(1)),
+        // It and its count go through an outbox.
+        "follow-up" => task.queue("other").concurrency(3),
+        _ => task,
     }
 }
 
-fn dispatch(client: &Client, kind: &str) -> Result<(), taskrunner::runner::Error> {
+fn final_task() -> TaskWithResult<Payload, Payload> {
+    task("final").returning(KEPT_FOR)
+}
+
+/// Its payload has the id of a final task.
+fn reader() -> Task<(Payload, String)> {
+    Task::new("reader")
+}
+
+/// Returns the id of the last task, which leaves a result.
+fn dispatch_burst(client: &Client, kind: &str) -> Result<String, Error> {
+    let dispatch = |task: &Task<Payload>| {
+        let payload = (process::id(), now());
+        task.dispatch(client, &payload).inspect(|_| log_task("dispatched", kind, payload))
+    };
+    for _ in 0..3 {
+        dispatch(&task(kind))?;
+    }
+    dispatch(&task(kind).returning::<()>(KEPT_FOR))
+}
+
+/// All tasks of a batch have the same payload. Returns the batch's id.
+fn dispatch_batch(client: &Client) -> Result<String, Error> {
     let payload = (process::id(), now());
-    match kind {
-        "delayed" => task(kind).dispatch_after(client, &payload, DELAY).map(drop)?,
-        _ => task(kind).dispatch(client, &payload).map(drop)?,
+    let mut batch = client.batch(final_task(), &payload)?;
+    for kind in ["member", "import"] {
+        batch.add(task(kind), &payload)?;
     }
-    log_task("dispatched", kind, payload);
+    batch.seal()?;
+    for kind in ["member", "import", "final"] {
+        log_task("dispatched", kind, payload);
+    }
+    Ok(batch.id().to_owned())
+}
+
+fn run_limited(context: &Context, payload: Payload) -> TaskResult {
+    log_task("began", context.task(), payload);
+    // Long enough for a stop or a kill to find one running.
+    thread::sleep(Duration::from_millis(20));
+    if context.attempt() == 1 && payload.1.as_micros().is_multiple_of(8) {
+        log_task("failed", context.task(), payload);
+        return Err("planned failure".into());
+    }
+    log_task("finished", context.task(), payload);
     Ok(())
 }
 
-fn run(context: &Context, payload: Payload) -> Result<(), Box<dyn Error + Send + Sync>> {
-    // Long enough for a stop or a kill to find tasks running.
-    thread::sleep(Duration::from_millis(5));
-    match context.task() {
-        "retried" if context.attempt() == 1 => return Err("planned failure".into()),
-        "requeued" if now() < payload.1 + DELAY => return Err(Retry::never("planned failure").into()),
-        kind => log_task("finished", kind, payload),
-    }
+fn run_member(context: &Context, payload: Payload) -> TaskResult {
+    context.then(task("follow-up"), &payload)?;
+    log_task("dispatched", "follow-up", payload);
+    log_task("finished", "member", payload);
     Ok(())
 }
 
-fn run_tick(context: &Context, (): ()) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let due = context.due().ok_or("no due time")?.duration_since(UNIX_EPOCH)?;
-    log(format!("finished tick {}", due.as_millis()));
-    Ok(())
-}
-
-/// Logs moments at which this instance certainly led: the term began before each, and was still valid after it.
-fn sample(leadership: &Leadership) {
-    loop {
-        let at = now();
-        if !leadership.is_valid() {
-            return;
-        }
-        log(format!("leads {} {}", leadership.token(), at.as_micros()));
-        thread::sleep(Duration::from_millis(2));
+/// Does one page in each run, so that its checkpoint passes from instance to instance.
+fn run_import(context: &Context, payload @ (process, at): Payload) -> TaskResult {
+    let log_page = |page| log(format!("page {page} {process}-{} {}", at.as_nanos(), now().as_nanos()));
+    let page = context.checkpoint()?.unwrap_or(0);
+    log_page(page);
+    if page == PAGES {
+        log_task("finished", "import", payload);
+        return Ok(());
     }
+    context.save_checkpoint(&(page + 1))?;
+    log_page(page + 1);
+    Err(Retry::postpone(Duration::from_millis(10)).into())
 }
 
-/// The monotonic clock that all processes share.
-fn now() -> Duration {
-    clock_gettime(ClockId::Monotonic).try_into().expect("the clock is not negative")
+fn run_final(context: &Context, payload: Payload) -> Result<Payload, Error> {
+    log_task("began", "final", payload);
+    let batch = context.finished_batch();
+    if batch.as_ref().is_none_or(|batch| (batch.total, batch.succeeded) != (Some(3), 3)) {
+        log(format!("wrong counts: {batch:?}"));
+    }
+    context.then(reader(), &(payload, context.id().to_owned()))?;
+    log_task("dispatched", "reader", payload);
+    log_task("finished", "final", payload);
+    Ok(payload)
 }
 
-fn log_task(event: &str, kind: &str, (process, at): Payload) {
-    log(format!("{event} {kind} {process}-{}", at.as_nanos()));
-}
-
-fn log(line: String) {
-    io::stderr().write_all((line + "\n").as_bytes()).expect("the log is writable");
+/// The script that enqueued this task has also stored the result.
+fn run_reader(context: &Context, (payload, id): (Payload, String)) -> TaskResult {
+    match final_task().wait(context.client(), &id, Duration::ZERO)? {
+        Some(Completion::Succeeded(result)) if result == payload => log_task("finished", "reader", payload),
+        result => log(format!("wrong result of {id}: {result:?}")),
+    }
+    Ok(())
 }

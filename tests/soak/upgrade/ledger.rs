@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::instance::{KINDS, TICK_MS};
+use super::instance::basic::TICK_MS;
+use super::timeline::Timeline;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Build {
@@ -26,6 +27,7 @@ pub(super) struct Ledger {
     /// By fencing token and process.
     terms: BTreeMap<(u64, u32), Term>,
     pub(super) killed: Vec<InstanceId>,
+    pub(super) timeline: Timeline,
 }
 
 /// The first and the last moment at which a leader was seen, in µs.
@@ -37,18 +39,28 @@ struct Term {
 }
 
 impl Ledger {
-    /// Records a line of an instance's log. Panics if it reports a missing permission or unreadable data.
+    /// Records a line of an instance's log. Panics if it reports a missing permission, or unreadable or wrong data.
     pub(super) fn record(&mut self, by: InstanceId, line: &str) {
         let number = |text: &str| text.parse::<u64>().expect("a number");
-        match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
-            ["dispatched", kind, id] => _ = self.dispatched.insert((kind.into(), id.into()), by),
-            ["finished", kind, id] => self.finished.entry((kind.into(), id.into())).or_default().push(by),
+        match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+            [event @ ("dispatched" | "began" | "failed" | "finished"), kind, id, at] => {
+                let task = (kind.to_owned(), id.to_owned());
+                self.timeline.record(by, event, &task, number(at));
+                match event {
+                    "dispatched" => _ = self.dispatched.insert(task, by),
+                    "finished" => self.finished.entry(task).or_default().push(by),
+                    _ => {}
+                }
+            }
+            ["page", page, id, at] => self.timeline.record_page(by, id, number(page), number(at)),
             ["leads", token, at] => {
                 let at = number(at);
                 let term = Term { leader: by, first: at, last: at };
                 self.terms.entry((number(token), by.pid)).or_insert(term).last = at;
             }
-            ["error", "Permanent" | "Payload" | "Panicked", _] => panic!("{by:?}: {line}"),
+            ["error", "Permanent" | "Payload" | "Panicked", ..] | ["wrong", ..] => {
+                panic!("{by:?}: {line}")
+            }
             _ if line.contains("NOPERM") => panic!("{by:?}: {line}"),
             _ if line.contains("planned failure") => {}
             _ => println!("{by:?}: {line}"),
@@ -94,15 +106,16 @@ impl Ledger {
         }
     }
 
-    /// Each build ran the schedule's task, and tasks of every kind that the other build had dispatched.
-    pub(super) fn check_builds_shared_tasks(&self) {
-        for build in [Build::Released, Build::Current] {
-            let shared = self.finished.iter().filter(|(task, runs)| {
-                runs[0].build == build
-                    && self.dispatched.get(task).map_or(task.0 == "tick", |by| by.build != build)
-            });
-            let kinds: BTreeSet<_> = shared.map(|((kind, _), _)| kind.as_str()).collect();
-            assert_eq!(kinds, KINDS.into_iter().chain(["tick"]).collect(), "{build:?}");
+    /// Whether this build has run the schedule's task, and tasks of all these kinds that the other had dispatched.
+    pub(super) fn has_shared_tasks(&self, build: Build, kinds: &[&str]) -> Result<(), String> {
+        let shared = self.finished.iter().filter(|(task, runs)| {
+            runs[0].build == build
+                && self.dispatched.get(task).map_or(task.0 == "tick", |by| by.build != build)
+        });
+        let shared: BTreeSet<_> = shared.map(|((kind, _), _)| kind.as_str()).collect();
+        match kinds.iter().chain(&["tick"]).find(|kind| !shared.contains(**kind)) {
+            Some(kind) => Err(format!("the {build:?} build has run no {kind} task of the other")),
+            None => Ok(()),
         }
     }
 

@@ -1,11 +1,14 @@
-//! The last release and the current build in one group, rolled forward and back under load, with the ACL permissions
-//! that the release documents.
+//! A release and the current build in one group, rolled forward and back under load, with the ACL permissions that the
+//! release documents.
+//!
+//! `tests/soak.sh` runs these tests once for each release. It sets `UPGRADE_BASIC` for one without limits and workflows.
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
 mod fleet;
 mod instance;
 mod ledger;
+mod timeline;
 
 use std::env;
 use std::error::Error;
@@ -14,7 +17,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use fleet::Fleet;
-use instance::GROUP;
+use instance::basic::{self, GROUP};
 use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, resign};
 use taskrunner::runner::{Client, Task};
@@ -35,13 +38,14 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
     let nodes = [(); 3].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
     for node in &nodes {
-        create_users(node, "+asking ~{example_tasks:default*");
+        create_users(node, "+asking ~{example_tasks:default* ~{shop:other*");
     }
     roll_forward_and_back(&format!("redis-cluster://{}", nodes[0].address()), true);
 }
 
 #[test]
-fn tasks_that_a_rollback_leaves_held_back_run_after_another_upgrade_or_once_they_are_admitted() {
+fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
+    assert!(is_basic(), "this test needs a release without limits");
     let server = Server::start();
     create_users(&server, "");
     let mut fleet = Fleet::new(&server.url());
@@ -77,10 +81,16 @@ fn tasks_that_a_rollback_leaves_held_back_run_after_another_upgrade_or_once_they
 /// The entry point of the current build's instances. Does nothing in any other process.
 #[test]
 fn run_instance() -> Result<(), Box<dyn Error>> {
-    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| instance::main())
+    env::var_os(fleet::IS_INSTANCE)
+        .map_or(Ok(()), |_| if is_basic() { basic::main() } else { instance::main() })
 }
 
-/// Creates `tasks` with the ACL line of the release's guide, and `operator`, who may also requeue dead letters.
+fn is_basic() -> bool {
+    env::var_os("UPGRADE_BASIC").is_some()
+}
+
+/// Creates `tasks` with the ACL line of the release's guide and a second queue's keys, and `operator`, who may also
+/// requeue dead letters.
 fn create_users(server: &Server, for_topology: &str) {
     let release = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
     let git = Command::new("git").arg("show").arg(format!("{release}:src/guide/redis.md")).output();
@@ -88,7 +98,7 @@ fn create_users(server: &Server, for_topology: &str) {
     let (_, rest) = guide.split_once("ACL SETUSER tasks ").expect("the guide has a runner's ACL");
     let (rules, _) = rest.split_once("```").expect("the code block ends");
     for (user, for_user) in [("tasks", ""), ("operator", "+zcard +zcount +xrevrange")] {
-        let command = format!("ACL SETUSER {user} {rules} {for_topology} {for_user}")
+        let command = format!("ACL SETUSER {user} {rules} ~shop:other* {for_topology} {for_user}")
             .replace("example_tasks:default", &format!("{GROUP}:queue"));
         assert_eq!(server.command(&command.split_whitespace().collect::<Vec<_>>()).text(), "OK");
     }
@@ -107,11 +117,12 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
                     for build in [to, from] {
                         hand_over(&mut fleet, &store, build);
                         wait_for_backlog(&mut fleet);
+                        wait_for_shared_work(&mut fleet, build);
                     }
                 }
                 // One instance of each rollout crashes. In the first round it is the last of its build.
                 if (replaced + 1 + round) % INSTANCES == 0 {
-                    fleet.kill_oldest();
+                    fleet.kill_oldest(|ledger, id| is_basic() || ledger.timeline.is_running("ordered", id));
                 } else {
                     fleet.stop_oldest();
                 }
@@ -123,7 +134,9 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
     fleet.ledger.check_terms();
     fleet.ledger.check_duplicates(is_cluster);
-    fleet.ledger.check_builds_shared_tasks();
+    if !is_basic() {
+        println!("{}", fleet.ledger.timeline.check());
+    }
     println!("{}", fleet.ledger.summary());
 }
 
@@ -141,6 +154,17 @@ fn hand_over(fleet: &mut Fleet, store: &RedisStore, build: Build) {
         }
         Err(format!("{latest:?} leads, not the {build:?} build"))
     });
+}
+
+/// Waits until this build has continued each kind of work that the other one began.
+fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
+    fleet.wait(|ledger| ledger.has_shared_tasks(build, &basic::KINDS));
+    if !is_basic() {
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &instance::KINDS));
+        fleet.wait(|ledger| {
+            ledger.timeline.has_resumed(build).then_some(()).ok_or("no checkpoint was resumed")
+        });
+    }
 }
 
 /// Waits until every task dispatched so far has finished, while the load continues.
