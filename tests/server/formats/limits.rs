@@ -44,7 +44,7 @@ pub(super) fn held_back_tasks_run_once_in_the_order_of_their_key(fixture: Fixtur
     );
 
     // A new task goes to the end of each stored line.
-    let lines = lines.map(|(key, line)| {
+    let mut lines = lines.map(|(key, line)| {
         hook().dispatch(&client, &format!("{key} 9 limited")).expect("a dispatch");
         Vec::from_iter(line.iter().chain(&["9 limited"]).map(|rest| format!("hook {key} {rest}")))
     });
@@ -55,6 +55,14 @@ pub(super) fn held_back_tasks_run_once_in_the_order_of_their_key(fixture: Fixtur
             assert_eq!(listing.0[label].waits_for.as_ref(), Some(&listing.0[&line[0]].id), "{label}");
         }
     }
+
+    // An admitted task is gone without releasing its permit, as after a run on a Go worker.
+    let gone = lines[4].remove(0);
+    let entries = redis.server.command(&["XRANGE", "hooks:queue", "-", "+"]);
+    let entry = entries.list().iter().find(|entry| format!("{entry:?}").contains(&gone["hook ".len()..]));
+    let id = entry.expect("the task is in the stream").list()[0].text();
+    assert_eq!(redis.server.command(&["XDEL", "hooks:queue", id]).int(), 1);
+    let hooks = Vec::from_iter(lines.iter().flatten().map(String::as_str));
 
     // The burst was used up, and has regained one start for each hour since.
     let (allowed, held_back) =
