@@ -29,7 +29,7 @@ monitoring   2  what proxies, Prometheus and other programs see; needs haproxy a
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade      7  each of two releases and this build in one group, rolled forward and back; needs the git history
+upgrade      6  each of two releases and this build in one group, rolled forward and back; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
