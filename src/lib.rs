@@ -61,3 +61,8 @@ mod server;
 #[cfg(test)]
 #[path = "../tests/support/cases.rs"]
 mod cases;
+
+// How many rounds the long tests run.
+#[cfg(test)]
+#[path = "../tests/support/rounds.rs"]
+mod rounds;

@@ -199,7 +199,8 @@ mod tests {
     #[test]
     fn a_waker_that_nobody_waits_with_never_blocks() {
         let waker = Waker::new().expect("a socket pair");
-        (0..1_000_000).for_each(|_| waker.wake());
+        // Far more than a socket's buffer takes.
+        (0..crate::rounds::rounds(1_000_000, 20_000)).for_each(|_| waker.wake());
         waker.reset();
         assert!(!is_woken(&waker));
     }

@@ -354,10 +354,10 @@ mod tests {
             b"+", b"-", b":", b"_", b"$", b"*", b"%", b">", b"0", b"1", b"2", b"9", b"-1", b"+1", b"OK",
             b"\r\n", b"\r", b"\n", b"x", b"\xff",
         ];
-        // Every sequence of four of them, behind each of these beginnings.
-        let mut read = 0;
+        // Sequences of four of them, behind each of these beginnings. The full run has every one.
+        let (mut read, step) = (0, crate::rounds::rounds(1, 13));
         for beginning in [&b""[..], b"*1\r\n", b"*2\r\n:1\r\n", b"%1\r\n"] {
-            for number in 0..alphabet.len().pow(4) {
+            for number in (0..alphabet.len().pow(4)).step_by(step) {
                 let words = [1, 20, 400, 8000].map(|place| alphabet[number / place % alphabet.len()]);
                 let bytes = [beginning, &words.concat(), b"\r\n"].concat();
                 let mut reader = ReplyReader::new(LONGEST);
@@ -372,7 +372,7 @@ mod tests {
                 }
             }
         }
-        assert!(read > 100, "{read} are values");
+        assert!(read * step > 100, "{read} are values");
     }
 
     #[test]

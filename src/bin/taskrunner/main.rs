@@ -110,6 +110,11 @@ fn show_clap_error(error: clap::Error, line: &[OsString]) -> ExitCode {
 #[path = "../../../tests/support/cases.rs"]
 mod cases;
 
+// How many rounds the long tests run.
+#[cfg(test)]
+#[path = "../../../tests/support/rounds.rs"]
+mod rounds;
+
 // How tests wait.
 #[cfg(test)]
 #[path = "../../../tests/support/wait.rs"]

@@ -83,10 +83,12 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use crate::rounds::rounds;
+    use crate::server::wait::CAP;
 
     #[test]
     fn nothing_stays_in_an_inbox_that_is_closed_while_many_send() {
-        for round in 0..64 {
+        for round in 0..rounds(64, 16) {
             // With little room some of them wait for it.
             let (sender, messages) = inbox(1 + round % 8);
             let message = Arc::new(());
@@ -96,7 +98,7 @@ mod tests {
                     scope.spawn(move || while sender.send(Arc::clone(&message)).is_ok() {});
                 }
                 for _ in 0..round {
-                    messages.recv_timeout(Duration::from_secs(20)).expect("they send");
+                    messages.recv_timeout(CAP).expect("they send");
                 }
                 drop(messages);
             });

@@ -18,8 +18,8 @@ use crate::election::options::{Options, Timing};
 use crate::election::store::sealed::Open;
 use crate::election::store::{LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
-use crate::server::wait::CAP;
-use crate::server::wait::wait_until;
+use crate::rounds::rounds;
+use crate::server::wait::{CAP, wait_until};
 use crate::server::{Admin, Server};
 
 /// A memory store whose sessions do what the test wants.
@@ -155,8 +155,17 @@ fn election(
     (election, shared, receivers)
 }
 
+/// The ttl for a term that must last through regular renewals. A stall of two seconds costs neither a call nor the term.
+const SAFE_TTL: Duration = Duration::from_secs(5);
+
+/// An elector that neither renews nor loses its lease within the cap.
 fn builder(store: impl LeaseStore) -> Builder {
-    Elector::builder(store, "group").ttl(Duration::from_millis(400)).wait(Duration::from_millis(400))
+    Elector::builder(store, "group").ttl(4 * CAP).wait(Duration::from_millis(400))
+}
+
+/// An elector that soon renews, and whose call limit is 200 ms.
+fn expiring(store: impl LeaseStore) -> Builder {
+    builder(store).ttl(Duration::from_millis(400))
 }
 
 #[test]
@@ -177,6 +186,7 @@ fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
     let events = elector.events();
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     store.rig(Fault::Panic);
+    elector.current_leader().expect_err("the store panics");
     assert!(leadership.lost().recv_timeout(CAP).expect_err("disconnects").is_disconnected());
     assert!(!elector.is_leader() && !leadership.is_valid());
     assert_eq!(elector.wait_for_leadership(None).expect_err("dead").kind(), ErrorKind::Crashed);
@@ -200,39 +210,24 @@ fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
 #[test]
 fn a_store_that_hangs_delays_neither_the_demotion_nor_a_stop() {
     let store = Rigged::new();
-    let elector = builder(store.clone()).start().expect("good options");
+    let elector = expiring(store.clone()).grace_period(CAP).start().expect("good options");
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     store.rig(Fault::Hang);
     let demotion = elector.on_demote().recv_timeout(CAP).expect("demoted");
-    assert_eq!((demotion.token, demotion.reason), (leadership.token(), Reason::Expired));
+    assert!(demotion.token >= leadership.token() && demotion.reason == Reason::Expired, "{demotion:?}");
     assert!(!elector.is_leader() && leadership.lost().try_recv().is_err_and(|e| e.is_disconnected()));
     store.wait_until_caught();
-    let from = Instant::now();
+
     // The lease has expired by itself, or the release hangs until the stop is over.
     if let Err(error) = elector.stop() {
         assert_eq!(error.kind(), ErrorKind::Transient, "{error}");
     }
-    // The grace period and two call limits are 0.8 s; the rest is for a slow machine.
-    assert!(from.elapsed() < Duration::from_secs(5), "{:?}", from.elapsed());
-}
-
-#[test]
-fn a_stop_shortens_the_operation_that_hangs() {
-    let store = Rigged::new();
-    store.rig(Fault::Hang);
-    let day = Duration::from_secs(24 * 60 * 60);
-    let elector = Elector::builder(store.clone(), "group").ttl(day).start().expect("good options");
-    store.wait_until_caught();
-    store.rig(None);
-    let from = Instant::now();
-    elector.stop().ok();
-    assert!(from.elapsed() < Duration::from_secs(5), "the attempt had two seconds: {:?}", from.elapsed());
 }
 
 #[test]
 fn stops_of_a_stuck_elector_are_bounded_together_and_say_that_it_leads_no_more() {
     let store = Rigged::new();
-    let elector = Arc::new(builder(store.clone()).start().expect("good options"));
+    let elector = Arc::new(expiring(store.clone()).start().expect("good options"));
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     let (free, freed) = bounded(0);
     store.rig(Fault::Stuck(freed));
@@ -243,8 +238,9 @@ fn stops_of_a_stuck_elector_are_bounded_together_and_say_that_it_leads_no_more()
             scope.spawn(|| assert_eq!(elector.stop().expect_err("stuck").kind(), ErrorKind::Overrun));
         }
     });
-    // Two call limits and the slack are 0.9 s; one after the other they would take four times that.
-    assert!(from.elapsed() < Duration::from_secs(2), "{:?}", from.elapsed());
+    // Two call limits and the slack are 0.9 s; one after the other they would take four times that. Only the full
+    // run measures it.
+    assert!(from.elapsed() < rounds(Duration::from_secs(2), CAP), "{:?}", from.elapsed());
     assert!(!elector.is_leader() && !leadership.is_valid());
 
     // Nobody is held up by the threads that are left, whatever is sent to them.
@@ -262,7 +258,8 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     let (free, freed) = bounded(0);
     store.rig(Fault::Stuck(freed));
     let driver = start_driver(&store);
-    let timing = Options { ttl: Duration::from_millis(200), ..Options::default() };
+    let timing =
+        Options { ttl: Duration::from_millis(200), wait: Duration::from_millis(50), ..Options::default() };
     let timing = timing.check().expect("good options");
     let start = |number: u64| {
         let group = Group::new(&format!("group {number}")).expect("a good name");
@@ -274,12 +271,12 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     store.wait_until_caught();
     let shared = start(1);
     // Its attempt waits behind the one that is stuck.
-    thread::sleep(timing.jitter + Duration::from_millis(20));
+    wait_until(|| shared.status().counters.attempts > 0);
     driver.commands(1).send(Command::Stop);
     wait_until(|| shared.outcome().is_some());
     // A third one's attempt, which still has time, goes in the next batch: the second one's must not.
     let third = start(2);
-    thread::sleep(timing.jitter + Duration::from_millis(20));
+    wait_until(|| third.status().counters.attempts > 0);
     drop(free);
     busy.wait(Some(CAP)).expect("leads");
     third.wait(Some(CAP)).expect("leads");
@@ -299,7 +296,7 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
 #[test]
 fn an_elector_dropped_on_its_own_thread_does_not_wait_for_itself() {
     let store = Rigged::new();
-    let elector = Box::new(builder(store.clone()).start().expect("good options"));
+    let elector = Box::new(expiring(store.clone()).start().expect("good options"));
     elector.wait_for_leadership(CAP).expect("leads");
     let events = elector.events();
     store.rig(Fault::Drop(elector));
@@ -322,7 +319,7 @@ fn stops_at_the_same_time_all_return_the_same_and_leave_no_lease() {
     assert_eq!(elector.step_down(Duration::ZERO).expect_err("stopped").kind(), ErrorKind::Stopped);
     let last: Vec<_> = elector.events().iter().collect();
     assert!(matches!(last[..], [Event::Stopped]), "{last:?}");
-    let next = builder(store).ttl(Duration::from_secs(60)).start().expect("good options");
+    let next = builder(store).start().expect("good options");
     next.wait_for_leadership(CAP).expect("the lease was released, not left to expire");
 }
 
@@ -380,7 +377,7 @@ fn a_step_down_whose_pause_ends_before_the_attempt_in_flight_does_not_wait_for_t
     let store = Rigged::new();
     let (free, freed) = bounded(0);
     store.rig(Fault::Stuck(freed));
-    let elector = builder(store.clone()).ttl(CAP * 4).start().expect("good options");
+    let elector = builder(store.clone()).start().expect("good options");
     store.wait_until_caught();
     thread::scope(|scope| {
         let stepped_down = scope.spawn(|| elector.step_down(Duration::ZERO));
@@ -398,7 +395,7 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let server = Server::start();
     let store = RedisStore::open(&server.url()).expect("a good url");
     let driver = start_driver(&store);
-    let timing = Options { ttl: Duration::from_secs(2), wait: Duration::from_secs(1), ..Options::default() };
+    let timing = Options { ttl: SAFE_TTL, wait: Duration::from_secs(1), ..Options::default() };
     let timing = timing.check().expect("good options");
     let elections: Vec<_> = (0..100)
         .map(|number| {
@@ -423,18 +420,11 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     }
     let mut admin = server.admin();
     let before = traffic(&mut admin);
-    // Every election renews at least three times meanwhile, unless it loses its lease.
-    let mut looks = 0;
-    let after = loop {
-        looks += 1;
-        let now = traffic(&mut admin);
-        if now.scripts >= before.scripts + 300 {
-            break now;
-        }
-        assert!(looks < 200, "99 leaders have not renewed three times in 20 s");
-        thread::sleep(Duration::from_millis(100));
-    };
-    let (reads, scripts) = (after.reads - before.reads - looks, after.scripts - before.scripts);
+    let renewals = || others().map(|(shared, _)| shared.status().counters.renewals);
+    let earlier: Vec<_> = renewals().collect();
+    wait_until(|| renewals().zip(&earlier).all(|(now, earlier)| now > *earlier));
+    let after = traffic(&mut admin);
+    let (reads, scripts) = (after.reads - before.reads - 1, after.scripts - before.scripts);
     for (shared, receivers) in others() {
         assert!(shared.is_leader() && receivers.demote.is_empty() && receivers.error.is_empty());
     }

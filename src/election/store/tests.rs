@@ -17,12 +17,10 @@ use super::{
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
 use crate::election::term::LONGEST_TOKEN;
+use crate::server::wait::CAP;
 use crate::server::{Reply, Server};
 
 const TTL: Duration = Duration::from_secs(30);
-
-/// Far longer than any operation on a busy machine. If a session hangs, the test fails after this time.
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// How long a test waits to see that nothing happens.
 const SHORT: Duration = Duration::from_millis(50);
@@ -34,6 +32,8 @@ struct TestStore<'a> {
     open: &'a dyn Fn() -> Box<dyn Session>,
     listen: &'a dyn Fn() -> Box<dyn Listener>,
     elapse: &'a dyn Fn(Duration),
+    /// Whether its listeners subscribe to each group, rather than hear of all.
+    subscribes: bool,
 }
 
 /// An instance of one group, with its own session.
@@ -125,7 +125,7 @@ fn next_event(
 
 #[track_caller]
 fn expect_event(listener: &mut dyn Listener, groups: &[Group], expected: ListenerEvent) {
-    match next_event(listener, groups, LIMIT) {
+    match next_event(listener, groups, CAP) {
         Ok(event) => assert_eq!(event, expected),
         Err(error) => panic!("expected {expected:?}: {error:?}"),
     }
@@ -143,7 +143,7 @@ fn expect_no_event(listener: &mut dyn Listener, groups: &[Group]) {
 }
 
 fn execute(session: &mut dyn Session, batch: &[LeaseOperation]) -> Vec<Result> {
-    let deadline = Deadline::new(Instant::now() + LIMIT, &session.waker());
+    let deadline = Deadline::new(Instant::now() + CAP, &session.waker());
     session.execute(batch, &deadline)
 }
 
@@ -399,7 +399,7 @@ fn a_listener_reports_first_that_it_listens_and_then_each_release(store: &TestSt
     let release = thread::scope(|scope| {
         // This release comes while the listener waits.
         let releasing = scope.spawn(|| a.win_and_release());
-        let event = next_event(&mut *listener, &groups, LIMIT).expect("a release");
+        let event = next_event(&mut *listener, &groups, CAP).expect("a release");
         assert_eq!(event, releasing.join().expect("no panic"));
         event
     });
@@ -434,15 +434,18 @@ fn a_listener_reports_releases_of_all_its_groups_also_of_new_ones(store: &TestSt
     for release in releases {
         expect_event(&mut *listener, &groups[..2], release);
     }
-    // For a new group, the listener may have to subscribe again. Then it reports that it listens.
-    let event = next_event(&mut *listener, &groups, SHORT).expect("it listens");
-    assert!(matches!(event, ListenerEvent::Listening | ListenerEvent::Nothing), "{event:?}");
+    // For other groups, the listener may have to subscribe again. Then it reports that it listens.
+    let change_groups = |listener: &mut dyn Listener, groups: &[Group]| {
+        let event =
+            next_event(listener, groups, if store.subscribes { CAP } else { SHORT }).expect("it listens");
+        assert_eq!(event, if store.subscribes { ListenerEvent::Listening } else { ListenerEvent::Nothing });
+    };
+    change_groups(&mut *listener, &groups);
     for instance in &mut all {
         let release = instance.win_and_release();
         expect_event(&mut *listener, &groups, release);
     }
-    let event = next_event(&mut *listener, &groups[2..], SHORT).expect("it listens");
-    assert!(matches!(event, ListenerEvent::Listening | ListenerEvent::Nothing), "{event:?}");
+    change_groups(&mut *listener, &groups[2..]);
     all[0].win_and_release();
     let release = all[2].win_and_release();
     expect_event(&mut *listener, &groups[2..], release);
@@ -453,7 +456,7 @@ fn another_thread_can_end_the_wait_for_a_release(store: &TestStore<'_>) {
     let groups = [a.group.clone()];
     let mut listener = (store.listen)();
     expect_event(&mut *listener, &groups, ListenerEvent::Listening);
-    let deadline = Deadline::new(Instant::now() + LIMIT, &listener.waker());
+    let deadline = Deadline::new(Instant::now() + 2 * CAP, &listener.waker());
     let (ending, ended) = thread::scope(|scope| {
         let ending = scope.spawn(|| {
             // By now the other thread most likely waits. The outcome is the same if it does not yet.
@@ -466,7 +469,7 @@ fn another_thread_can_end_the_wait_for_a_release(store: &TestStore<'_>) {
         assert_eq!(event, ListenerEvent::Nothing);
         (ending.join().expect("no panic"), Instant::now())
     });
-    assert!(ended.saturating_duration_since(ending) < LIMIT / 10, "it was ended late");
+    assert!(ended.saturating_duration_since(ending) < CAP, "it ended only at its first deadline");
     // The next wait has a deadline of its own, and gets a release from before it.
     let release = a.win_and_release();
     expect_event(&mut *listener, &groups, release);
@@ -493,6 +496,7 @@ fn the_memory_store_keeps_the_contract() {
         open: &|| open(&store),
         listen: &|| listen(&store),
         elapse: &|time| store.advance(time),
+        subscribes: false,
     });
 }
 
@@ -502,7 +506,8 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
     let (cuttable, switch) = store.with_switch();
     let group = group();
     let instance = |store, id| {
-        TestStore { open: &|| open(store), listen: &|| listen(store), elapse: &|_| {} }.instance(&group, id)
+        TestStore { open: &|| open(store), listen: &|| listen(store), elapse: &|_| {}, subscribes: false }
+            .instance(&group, id)
     };
     let (mut a, mut b) = (instance(&cuttable, "a"), instance(&store, "b"));
     let mut listener = listen(&cuttable);
@@ -513,13 +518,13 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
         let error = event.expect_err("the connection was cut");
         assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Transient), "{error}");
     };
-    assert_eq!(next(&mut listener, LIMIT).expect("it listens"), ListenerEvent::Listening);
+    assert_eq!(next(&mut listener, CAP).expect("it listens"), ListenerEvent::Listening);
     let token = a.win();
     let from = Instant::now();
     // After this time the listener most likely waits. It reports the cut in any case.
     let moment = Duration::from_millis(20);
     thread::scope(|scope| {
-        let waiting = scope.spawn(|| next(&mut listener, LIMIT));
+        let waiting = scope.spawn(|| next(&mut listener, CAP));
         thread::sleep(moment);
         switch.cut();
         expect_lost(waiting.join().expect("no panic"));
@@ -539,12 +544,12 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
     expect_answer(b.release(second), Answer::Released);
     assert_eq!(next(&mut listener, moment).expect("reported already"), ListenerEvent::Nothing);
     thread::scope(|scope| {
-        let waiting = scope.spawn(|| next(&mut listener, LIMIT));
+        let waiting = scope.spawn(|| next(&mut listener, CAP));
         thread::sleep(moment);
         switch.mend();
         assert_eq!(waiting.join().expect("no panic").expect("it is whole"), ListenerEvent::Listening);
     });
-    assert!(from.elapsed() < LIMIT, "it noticed that only at the deadline");
+    assert!(from.elapsed() < CAP, "it noticed that only at the deadline");
     assert_eq!(
         next(&mut listener, moment).expect("it listens"),
         ListenerEvent::Nothing,
@@ -556,11 +561,11 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
     // Even in a very short cut, the listener may have missed a release.
     switch.cut();
     switch.mend();
-    expect_lost(next(&mut listener, LIMIT));
-    assert_eq!(next(&mut listener, LIMIT).expect("it is whole"), ListenerEvent::Listening);
+    expect_lost(next(&mut listener, CAP));
+    assert_eq!(next(&mut listener, CAP).expect("it is whole"), ListenerEvent::Listening);
     expect_answer(a.release(third), Answer::Released);
     let release = ListenerEvent::Released { lease: group.lease().to_owned(), token: third };
-    assert_eq!(next(&mut listener, LIMIT).expect("it listens"), release);
+    assert_eq!(next(&mut listener, CAP).expect("it listens"), release);
 }
 
 #[test]
@@ -571,7 +576,12 @@ fn the_redis_store_keeps_the_contract_over_tcp_and_over_a_unix_socket() {
         let store = store(&url);
         // The server's own clock expires the lease, in its next millisecond.
         let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-        contract(&TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &elapse });
+        contract(&TestStore {
+            open: &|| open(&store),
+            listen: &|| listen(&store),
+            elapse: &elapse,
+            subscribes: true,
+        });
     }
 }
 
@@ -589,7 +599,7 @@ fn a_listener_reports_a_restart_of_its_server_and_listens_again() {
         server.kill();
         // The first error is for the lost connection, the others for the refused ones.
         for _ in 0..3 {
-            let error = next_event(&mut *listener, &groups, LIMIT).expect_err("the server is gone");
+            let error = next_event(&mut *listener, &groups, CAP).expect_err("the server is gone");
             assert_eq!(error.class(), ErrorClass::Transient, "{error}");
         }
         server.restart();
@@ -609,7 +619,7 @@ fn a_listener_fails_until_it_has_the_right_to_subscribe() {
     let mut listener = listen(&store(&url));
     let groups = [group.clone()];
     let expect_refused = |listener: &mut dyn Listener| {
-        let error = next_event(listener, &groups, LIMIT).expect_err("no right");
+        let error = next_event(listener, &groups, CAP).expect_err("no right");
         assert_eq!((error.outcome(), error.class()), (Outcome::Refused, ErrorClass::Permanent), "{error}");
         assert!(error.to_string().contains("SUBSCRIBE"), "{error}");
     };
@@ -622,7 +632,7 @@ fn a_listener_fails_until_it_has_the_right_to_subscribe() {
     expect_event(&mut *listener, &groups, release);
     // Redis closes a connection that has lost the right to its channel.
     server.command(&["ACL", "SETUSER", "deaf", "resetchannels"]);
-    let error = next_event(&mut *listener, &groups, LIMIT).expect_err("closed");
+    let error = next_event(&mut *listener, &groups, CAP).expect_err("closed");
     assert_eq!(error.class(), ErrorClass::Transient, "{error}");
     expect_refused(&mut *listener);
 }

@@ -5,9 +5,31 @@ use std::collections::VecDeque;
 use super::fake::{Fake, SILENCE, hello, nobody};
 use super::*;
 use crate::redis::connection::MAX_REDIRECTS;
+use crate::server::wait::wait_until;
 
-/// How long is waited for a reply that does not come. A dial and a handshake are within it, on a busy machine.
-const LIMIT: Duration = Duration::from_secs(1);
+/// Makes a call whose deadline comes `left` after the server has received the command `last`. Returns the replies, and
+/// the commands that the server has received until then.
+fn call_until(
+    connection: &mut Connection,
+    commands: &[&str],
+    server: &Fake,
+    last: &str,
+    left: Duration,
+) -> (Vec<Reply>, Vec<String>) {
+    let deadline = Deadline::new(Instant::now() + CAP, &connection.waker());
+    let mut asked = Vec::new();
+    let replies = thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until(|| {
+                asked.extend(server.asked());
+                asked.iter().any(|name| name == last)
+            });
+            deadline.shorten(Instant::now() + left);
+        });
+        connection.call(&request(commands), &deadline)
+    });
+    (replies, asked)
+}
 
 /// A server that gives these replies, in their order, to all that is no handshake.
 fn server(replies: impl IntoIterator<Item = String>) -> Fake {
@@ -93,11 +115,13 @@ fn a_reply_that_does_not_come_leaves_it_and_all_after_it_unknown_and_none_is_sen
             _ => SILENCE.to_vec(),
         });
         let mut connection = connection(&server.url());
-        let replies = call_within(&mut connection, &request(&["A", "B", "C"]), LIMIT);
+        // The reply to A has been sent by then, and the client only has to read it.
+        let (replies, mut asked) =
+            call_until(&mut connection, &["A", "B", "C"], &server, "B", Duration::from_secs(1));
         assert_eq!(outcomes(&replies), [text("a"), Err(Outcome::Unknown), Err(Outcome::Unknown)], "{cut:?}");
         // What comes late is not taken for the answer to the next one: that goes over another connection.
         assert_eq!(outcomes(&call(&mut connection, &["D"])), [text("d")]);
-        let asked = server.asked();
+        asked.extend(server.asked());
         assert_eq!(asked.iter().filter(|name| *name == "HELLO").count(), 2, "{asked:?}");
         assert!(
             ["A", "B", "C"].iter().all(|sent| asked.iter().filter(|name| name == sent).count() <= 1),
@@ -144,11 +168,7 @@ fn a_deadline_that_is_shortened_ends_the_wait() {
     let deadline = Deadline::new(Instant::now() + CAP, &connection.waker());
     thread::scope(|scope| {
         let shortening = scope.spawn(|| {
-            let begun = Instant::now();
-            while !server.asked().contains(&"A".to_owned()) {
-                assert!(begun.elapsed() < CAP, "it is not asked");
-                thread::sleep(Duration::from_millis(1));
-            }
+            wait_until(|| server.asked().contains(&"A".to_owned()));
             deadline.shorten(Instant::now());
             Instant::now()
         });
@@ -287,8 +307,9 @@ fn nodes_that_send_commands_in_circles_are_given_up_on() {
 fn what_has_an_unknown_outcome_is_not_sent_to_another_node() {
     let seed = node([String::new()]);
     let mut connection = cluster(&seed);
-    assert_eq!(outcomes(&call_within(&mut connection, &request(&["A"]), LIMIT)), [Err(Outcome::Unknown)]);
-    assert_eq!(seed.asked().iter().filter(|name| *name == "A").count(), 1);
+    let (replies, asked) = call_until(&mut connection, &["A"], &seed, "A", SHORT);
+    assert_eq!(outcomes(&replies), [Err(Outcome::Unknown)]);
+    assert_eq!([asked, seed.asked()].concat(), ["HELLO", "A"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::fake::{Fake, hello, nobody};
 use super::*;
 use crate::redis::connection::MAX_REDIRECTS;
 use crate::redis::lookup::Names;
+use crate::server::wait::wait_until;
 
 /// A node that gives these replies to operations, and then that the group is vacant.
 fn node(replies: impl IntoIterator<Item = String, IntoIter: Send + 'static>) -> Fake {
@@ -364,11 +365,7 @@ fn names_without_end_that_hang_start_no_threads_without_end() {
     assert!(last.to_string().contains("too many"), "{last}");
     // Once they have ended, others have their turn.
     drop(hang);
-    let begun = Instant::now();
-    while running.running() > 0 {
-        assert!(begun.elapsed() < CAP);
-        thread::yield_now();
-    }
+    wait_until(|| running.running() == 0);
     look_up("h0", LONG).expect_err("it was not found");
     look_up("good", LONG).expect("an address");
 }

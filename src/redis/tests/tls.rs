@@ -131,9 +131,10 @@ fn a_reply_that_comes_byte_by_byte_or_together_with_the_farewell_is_read() {
 /// What is reported as not sent must not have arrived, however the connection ended.
 #[test]
 fn what_may_have_been_sent_is_never_told_as_less_than_what_the_server_could_read() {
-    let (mut client, server) = connect(|mut stream: Served| {
+    let (give_up, given_up) = unbounded::<()>();
+    let (mut client, server) = connect(move |mut stream: Served| {
         // Nothing is read until the client has given up.
-        thread::sleep(2 * SHORT);
+        given_up.recv().expect_err("nothing is sent");
         let mut read = 0;
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -144,7 +145,7 @@ fn what_may_have_been_sent_is_never_told_as_less_than_what_the_server_could_read
     let batch = vec![b'x'; 64 << 20];
     let (sent, error) = client.send(&batch, &deadline(SHORT)).expect_err("it is too much");
     assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{error}");
-    drop(client);
+    drop((client, give_up));
     let arrived = server.join().expect("no panic");
     assert!(0 < arrived && arrived <= sent, "{arrived} arrived, {sent} were told");
 }

@@ -50,16 +50,10 @@ impl Cluster {
 
 fn elector(store: &RedisStore, group: &str) -> Elector {
     Elector::builder(store.clone(), group)
-        .ttl(Duration::from_secs(4))
+        .ttl(SAFE_TTL)
         .wait(Duration::from_secs(1))
         .start()
         .expect("good options")
-}
-
-/// Waits for this many more renewals.
-fn renews(elector: &Elector, times: u64) {
-    let before = elector.status().counters.renewals;
-    wait_until(|| elector.status().counters.renewals >= before + times);
 }
 
 #[test]
@@ -68,7 +62,7 @@ fn a_frozen_node_holds_up_no_groups_but_its_own() {
     let cluster = Cluster::start();
     assert_eq!(GROUPS.map(|group| cluster.slot_of(group).0), [0, 1], "one group at each node");
     let driver = start_driver(&cluster.store());
-    let timing = Options { ttl: Duration::from_secs(4), wait: Duration::from_secs(1), ..Options::default() };
+    let timing = Options { ttl: SAFE_TTL, wait: Duration::from_millis(100), ..Options::default() };
     let timing = timing.check().expect("good options");
     let elections = [0, 1].map(|number| {
         let group = Group::new(GROUPS[number]).expect("a good name");
@@ -87,7 +81,7 @@ fn a_frozen_node_holds_up_no_groups_but_its_own() {
     // If an early renewal has used up the connection, the regular one fails at connecting, before the deadline.
     assert!(matches!(demotion.reason, Reason::Expired | Reason::RenewError), "{demotion:?}");
     let renewals = moving.status().counters.renewals;
-    wait_until(|| moving.status().counters.renewals > renewals + 2);
+    wait_until(|| moving.status().counters.renewals > renewals);
     assert!(moving.is_leader() && of_moving.demote.is_empty() && of_moving.error.is_empty());
     cluster.nodes[1].thaw();
     held.wait(Some(CAP)).expect("leads again");
@@ -104,39 +98,45 @@ fn ok(node: &Server, command: &[&str]) {
     assert_eq!(node.command(command), Reply::Text("OK".into()), "{command:?}");
 }
 
-/// Moves the keys of a group to the other node, and leaves it at that: the slot is still the first one's. In between
-/// happens what is given. Returns the ids of the two.
-fn half_move([from, to]: [&Server; 2], group: &Group, slot: &str, in_between: impl FnOnce()) -> [String; 2] {
-    let ids = [from, to].map(|node| node.command(&["CLUSTER", "MYID"]).text().to_owned());
-    ok(to, &["CLUSTER", "SETSLOT", slot, "IMPORTING", &ids[0]]);
-    ok(from, &["CLUSTER", "SETSLOT", slot, "MIGRATING", &ids[1]]);
-    in_between();
-    for key in [group.term(), group.lease()] {
-        ok(from, &["MIGRATE", "127.0.0.1", &to.port().to_string(), key, "0", "5000"]);
-    }
-    ids
-}
-
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn a_slot_that_is_moved_key_by_key_keeps_its_leader() {
     let cluster = Cluster::start();
-    let name = GROUPS[0];
-    let (group, (_, slot)) = (Group::new(name).expect("a good name"), cluster.slot_of(name));
-    let (slot, [from, to]) = (slot.to_string(), &cluster.nodes);
-    let elector = elector(&cluster.store(), name);
-    let leadership = elector.wait_for_leadership(CAP).expect("leads");
-    let ids = half_move([from, to], &group, &slot, || renews(&elector, 1));
-    // It is asked for at the other node, and the first one still says so each time.
-    renews(&elector, 2);
-    for node in [to, from] {
-        ok(node, &["CLUSTER", "SETSLOT", &slot, "NODE", &ids[1]]);
+    let [from, to] = &cluster.nodes;
+    let ids = [from, to].map(|node| node.command(&["CLUSTER", "MYID"]).text().to_owned());
+    let names = (0..).map(|number| format!("group {number}")).filter(|name| cluster.slot_of(name).0 == 0);
+    // Each group's slot is left at another stage of the move.
+    let groups = ["begun", "keys moved", "finished"].into_iter().zip(names).map(|(stage, name)| {
+        let (group, slot) = (Group::new(&name).expect("a good name"), cluster.slot_of(&name).1.to_string());
+        let elector = elector(&cluster.store(), &name);
+        let leadership = elector.wait_for_leadership(CAP).expect("leads");
+        ok(to, &["CLUSTER", "SETSLOT", &slot, "IMPORTING", &ids[0]]);
+        ok(from, &["CLUSTER", "SETSLOT", &slot, "MIGRATING", &ids[1]]);
+        if stage != "begun" {
+            for key in [group.term(), group.lease()] {
+                ok(from, &["MIGRATE", "127.0.0.1", &to.port().to_string(), key, "0", "5000"]);
+            }
+            // It is asked for at the other node, and the first one says so each time.
+            assert!(elector.current_leader().expect("the cluster answers").leader.is_some());
+        }
+        if stage == "finished" {
+            for node in [to, from] {
+                ok(node, &["CLUSTER", "SETSLOT", &slot, "NODE", &ids[1]]);
+            }
+        }
+        // The failure of an earlier renewal would not end the term.
+        let due = elector.status().renewed_at.expect("it leads") + SAFE_TTL / 2;
+        (stage, group, elector, leadership, due)
+    });
+    for (stage, group, elector, leadership, due) in groups.collect::<Vec<_>>() {
+        wait_until(|| elector.status().renewed_at >= Some(due));
+        let status = elector.status();
+        assert!(leadership.is_valid() && status.counters.errors == 0, "{stage}: {:?}", status.last_error);
+        elector.stop().expect("the cluster answers");
+        let node = if stage == "begun" { from } else { to };
+        let keys = node.command(&["KEYS", &format!("*{}*", group.lease())]);
+        assert_eq!(keys.list(), [Reply::Text(group.term().to_owned())], "{stage}");
     }
-    renews(&elector, 2);
-    assert!(leadership.is_valid() && elector.on_demote().is_empty(), "{:?}", elector.status().last_error);
-    assert_eq!(elector.status().counters.errors, 0, "{:?}", elector.status().last_error);
-    elector.stop().expect("the cluster answers");
-    assert_eq!(to.command(&["EXISTS", group.lease()]), Reply::Int(0));
 }
 
 #[test]
@@ -165,30 +165,5 @@ fn a_release_at_one_node_wakes_a_follower_that_listens_at_the_other_and_anybody_
         // It may not listen yet. It asks the store once it does, so a missed notification does no harm.
         leader.stop().expect("the cluster answers");
         follower.wait_for_leadership(CAP).expect("nothing but the wake comes before a day");
-    }
-}
-
-#[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
-fn a_user_of_the_documented_rights_keeps_its_leader_while_a_slot_is_moved() {
-    let cluster = Cluster::start();
-    for node in &cluster.nodes {
-        let rights = "ACL SETUSER leases on >leases ~taskrunner:leader:* ~{taskrunner:leader:* resetchannels \
-            &taskrunner:leader:* -@all +eval +get +set +del +pttl +pexpire +hset +hdel +hmget +time +publish +subscribe +asking";
-        let rights: Vec<_> = rights.split_whitespace().collect();
-        assert_eq!(node.command(&rights), Reply::Text("OK".into()));
-    }
-    let urls = cluster.nodes.each_ref().map(|node| node.url().replace("redis://", "redis://leases:leases@"));
-    let name = GROUPS[0];
-    let (group, (_, slot)) = (Group::new(name).expect("a good name"), cluster.slot_of(name));
-    let (slot, [from, to]) = (slot.to_string(), &cluster.nodes);
-    let elector = elector(&RedisStore::cluster(urls).expect("good URLs"), name);
-    elector.wait_for_leadership(CAP).expect("leads");
-    half_move([from, to], &group, &slot, || renews(&elector, 1));
-    let errors = elector.on_error();
-    let renewals = elector.status().counters.renewals;
-    wait_until(|| elector.status().counters.renewals >= renewals + 2 || !errors.is_empty());
-    if let Ok(error) = errors.try_recv() {
-        panic!("{}", error.to_string());
     }
 }

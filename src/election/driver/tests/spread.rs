@@ -56,33 +56,32 @@ fn a_server_that_hangs_delays_only_its_own_groups() {
     let store = Spread { memory: MemoryStore::new(), hanging: Arc::default() };
     let driver = start_driver(&store);
     assert_eq!(driver.threads(), 3);
-    let timing = Options { ttl: Duration::from_secs(4), ..Options::default() }.check().expect("good options");
-    let states: Vec<_> = (0..3)
-        .map(|number: u64| {
-            let group = Group::new(&number.to_string()).expect("a good name");
-            let (election, shared, _) = election(&driver, number, group, timing);
-            driver.add(election).expect("a thread");
-            shared
-        })
-        .collect();
-    driver.close();
-    assert_eq!(driver.threads(), 3 + 2, "each further group has an I/O thread");
-    states.iter().for_each(|shared| drop(shared.wait(Some(CAP)).expect("leads")));
-
+    let timing = Options { ttl: 4 * CAP, ..Options::default() }.check().expect("good options");
     let (free, freed) = bounded(0);
     let lease = Group::new("1").expect("a good name").lease().to_owned();
     *store.hanging.lock().unwrap_or_else(PoisonError::into_inner) = Some((lease, freed));
-    wait_until(|| !states[1].is_leader());
-    let renewals = [0, 2].map(|number: usize| states[number].status().counters.renewals);
-    wait_until(|| {
-        [0, 2].map(|number: usize| states[number].status().counters.renewals > renewals[number / 2] + 2)
-            == [true; 2]
+    let states = [0, 1, 2].map(|number: u64| {
+        let group = Group::new(&number.to_string()).expect("a good name");
+        let (election, shared, _) = election(&driver, number, group, timing);
+        driver.add(election).expect("a thread");
+        wait_until(|| shared.status().counters.attempts > 0);
+        shared
     });
-    assert!(states[0].is_leader() && states[2].is_leader());
+    driver.close();
+    assert_eq!(driver.threads(), 3 + 2, "each further group has an I/O thread");
+
+    // The groups before and after the one that hangs acquire and release their leases.
+    for number in [0, 2] {
+        states[number].wait(Some(CAP)).expect("leads");
+        driver.commands(number as u64).send(Command::Stop);
+        wait_until(|| states[number].outcome().is_some());
+        states[number].outcome().expect("stopped").expect("released");
+    }
+    assert!(!states[1].is_leader());
 
     *store.hanging.lock().unwrap_or_else(PoisonError::into_inner) = None;
     drop(free);
-    (0..3).for_each(|number| driver.commands(number).send(Command::Stop));
+    driver.commands(1).send(Command::Stop);
     driver.ended().recv_timeout(CAP).expect_err("nothing is sent");
     driver.join();
 }

@@ -4,6 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::rounds::rounds;
 
 const MACHINES: usize = 50;
 const JITTERY: Timing = Timing { jitter: Duration::from_millis(5), ..TIMING };
@@ -41,7 +42,7 @@ fn fullest(times: &[u64]) -> usize {
 /// Seen elsewhere: after an outage all clients came in step, with each other and again and again.
 #[test]
 fn fifty_that_cannot_reach_the_store_do_not_come_in_step_and_not_often() {
-    for seed in 0..20 {
+    for seed in 0..rounds(20, 2) {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Moment { at: Instant::from_millis(0), dice: 0.5 };
         let mut machines: Vec<_> = (0..MACHINES).map(|_| Machine::new("me".into(), JITTERY, now)).collect();

@@ -16,6 +16,7 @@ use crate::election::store::Action;
 use crate::election::store::sealed::Open;
 use crate::redis::ErrorClass;
 use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, serve};
+use crate::rounds::rounds;
 
 fn operation(action: Action) -> LeaseOperation {
     let group = Group::new("example").expect("a good name");
@@ -278,8 +279,8 @@ fn another_thread_can_end_a_listeners_attempt_to_connect() {
         listener.next(&example(), &deadline)
     });
     event.expect_err("it was ended");
-    // The listener's own limit would have ended it later.
-    assert!(begun.elapsed() < CONNECT_LIMIT, "{:?}", begun.elapsed());
+    // The listener's own limit would have ended it later. Only the full run measures that.
+    assert!(begun.elapsed() < rounds(CONNECT_LIMIT, CAP), "{:?}", begun.elapsed());
     drop(listener);
     server.join().expect("the server");
 }

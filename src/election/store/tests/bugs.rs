@@ -54,7 +54,12 @@ fn on_redis(test: fn(&TestStore<'_>)) {
     let server = Server::start();
     let store = store(&server.url());
     let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-    test(&TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &elapse });
+    test(&TestStore {
+        open: &|| open(&store),
+        listen: &|| listen(&store),
+        elapse: &elapse,
+        subscribes: true,
+    });
 }
 
 const BUGS: [Bug; 13] = [

@@ -3,6 +3,7 @@
 use std::sync::Barrier;
 
 use super::*;
+use crate::rounds::rounds;
 
 fn on_every_store(test: impl Fn(&TestStore<'_>)) {
     let memory = MemoryStore::with_manual_clock();
@@ -10,11 +11,17 @@ fn on_every_store(test: impl Fn(&TestStore<'_>)) {
         open: &|| open(&memory),
         listen: &|| listen(&memory),
         elapse: &|time| memory.advance(time),
+        subscribes: false,
     });
     let server = Server::start();
     let redis = store(&server.url());
     let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-    test(&TestStore { open: &|| open(&redis), listen: &|| listen(&redis), elapse: &elapse });
+    test(&TestStore {
+        open: &|| open(&redis),
+        listen: &|| listen(&redis),
+        elapse: &elapse,
+        subscribes: true,
+    });
 }
 
 /// Seen elsewhere: a former leader renewed, overwrote or deleted the lease of another instance.
@@ -72,13 +79,12 @@ fn a_renewal_after_the_lease_expired_creates_none() {
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn a_release_never_deletes_a_lease_that_another_client_writes_at_the_same_time() {
-    const ROUNDS: u32 = 1000;
     let server = Server::start();
     let (mut a, mut admin) = (instance(&server.url(), "a"), server.admin());
     let lease = a.group.lease().to_owned();
     // In each round, either of the two can come first.
     let barrier = Barrier::new(2);
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds(1000, 100) {
         let token = a.win();
         let result = thread::scope(|scope| {
             scope.spawn(|| {

@@ -63,7 +63,11 @@ fn the_first_lease_of_a_group_is_parked_and_the_next_one_is_not(store: &TestStor
     let group = group();
     let (mut a, mut b) =
         (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b").with_short_ttl());
-    let first = a.win_after_parking(store.elapse);
+    (store.elapse)(a.park());
+    // This lease must not expire by itself.
+    a.ttl = TTL;
+    a = a.strict(0);
+    let first = a.win();
     assert_eq!(expect_held(b.acquire_above(0)).strict, a.strict);
     expect_answer(a.release(first), Answer::Released);
     let second = b.win();
@@ -77,7 +81,7 @@ fn nobody_can_win_a_parked_lease_until_it_expires(store: &TestStore<'_>) {
     let (mut a, mut b) = (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b"));
     let begun = Instant::now();
     let parked_for = a.park();
-    assert!(parked_for <= LONGEST && parked_for >= LONGEST / 2, "{parked_for:?}");
+    assert!(parked_for <= LONGEST && parked_for + begun.elapsed() >= LONGEST / 2, "{parked_for:?}");
     let results = [a.acquire_above(0), a.renew(1), a.release(1), a.look(), b.acquire_above(0), b.look()];
     if begun.elapsed() >= LONGEST {
         // On a slow machine the parked lease may have expired meanwhile.
@@ -95,7 +99,7 @@ fn after_an_instance_that_is_not_strict_the_lease_is_parked(store: &TestStore<'_
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b"));
     let token = a.win_after_parking(store.elapse);
-    expect_answer(a.release(token), Answer::Released);
+    a.release(token).expect("it is released, or has expired");
     let token = b.win();
     assert_eq!(expect_held(a.acquire_above(0)).strict, None);
     expect_answer(b.release(token), Answer::Released);

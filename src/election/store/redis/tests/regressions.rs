@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::*;
+use crate::rounds::rounds;
 use crate::server::{Reply, Server};
 
 /// Seen elsewhere: a client crashed between two commands, and left a lease without expiry that kept everybody out for
@@ -25,8 +26,10 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
         // The server closes the connection after it has read everything.
         stream.read_to_end(&mut Vec::new()).expect("the end");
     };
+    // From the end, so that the request that lacks only its last byte is always among them.
+    let cuts = |bytes: &[u8]| (0..bytes.len()).rev().step_by(rounds(1, 37));
     let (lease, term) = (acquire.group.lease(), acquire.group.term());
-    for length in 0..bytes.len() {
+    for length in cuts(&bytes) {
         send(&bytes[..length]);
         assert_eq!(admin.command(&["EXISTS", lease, term]), Reply::Int(0), "after {length} bytes");
     }
@@ -37,7 +40,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     assert_eq!(admin.command(&["PEXPIRE", lease, "7200000"]), Reply::Int(1));
     let call = ScriptCall::Renew { token, strict: None };
     let bytes = command(&operation(Action::Renew { token }), &call).get_packed_command();
-    for length in 0..bytes.len() {
+    for length in cuts(&bytes) {
         send(&bytes[..length]);
     }
     assert!(admin.command(&["PTTL", lease]).int() > 3_600_000, "half a renewal was executed");
