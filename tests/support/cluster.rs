@@ -28,7 +28,8 @@ struct Known {
 }
 
 impl Cluster {
-    /// Starts the nodes and waits until they all agree. A node counts as failing after a second without an answer.
+    /// Starts the nodes and waits until they all agree. No stall causes a failover until the test kills or freezes a
+    /// node. From then on a node counts as failing after a second without an answer.
     pub(crate) fn start() -> Self {
         let args: Vec<_> = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000"]
             .into_iter()
@@ -39,6 +40,7 @@ impl Cluster {
         let nodes: Vec<_> = (0..NODES).map(|_| Server::with(&args)).collect();
         let ids = nodes.iter().map(|it| it.command(&["CLUSTER", "MYID"]).text().to_owned()).collect();
         let it = Self { nodes, ids, away: BTreeSet::new() };
+        it.configure("cluster-replica-no-failover", "yes");
         for (index, node) in it.nodes.iter().enumerate() {
             ok(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
             if index < MASTERS {
@@ -55,7 +57,20 @@ impl Cluster {
             });
         }
         it.wait_until_whole();
+        // Not before: the nodes exchange their roles every half of this time.
+        it.configure("cluster-node-timeout", "60000");
         it
+    }
+
+    fn configure(&self, name: &str, value: &str) {
+        self.present().for_each(|(_, node)| ok(node, &["CONFIG", "SET", name, value]));
+    }
+
+    /// Notes that the node is about to stop answering, and lets the others replace it.
+    fn expect_failure(&mut self, index: usize) {
+        self.configure("cluster-node-timeout", "1000");
+        self.configure("cluster-replica-no-failover", "no");
+        self.away.insert(index);
     }
 
     /// The URL with the addresses of all nodes.
@@ -95,7 +110,7 @@ impl Cluster {
 
     /// Kills the node (SIGKILL).
     pub(crate) fn kill(&mut self, index: usize) {
-        self.away.insert(index);
+        self.expect_failure(index);
         self.nodes[index].kill();
     }
 
@@ -108,7 +123,7 @@ impl Cluster {
 
     /// Stops the node (SIGSTOP).
     pub(crate) fn freeze(&mut self, index: usize) {
-        self.away.insert(index);
+        self.expect_failure(index);
         self.nodes[index].freeze();
     }
 
@@ -223,8 +238,12 @@ fn defect(node: &Server) -> Option<String> {
     let info = node.command(&["CLUSTER", "INFO"]);
     let nodes = known(node);
     let masters = nodes.iter().filter(|it| it.is("master") && !it.slots.is_empty()).count();
-    let failing = nodes.iter().any(|it| it.flags.contains("fail") || it.flags.contains("handshake"));
-    if !info.text().contains("cluster_state:ok") || nodes.len() != NODES || masters != MASTERS || failing {
+    let replicas = nodes.iter().filter(|it| it.is("slave")).count();
+    let failing = nodes.iter().any(|it| ["fail", "fail?", "handshake"].iter().any(|flag| it.is(flag)));
+    if !info.text().contains("cluster_state:ok")
+        || (masters, replicas) != (MASTERS, NODES - MASTERS)
+        || failing
+    {
         return Some(format!("{info:?} {nodes:?}"));
     }
     let is_master = nodes.iter().any(|it| it.is("myself") && it.is("master"));
