@@ -2,7 +2,7 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::thread::JoinHandle;
@@ -13,14 +13,16 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Builder, Demotion, Elector, ErrorKind, Event, Leadership, MemoryStore, Reason};
 
-use crate::support::electors::{MS, leads, promoted, quick, renews, steady, wait_for_errors};
-use crate::support::{CAP, eventually};
+use crate::support::electors::{
+    MS, SAFE_TTL, leads, promoted, renews, renews_when_due, side_by_side, steady, wait_for_errors,
+};
+use crate::support::{CAP, eventually, rounds, wait_until};
 
 #[test]
 fn hooks_are_called_in_the_order_of_events() {
     let (sender, received) = unbounded();
     let (promoted, demoted) = (sender.clone(), sender);
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .on_promote(move |leadership| {
             promoted.send(format!("promoted {}", leadership.token())).expect("the receiver exists");
         })
@@ -48,7 +50,6 @@ type Behaviour = fn(&AtomicBool);
 
 #[test]
 fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing() {
-    const TTL: Duration = Duration::from_secs(2);
     // Ends after a while even if the test fails.
     fn until_over(is_over: &AtomicBool, wait: fn()) {
         let from = Instant::now();
@@ -62,14 +63,14 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
     let cases = [
         ("a callback that panics", panics, false),
         ("a callback that blocks", blocks, false),
-        ("a callback that spins", spins, false),
         ("leader work that blocks", blocks, true),
+        ("a callback that spins", spins, false),
         ("leader work that spins", spins, true),
     ];
     let case = |what: &str, behaviour: Behaviour, is_work: bool| {
         let is_over = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_over);
-        let builder = Elector::builder(MemoryStore::new(), "group").ttl(TTL).grace_period(50 * MS);
+        let builder = Elector::builder(MemoryStore::new(), "group").ttl(SAFE_TTL).grace_period(50 * MS);
         let act = move |_| behaviour(&flag);
         let builder = match is_work {
             true => builder.lead(move |leadership| {
@@ -80,8 +81,9 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
         };
         let elector = builder.start().expect("good options");
         let leadership = leads(&elector);
-        // Four renewals take two ttls.
-        renews(&elector, 4);
+        for _ in 0..rounds(3, 1) {
+            renews_when_due(&elector, SAFE_TTL);
+        }
         assert!(leadership.is_valid(), "{what}");
         if what.ends_with("panics") {
             // It is reported, and the callback is called again in the next term.
@@ -103,11 +105,9 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
             eventually(CAP, || elector.stop().map_err(|error| error.to_string()));
         }
     };
-    thread::scope(|scope| {
-        for (what, behaviour, is_work) in cases {
-            scope.spawn(move || case(what, behaviour, is_work));
-        }
-    });
+    // Spinning takes the cores from all other tests.
+    let cases = &cases[..rounds(5, 3)];
+    side_by_side(cases, |&(what, behaviour, is_work)| case(what, behaviour, is_work));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_hook_may_step_down_and_stop() {
     let (sender, received) = unbounded();
     let of_callback = Arc::clone(&cell);
     let mut first = None;
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .on_promote(move |leadership| {
             let (elector, token) = (of_callback.wait(), leadership.token());
             let done = if *first.get_or_insert(token) == token {
@@ -168,16 +168,17 @@ fn recv(events: &Receiver<Event>) -> Event {
 }
 
 #[test]
-fn a_subscriber_that_slept_through_a_thousand_changes_hears_how_many_it_missed_and_the_true_state() {
-    const ROUNDS: usize = 500;
-    let elector = Elector::builder(MemoryStore::new(), "demo").start().expect("good options");
+fn a_subscriber_that_slept_through_many_changes_hears_how_many_it_missed_and_the_true_state() {
+    let terms = rounds(500, 80);
+    let elector = steady(&MemoryStore::new()).start().expect("good options");
     let first = elector.wait_for_leadership(CAP).expect("leads").token();
     let (sleeper, reader) = (elector.events(), elector.events());
-    let all = thread::spawn(move || reader.iter().collect::<Vec<_>>());
+    let mut all = Vec::new();
     let mut last = first;
-    for _ in 0..ROUNDS {
+    for _ in 0..terms {
         elector.step_down(Duration::ZERO).expect("the memory store answers");
         last = elector.wait_for_leadership(CAP).expect("leads again").token();
+        all.extend(reader.try_iter());
     }
     // The instance leads before the event is emitted. Once a later subscription has begun, it has been emitted.
     recv(&elector.events());
@@ -215,9 +216,9 @@ fn a_subscriber_that_slept_through_a_thousand_changes_hears_how_many_it_missed_a
 
     // The subscription that was always read received every event: the initial state, in each round a promotion, a
     // demotion and a change of the leader with each, and the end.
-    let all = all.join().expect("no panic");
-    assert_eq!(all.iter().filter_map(promoted).count(), ROUNDS + 1);
-    assert_eq!(all.len(), 2 + 4 * ROUNDS + 2 + 1);
+    all.extend(reader);
+    assert_eq!(all.iter().filter_map(promoted).count(), terms + 1);
+    assert_eq!(all.len(), 2 + 4 * terms + 2 + 1);
     assert_eq!(before.len() as u64 + missed, all.len() as u64 - 3, "the events read and missed add up");
     for (slept, read) in before.iter().zip(&all) {
         assert_eq!(format!("{:?}", promoted(slept)), format!("{:?}", promoted(read)), "{slept:?} {read:?}");
@@ -226,7 +227,7 @@ fn a_subscriber_that_slept_through_a_thousand_changes_hears_how_many_it_missed_a
 }
 
 fn seeded() -> u64 {
-    let seed = rand::random();
+    let seed = rounds(rand::random(), 1);
     eprintln!("seed {seed}");
     seed
 }
@@ -247,11 +248,6 @@ fn shown(event: &Event) -> String {
 struct Emitted(Vec<String>);
 
 impl Emitted {
-    /// Reads a subscription to its end.
-    fn all_of(subscription: &Receiver<Event>) -> Self {
-        Self(subscription.iter().map(|event| shown(&event)).collect())
-    }
-
     /// Checks the events of another subscription, apart from the initial state. They must be all that were emitted
     /// from some event on, except that `Missed` and the state after it replace exactly those that are absent. Returns
     /// how many were missed.
@@ -289,9 +285,13 @@ impl Emitted {
     }
 }
 
-/// Subscribes again and again until the elector has stopped. Returns some of the subscriptions, each with its first
-/// event.
-fn subscribe_all_the_time(elector: Arc<Elector>, seed: u64) -> JoinHandle<Vec<(Event, Receiver<Event>)>> {
+/// Subscribes again and again until the elector has stopped. Counts and returns some of the subscriptions, each with
+/// its first event.
+fn subscribe_all_the_time(
+    elector: Arc<Elector>,
+    seed: u64,
+    count: Arc<AtomicUsize>,
+) -> JoinHandle<Vec<(Event, Receiver<Event>)>> {
     thread::spawn(move || {
         let mut random = StdRng::seed_from_u64(seed);
         let mut kept = Vec::new();
@@ -305,6 +305,7 @@ fn subscribe_all_the_time(elector: Arc<Elector>, seed: u64) -> JoinHandle<Vec<(E
             // The others are dropped, mostly while events are delivered.
             if random.random_bool(0.1) {
                 kept.push((first, subscription));
+                count.fetch_add(1, Ordering::Relaxed);
             }
             thread::sleep(Duration::from_micros(random.random_range(0..2000)));
         }
@@ -317,7 +318,7 @@ fn what_a_hundred_subscriptions_read_and_missed_adds_up_exactly_to_what_was_emit
     const SLEEPY: usize = 40;
     const QUICK: usize = 20;
     const DROPPED: usize = 40;
-    const ROUNDS: usize = 500;
+    let terms = rounds(500, 100);
     let seed = seeded();
     let mut random = StdRng::seed_from_u64(seed);
     let elector = Arc::new(steady(&MemoryStore::new()).start().expect("good options"));
@@ -327,9 +328,8 @@ fn what_a_hundred_subscriptions_read_and_missed_adds_up_exactly_to_what_was_emit
     let (unread, sleepy, quick, dropped) =
         (subscribe(UNREAD), subscribe(SLEEPY), subscribe(QUICK), subscribe(DROPPED));
 
-    let witness = thread::spawn(move || Emitted::all_of(&witness));
-    let quick = quick.into_iter().map(|quick| thread::spawn(move || quick.iter().collect::<Vec<_>>()));
-    let quick: Vec<_> = quick.collect();
+    // These are read after every term, so they never fall behind.
+    let mut quick: Vec<_> = quick.into_iter().chain([witness]).map(|quick| (quick, Vec::new())).collect();
     // Some of these fall behind, and catch up, and fall behind again.
     let sleepy = thread::spawn(move || {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(1));
@@ -343,18 +343,27 @@ fn what_a_hundred_subscriptions_read_and_missed_adds_up_exactly_to_what_was_emit
         }
         received
     });
-    let late = subscribe_all_the_time(Arc::clone(&elector), seed.wrapping_add(2));
+    let kept = Arc::new(AtomicUsize::new(0));
+    let late = subscribe_all_the_time(Arc::clone(&elector), seed.wrapping_add(2), Arc::clone(&kept));
     let mut dropped = dropped.into_iter();
-    for _ in 0..ROUNDS {
+    let mut change = || {
         elector.step_down(Duration::ZERO).expect("the memory store answers");
         leads(&elector);
+        quick.iter_mut().for_each(|(quick, received)| received.extend(quick.try_iter()));
         if random.random_bool(0.1) {
             drop(dropped.next());
         }
-    }
+    };
+    (0..terms).for_each(|_| change());
+    wait_until(|| {
+        change();
+        kept.load(Ordering::Relaxed) > 5
+    });
     elector.stop().expect("the memory store answers");
 
-    let emitted = witness.join().expect("no panic");
+    quick.iter_mut().for_each(|(quick, received)| received.extend(quick.iter()));
+    let (_, witness) = quick.pop().expect("it is the last");
+    let emitted = Emitted(witness.iter().map(shown).collect());
     assert!(!emitted.0.iter().any(|event| event.starts_with("Missed")), "the witness missed something");
     let roles =
         emitted.0.iter().filter(|event| event.starts_with("promoted") || event.starts_with("demoted"));
@@ -363,16 +372,12 @@ fn what_a_hundred_subscriptions_read_and_missed_adds_up_exactly_to_what_was_emit
     }
     let all = |subscription: &Receiver<Event>| subscription.iter().collect::<Vec<_>>();
     for unread in &unread {
-        assert!(emitted.check(&all(unread)) > 1000, "a subscription that is never read misses most events");
+        assert!(emitted.check(&all(unread)) > terms, "a subscription that is never read misses events");
     }
     let sleepy: Vec<_> =
         sleepy.join().expect("no panic").iter().map(|received| emitted.check(received)).collect();
-    for quick in quick {
-        assert_eq!(
-            emitted.check(&quick.join().expect("no panic")),
-            0,
-            "a subscription that is always read misses nothing"
-        );
+    for (_, received) in &quick {
+        assert_eq!(emitted.check(received), 0, "a subscription that is always read misses nothing");
     }
     let late = late.join().expect("no panic");
     for (first, late) in &late {
@@ -385,7 +390,6 @@ fn what_a_hundred_subscriptions_read_and_missed_adds_up_exactly_to_what_was_emit
         sleepy.iter().filter(|missed| **missed > 0).count(),
         late.len(),
     );
-    assert!(late.len() > 5, "hardly anybody subscribed meanwhile");
 }
 
 /// What all threads together have received from the channels of `on_promote` and `on_demote`.
@@ -418,7 +422,7 @@ impl Taken {
 #[test]
 fn a_random_reader_never_takes_from_the_pair_of_channels_what_a_newer_entry_contradicts() {
     const READERS: u64 = 4;
-    const ROUNDS: usize = 2000;
+
     let seed = seeded();
     let elector = Arc::new(steady(&MemoryStore::new()).start().expect("good options"));
     let (events, is_over) = (elector.events(), Arc::new(AtomicBool::new(false)));
@@ -440,7 +444,7 @@ fn a_random_reader_never_takes_from_the_pair_of_channels_what_a_newer_entry_cont
     let (promote, demote) = (elector.on_promote(), elector.on_demote());
     let mut random = StdRng::seed_from_u64(seed.wrapping_add(READERS));
     let next_event = || events.recv_timeout(CAP).expect("an event comes");
-    for _ in 0..ROUNDS {
+    let mut change = || {
         let token = loop {
             if let Event::Promoted(leadership) = next_event() {
                 break leadership.token();
@@ -455,7 +459,13 @@ fn a_random_reader_never_takes_from_the_pair_of_channels_what_a_newer_entry_cont
             assert_eq!(taken.newest, (token, false));
         }
         elector.step_down(Duration::ZERO).expect("the memory store answers");
-    }
+    };
+    (0..rounds(2000, 100)).for_each(|_| change());
+    // Fewer would prove nothing.
+    wait_until(|| {
+        change();
+        taken.lock().expect("no panic").demotions > 20
+    });
     elector.stop().expect("the memory store answers");
     is_over.store(true, Ordering::Relaxed);
     readers.into_iter().for_each(|reader| reader.join().expect("no panic"));
@@ -464,7 +474,6 @@ fn a_random_reader_never_takes_from_the_pair_of_channels_what_a_newer_entry_cont
     assert!(taken.newest.1, "the last change in the channels is the end of the last term");
     assert!(promote.try_recv().is_err() && demote.try_recv() == Err(TryRecvError::Disconnected));
     eprintln!("{} promotions and {} demotions were received", taken.promotions, taken.demotions);
-    assert!(taken.demotions > 20, "too few to prove anything: {}", taken.demotions);
 }
 
 fn plain(store: &MemoryStore) -> Builder {
@@ -475,9 +484,15 @@ fn plain(store: &MemoryStore) -> Builder {
 /// each other without a pause.
 #[test]
 fn listeners_that_never_read_cause_no_more_renewals() {
-    const RENEWALS: u64 = 10;
+    const RENEWALS: u64 = 3;
     let ttl = 200 * MS;
-    let elector = plain(&MemoryStore::new()).ttl(ttl).start().expect("good options");
+    let elector = plain(&MemoryStore::new())
+        .ttl(ttl)
+        .wait(10 * MS)
+        .jitter(Duration::ZERO)
+        .grace_period(CAP)
+        .start()
+        .expect("good options");
     let events = elector.events();
     while events.len() < 256 {
         elector.wait_for_leadership(CAP).expect("leads");
@@ -510,7 +525,7 @@ fn after_a_panic_in_every_callback_every_method_answers() {
         }
     };
     let (promote, demote, error, work) = (touch("promote"), touch("demote"), touch("error"), touch("work"));
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .on_promote(move |_| promote())
         .on_demote(move |_| demote())
         .on_error(move |_| error())

@@ -4,7 +4,7 @@ use crossbeam_channel::unbounded;
 use taskrunner::election::{Builder, Elector, ErrorKind, MemoryStore, inspect};
 
 use crate::support::electors::{LONG, MS, follows, leads};
-use crate::support::{CAP, eventually};
+use crate::support::{CAP, eventually, wait_until};
 
 fn api(store: &MemoryStore) -> Builder {
     Elector::builder(store.clone(), "api").ttl(LONG).wait(LONG)
@@ -38,17 +38,21 @@ fn leaders_followers_and_observers_hear_of_each_leader_once() {
 #[test]
 fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
     let store = MemoryStore::new();
-    let ((sender, held_to_the_end), leases) = (unbounded(), store.clone());
+    let ((finish, finished), (begin, begun)) = (unbounded::<()>(), unbounded());
     let builder = api(&store).wait(10 * MS).lead(move |leadership| {
-        leadership.lost().recv().ok();
-        // Gives a premature release time to happen.
-        std::thread::sleep(100 * MS);
-        Ok(sender.send(inspect(&leases, "api")?.leader.is_some())?)
+        begin.send(leadership)?;
+        Ok(_ = finished.recv())
     });
     let one = builder.start().expect("valid options");
-    leads(&one);
-    one.set_candidate(false).expect("drained");
-    assert_eq!(held_to_the_end.try_recv(), Ok(true));
+    let leadership = begun.recv_timeout(CAP).expect("the work begins");
+    std::thread::scope(|scope| {
+        let drain = scope.spawn(|| one.set_candidate(false));
+        wait_until(|| !leadership.is_valid());
+        // Requests are answered in order, so this comes after a premature release.
+        assert!(one.current_leader().expect("it answers").leader.is_some() && !drain.is_finished());
+        drop(finish);
+        drain.join().expect("no panic").expect("drained");
+    });
     assert_eq!(inspect(&store, "api").expect("it answers").leader, None);
 
     let two = api(&store).start().expect("valid options");

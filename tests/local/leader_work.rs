@@ -11,7 +11,9 @@ use taskrunner::election::{
     Builder, Elector, ErrorKind, Leadership, MemoryStore, Reason, Role, WorkResult, once_per,
 };
 
-use crate::support::electors::{MS, demotion, follows, leads, next, quick, slow, steady};
+use crate::support::electors::{
+    MS, SAFE_TTL, demotion, follows, leads, next, renews_when_due, side_by_side, slow, steady,
+};
 use crate::support::{CAP, eventually};
 
 /// The token, beginning and end of each run of the leader work.
@@ -58,7 +60,7 @@ fn leader_work_that_fails_or_panics_steps_down_and_pauses() {
         let store = MemoryStore::new();
         let runs = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&runs);
-        let elector = quick(&store)
+        let elector = steady(&store)
             .wait(Duration::from_secs(60))
             .lead(move |_| {
                 counted.fetch_add(1, Ordering::Relaxed);
@@ -69,7 +71,7 @@ fn leader_work_that_fails_or_panics_steps_down_and_pauses() {
             .expect("good options");
         let demotion = elector.on_demote().recv_timeout(CAP).expect("demoted");
         assert_eq!(demotion.reason, Reason::WorkFailed);
-        let other = quick(&store).start().expect("good options");
+        let other = steady(&store).start().expect("good options");
         leads(&other);
         assert_eq!(runs.load(Ordering::Relaxed), 1, "it does not run again at once");
         let error = elector.on_error().recv_timeout(CAP).expect("it is reported");
@@ -84,8 +86,8 @@ fn leader_work_that_fails_or_panics_steps_down_and_pauses() {
 fn leader_work_that_succeeds_is_done_for_its_term_and_the_instance_goes_on_leading() {
     let runs = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&runs);
-    let elector = quick(&MemoryStore::new())
-        .wait(10 * MS)
+    let elector = steady(&MemoryStore::new())
+        .ttl(SAFE_TTL)
         .lead(move |leadership| {
             counted.fetch_add(1, Ordering::Relaxed);
             leadership.sleep(MS)?;
@@ -94,11 +96,7 @@ fn leader_work_that_succeeds_is_done_for_its_term_and_the_instance_goes_on_leadi
         .start()
         .expect("good options");
     let leadership = leads(&elector);
-    let renewals = elector.status().counters.renewals;
-    eventually(CAP, || match elector.status().counters.renewals {
-        now if now >= renewals + 3 => Ok(()),
-        now => Err(now),
-    });
+    renews_when_due(&elector, SAFE_TTL);
     assert!(leadership.is_valid() && elector.on_error().is_empty());
     assert_eq!(runs.load(Ordering::Relaxed), 1);
     elector.step_down(Duration::ZERO).expect("the memory store answers");
@@ -114,7 +112,9 @@ fn leader_work_that_succeeds_is_done_for_its_term_and_the_instance_goes_on_leadi
 fn lead_work_that_outlives_its_grace_is_told_and_keeps_its_instance_from_contending() {
     let store = MemoryStore::new();
     let (release, released): (_, Receiver<()>) = bounded(0);
-    let elector = quick(&store)
+    let elector = steady(&store)
+        .ttl(SAFE_TTL)
+        .wait(200 * MS)
         .grace_period(50 * MS)
         .lead(move |_| Ok(_ = released.recv()))
         .start()
@@ -131,7 +131,7 @@ fn lead_work_that_outlives_its_grace_is_told_and_keeps_its_instance_from_contend
     let waiting = elector.wait_for_leadership(None).expect_err("it cannot lead");
     assert_eq!(waiting.kind(), ErrorKind::Overrun);
     // The lease is left to expire. Then another instance leads.
-    let other = quick(&store).start().expect("good options");
+    let other = steady(&store).start().expect("good options");
     leads(&other);
     other.stop().expect("the memory store answers");
     assert_eq!(elector.status().counters.attempts, 1, "it does not contend while the work runs");
@@ -143,7 +143,7 @@ fn lead_work_that_outlives_its_grace_is_told_and_keeps_its_instance_from_contend
 
 #[test]
 fn run_works_on_the_callers_thread_in_each_term_until_the_elector_stops() {
-    let elector = quick(&MemoryStore::new()).start().expect("good options");
+    let elector = steady(&MemoryStore::new()).start().expect("good options");
     let caller = thread::current().id();
     let mut tokens = Vec::new();
     elector
@@ -168,7 +168,7 @@ fn run_works_on_the_callers_thread_in_each_term_until_the_elector_stops() {
 
 #[test]
 fn run_goes_on_after_work_that_outlived_its_grace() {
-    let elector = quick(&MemoryStore::new()).grace_period(20 * MS).start().expect("good options");
+    let elector = steady(&MemoryStore::new()).grace_period(20 * MS).start().expect("good options");
     let mut runs = 0;
     elector
         .run(|leadership| {
@@ -186,18 +186,8 @@ fn run_goes_on_after_work_that_outlived_its_grace() {
 }
 
 #[test]
-fn run_lets_a_panic_through_and_the_instance_steps_down() {
-    let elector = quick(&MemoryStore::new()).start().expect("good options");
-    let outcome = catch_unwind(AssertUnwindSafe(|| elector.run(|_| panic!("as planned"))));
-    assert!(outcome.is_err());
-    let demotion = elector.on_demote().recv_timeout(CAP).expect("demoted");
-    assert_eq!(demotion.reason, Reason::WorkFailed);
-    elector.stop().expect("the memory store answers");
-}
-
-#[test]
 fn only_one_lead_work_runs_at_a_time() {
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .lead(|leadership| Ok(_ = leadership.lost().recv()))
         .start()
         .expect("good options");
@@ -213,20 +203,15 @@ fn only_one_lead_work_runs_at_a_time() {
 #[test]
 fn after_work_that_panics_another_instance_leads_and_then_this_one_again() {
     let store = MemoryStore::new();
-    let elector = Elector::builder(store.clone(), "group").ttl(CAP * 4).wait(1000 * MS);
-    let elector = elector.start().expect("good options");
-    let mut other = None;
-    let outcome = catch_unwind(AssertUnwindSafe(|| {
-        elector.run(|_| {
-            // Its next attempt comes long before that of the first elector.
-            let builder = Elector::builder(store.clone(), "group").ttl(CAP * 4).wait(10 * MS);
-            other = Some(builder.start().expect("good options"));
-            panic_any("as planned");
-        })
-    }));
+    let elector = steady(&store).start().expect("good options");
+    let events = elector.events();
+    let outcome = catch_unwind(AssertUnwindSafe(|| elector.run(|_| panic_any("as planned"))));
     assert_eq!(outcome.expect_err("it goes through").downcast_ref(), Some(&"as planned"));
-    let other = other.expect("the work has begun");
+    assert_eq!(next(&events, "of the demotion", demotion).1, Reason::WorkFailed);
+    elector.set_candidate(false).expect("the memory store answers");
+    let other = steady(&store).start().expect("good options");
     let first = leads(&other);
+    elector.set_candidate(true).expect("it runs");
     other.stop().expect("the memory store answers");
     let mut token = 0;
     elector
@@ -267,7 +252,7 @@ fn a_follower_takes_over_from_an_instance_whose_work_has_died() {
 fn leader_work_begins_when_the_callback_for_promotions_has_returned() {
     let (log, logged) = bounded(8);
     let of_work = log.clone();
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .on_promote(move |leadership| {
             thread::sleep(20 * MS);
             log.send(("callback", leadership.token())).expect("the test reads it");
@@ -291,7 +276,7 @@ fn leader_work_begins_when_the_callback_for_promotions_has_returned() {
 fn a_callback_that_blocks_delays_only_the_leader_work_and_is_reported() {
     let (release, released) = bounded::<()>(0);
     let (begun, begins) = bounded(1);
-    let elector = quick(&MemoryStore::new())
+    let elector = steady(&MemoryStore::new())
         .on_promote(move |_| _ = released.recv())
         .lead(move |_| Ok(begun.send(())?))
         .start()
@@ -313,12 +298,11 @@ fn periodic_work_that_fails_or_loses_its_leadership_is_done_by_the_next_that_ask
     let failed = once_per(&store, "report", PERIOD, |_| Err("as planned".into())).expect_err("it fails");
     assert_eq!(failed.kind(), ErrorKind::Failed, "{failed}");
 
-    let (cut_off, switch) = store.with_switch();
-    let lost = once_per(&cut_off, "report", PERIOD, |leadership| {
-        switch.cut();
+    let lost = once_per(&store, "report", PERIOD, |leadership| {
+        leadership.step_down();
         Ok(leadership.sleep(CAP)?)
     });
-    let lost = lost.expect_err("it is cut off");
+    let lost = lost.expect_err("its term has ended");
     assert_eq!(lost.kind(), ErrorKind::NotLeading, "{lost}");
 
     let done_by = || once_per(&store, "report", PERIOD, |_| Ok(())).expect("the memory store answers");
@@ -328,24 +312,29 @@ fn periodic_work_that_fails_or_loses_its_leadership_is_done_by_the_next_that_ask
 
 #[test]
 fn work_that_sleeps_or_waits_for_a_callback_does_not_hang() {
-    let (done, finished) = bounded(1);
-    let elector = steady(&MemoryStore::new())
-        .heartbeat(50 * MS)
-        .on_promote(|_| thread::sleep(200 * MS))
-        .lead(move |leadership| {
-            leadership.sleep(200 * MS)?;
-            Ok(done.send(())?)
-        })
-        .start()
-        .expect("good options");
-    finished.recv_timeout(CAP).expect("the work ends");
-    thread::sleep(100 * MS);
-    let counters = elector.status().counters;
-    assert_eq!(
-        (counters.promotions, counters.demotions),
-        (1, 0),
-        "work that has ended gives no sign of life"
-    );
+    const HEARTBEAT: Duration = Duration::from_secs(2);
+    /// Each case lasts at least this long.
+    const LONGER: Duration = Duration::from_millis(2100);
+    side_by_side(["callback", "sleep", "ended"], |case| {
+        let time = move |of: &str| if case == of { LONGER } else { Duration::ZERO };
+        let (done, finished) = bounded(1);
+        let elector = steady(&MemoryStore::new())
+            .heartbeat(HEARTBEAT)
+            .on_promote(move |_| thread::sleep(time("callback")))
+            .lead(move |leadership| {
+                leadership.sleep(time("sleep"))?;
+                Ok(done.send(())?)
+            })
+            .start()
+            .expect("good options");
+        finished.recv_timeout(CAP).expect("the work ends");
+        // Work that has ended gives no sign of life.
+        thread::sleep(time("ended"));
+        // By this answer the elector has seen the time.
+        elector.current_leader().expect("the memory store answers");
+        let counters = elector.status().counters;
+        assert_eq!((counters.promotions, counters.demotions), (1, 0), "{case}");
+    });
 }
 
 #[test]

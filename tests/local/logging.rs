@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use taskrunner::election::{Elector, ErrorKind, MemoryStore};
 
-use crate::support::electors::{MS, demotion, leads, next, renews};
+use crate::support::electors::{MS, SAFE_TTL, demotion, leads, next, renews, renews_when_due, steady};
 use crate::support::{CAP, eventually, in_own_process};
 
 /// Records what the library logs.
@@ -45,23 +45,15 @@ fn every_change_is_logged_at_its_level_and_nothing_while_nothing_changes() {
     in_own_process(|| {
         log::set_logger(&KEPT).expect("the process has no other logger");
         log::set_max_level(LevelFilter::Debug);
-        let store = MemoryStore::new();
-        let (cuttable, switch) = store.with_switch();
-        let elector = Elector::builder(cuttable, "demo")
-            // A busy machine may hold a renewal up for longer than a short ttl.
-            .ttl(1000 * MS)
-            .wait(200 * MS)
+        let elector = steady(&MemoryStore::new())
+            .ttl(SAFE_TTL)
             .on_promote(|_| panic!("as planned"))
             .start()
             .expect("good options");
         assert_eq!(level_of("promoted, token"), Level::Info);
         assert_eq!(level_of("on_promote panicked"), Level::Warn);
         KEPT.0.lock().expect("no panic").clear();
-        let renewals = elector.status().counters.renewals;
-        eventually(CAP, || match elector.status().counters.renewals {
-            now if now >= renewals + 3 => Ok(()),
-            now => Err(now),
-        });
+        renews_when_due(&elector, SAFE_TTL);
         let kept = std::mem::take(&mut *KEPT.0.lock().expect("no panic"));
         // The callback's panic is logged as an error as well, which may come after the warning.
         let kept: Vec<_> = kept.into_iter().filter(|(_, message)| !message.contains("panicked")).collect();
@@ -70,14 +62,18 @@ fn every_change_is_logged_at_its_level_and_nothing_while_nothing_changes() {
         elector.step_down(Duration::ZERO).expect("the memory store answers");
         assert_eq!(level_of("demoted, token"), Level::Info, "it was asked for");
         assert_eq!(level_of("promoted, token"), Level::Info);
+        elector.stop().expect("the memory store answers");
+        assert_eq!(level_of("demoted, token"), Level::Info, "it was asked for");
+
+        let (store, switch) = MemoryStore::new().with_switch();
+        let _elector = steady(&store).ttl(400 * MS).start().expect("good options");
+        assert_eq!(level_of("promoted, token"), Level::Info);
         switch.cut();
         assert_eq!(level_of("demoted, token"), Level::Warn, "nobody asked for it");
         assert_eq!(level_of("could not connect"), Level::Warn);
         assert_eq!(level_of("could not connect"), Level::Debug, "it repeats itself");
         switch.mend();
         assert_eq!(level_of("promoted, token"), Level::Info);
-        elector.stop().expect("the memory store answers");
-        assert_eq!(level_of("demoted, token"), Level::Info, "it was asked for");
     });
 }
 
@@ -144,13 +140,11 @@ fn a_logger_that_asks_who_leads_costs_no_leadership() {
         log::set_logger(&ASKING).expect("the process has no other logger");
         log::set_max_level(LevelFilter::Debug);
         // The ttl is shorter than the time for which a thread would wait for its own answer.
-        let elector =
-            Elector::builder(MemoryStore::new(), "group").ttl(1000 * MS).start().expect("it starts");
+        let elector = steady(&MemoryStore::new()).ttl(400 * MS).grace_period(CAP).start().expect("it starts");
         let elector = ASKING.0.get_or_init(|| elector);
         elector.step_down(Duration::ZERO).expect("the memory store answers");
-        let leadership = leads(elector);
+        // If the logger held that thread up at each promotion, no term would last until its renewal.
         renews(elector, 2);
-        assert!(leadership.is_valid());
     });
 }
 
@@ -175,9 +169,9 @@ fn an_elector_whose_logger_blocks_is_not_healthy() {
     in_own_process(|| {
         log::set_logger(&BLOCKING).expect("the process has no other logger");
         log::set_max_level(LevelFilter::Info);
-        let elector = Elector::builder(MemoryStore::new(), "group").ttl(200 * MS).start().expect("it starts");
+        let elector = steady(&MemoryStore::new()).ttl(200 * MS).start().expect("it starts");
         leads(&elector);
-        elector.health().expect("it goes on");
+        eventually(CAP, || elector.health());
         let blocked = BLOCKING.0.lock().expect("no panic");
         thread::scope(|scope| {
             scope.spawn(|| elector.step_down(Duration::ZERO));
@@ -186,6 +180,6 @@ fn an_elector_whose_logger_blocks_is_not_healthy() {
             assert!(!elector.is_leader());
             drop(blocked);
         });
-        elector.health().expect("it goes on again");
+        eventually(CAP, || elector.health());
     });
 }

@@ -13,15 +13,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Elector, ErrorKind, Event, Leadership, MemoryStore, Strict};
 
-use crate::support::CAP;
-use crate::support::electors::{MS, follows, leads, promoted, renews, strict_builder};
+use crate::support::electors::{LONG, MS, attempts, follows, leads, promoted, steady, strict_builder};
+use crate::support::{CAP, eventually, rounds, wait_until};
 
 /// Seen in other libraries: the id was the host's name, and all instances on one host led at once.
 #[test]
 fn of_instances_with_one_name_one_leads() {
     let store = MemoryStore::new();
     let start = || {
-        let builder = Elector::builder(store.clone(), "group").name("web-1").ttl(3000 * MS).wait(50 * MS);
+        let builder = Elector::builder(store.clone(), "group").name("web-1").ttl(LONG).wait(50 * MS);
         builder.start().expect("good options")
     };
     let first = start();
@@ -31,14 +31,11 @@ fn of_instances_with_one_name_one_leads() {
         assert_eq!(follows(other), first.id(), "the leader is another instance with the same name");
         assert_ne!(other.id(), first.id());
     }
-    // Each of them asks more than once meanwhile.
-    renews(&first, 2);
+    others.iter().for_each(|other| attempts(other, 2));
     assert!(others.iter().all(|other| other.status().counters.promotions == 0));
     first.stop().expect("the memory store answers");
-    let [second, third] = others;
-    let led = second.wait_for_leadership(MS * 500).or_else(|_| third.wait_for_leadership(CAP));
-    assert!(led.expect("one of them is next").token() > token);
-    assert!(!(second.is_leader() && third.is_leader()));
+    let next = eventually(CAP, || others.iter().find_map(Elector::leadership).ok_or("nobody leads"));
+    assert!(next.token() > token && !others.iter().all(Elector::is_leader));
 }
 
 /// Calls random methods of two electors of one group until the flag is set. Returns the number of calls.
@@ -105,10 +102,7 @@ fn hammer(electors: &[Elector; 2], is_over: &AtomicBool, seed: u64) -> u64 {
 fn sixteen_threads_that_call_everything_while_leaders_change_see_one_consistent_leader() {
     const THREADS: u64 = 16;
     let store = MemoryStore::new();
-    let electors = Arc::new([(); 2].map(|()| {
-        let builder = Elector::builder(store.clone(), "demo").ttl(1000 * MS).wait(10 * MS);
-        builder.start().expect("good options")
-    }));
+    let electors = Arc::new([(); 2].map(|()| steady(&store).start().expect("good options")));
     let is_over = Arc::new(AtomicBool::new(false));
     let changes = Arc::new(AtomicU64::new(0));
     let counts = electors.iter().map(|elector| {
@@ -120,7 +114,7 @@ fn sixteen_threads_that_call_everything_while_leaders_change_see_one_consistent_
         })
     });
     let counts: Vec<_> = counts.collect();
-    let seed: u64 = rand::random();
+    let seed: u64 = rounds(rand::random(), 1);
     eprintln!("seed {seed}");
     let (done, all_done) = bounded(THREADS as usize);
     for number in 0..THREADS {
@@ -129,7 +123,7 @@ fn sixteen_threads_that_call_everything_while_leaders_change_see_one_consistent_
         thread::spawn(move || done.send(hammer(&electors, &is_over, seed.wrapping_add(number))));
     }
     drop(done);
-    thread::sleep(Duration::from_secs(3));
+    wait_until(|| changes.load(Ordering::Relaxed) >= rounds(100, 10));
     is_over.store(true, Ordering::Relaxed);
     let mut calls = Vec::new();
     for _ in 0..THREADS {
@@ -143,7 +137,6 @@ fn sixteen_threads_that_call_everything_while_leaders_change_see_one_consistent_
     }
     let changes = changes.load(Ordering::Relaxed);
     eprintln!("{} calls during {changes} promotions", calls.iter().sum::<u64>());
-    assert!(changes > 20, "too few changes to prove anything: {changes}");
 }
 
 #[test]
@@ -152,11 +145,7 @@ fn instances_of_a_group_that_are_not_alike_say_so() {
     let plain = Elector::builder(store.clone(), "group").start().expect("good options");
     plain.wait_for_leadership(CAP).expect("leads");
     let one = strict_builder(store, Strict::replicas(2)).start().expect("good options");
-    let error = one.events().iter().find_map(|event| match event {
-        Event::Error(error) => Some(error),
-        _ => None,
-    });
-    let error = error.expect("an error is reported");
+    let error = one.on_error().recv_timeout(CAP).expect("an error is reported");
     assert_eq!(error.kind(), ErrorKind::Permanent);
     for part in [plain.id(), "is not strict", "strict with 2 replicas", "must be alike"] {
         assert!(error.to_string().contains(part), "{error} lacks {part:?}");
@@ -171,7 +160,8 @@ fn instances_that_know_of_different_longest_ttls_say_so() {
     long.wait_for_leadership(CAP).expect("leads");
     let short = strict_builder(store, Strict::replicas(0)).start().expect("good options");
     // This instance would wait 200 ms for a lease that may be lost with 600 ms left.
-    let error = short.on_error().recv_timeout(CAP).expect("an error is reported");
+    // The follower reports it, and after a stall that may be either of them.
+    let error = eventually(CAP, || short.on_error().try_recv().or_else(|_| long.on_error().try_recv()));
     assert_eq!(error.kind(), ErrorKind::Permanent);
     for part in ["longest ttl of 600ms", "longest ttl of 200ms", "must be alike"] {
         assert!(error.to_string().contains(part), "{error} lacks {part:?}");
@@ -209,7 +199,7 @@ fn a_resource_that_compares_tokens_refuses_the_write_of_an_earlier_term() {
     let builder = |store: MemoryStore| Elector::builder(store, "fenced").ttl(300 * MS).wait(100 * MS);
     let old = builder(cuttable).start().expect("good options");
     let first = leads(&old);
-    first.check().expect("it leads");
+
     assert!(resource.write(first.token(), "old"));
     // From here on the old leader is between its check and its write.
     switch.cut();

@@ -19,11 +19,11 @@ use taskrunner::runner;
 use taskrunner::runner::TaskRunner;
 
 use crate::support::electors::{MS, leads, steady};
-use crate::support::leaks::{CYCLES, counts, expect_counts, expect_flat, short_lease};
+use crate::support::leaks::{counts, expect_counts, expect_flat, short_lease};
 use crate::support::procfs::expect_no_threads_of_ours;
 use crate::support::server::free_port;
 use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process, unique_group};
+use crate::support::{CAP, eventually, in_own_process, rounds, unique_group, wait_until};
 
 /// An elector that several threads stop at the same moment.
 struct Stoppable {
@@ -56,13 +56,13 @@ impl Stoppable {
 fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree() {
     in_own_process(|| {
         const THREADS: usize = 32;
-        const ROUNDS: usize = 22;
-        for round in 0..ROUNDS {
+        let last_round = rounds(21, 3);
+        for round in 0..=last_round {
             // Never both, since the work begins when the callback has returned.
             let (from_hook, from_work) = (round % 3 == 1, round % 3 == 2);
             // If the store is cut off, the lease cannot be released, and every stop reports that. It tries for as
             // long as a stop may take: the grace period and two call limits.
-            let is_cut = round == ROUNDS - 1;
+            let is_cut = round == last_round;
             let grace = if is_cut { 1000 * MS } else { CAP };
             let (store, switch) = MemoryStore::new().with_switch();
             let stops = THREADS + usize::from(from_hook) + usize::from(from_work);
@@ -115,7 +115,7 @@ fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree()
 }
 
 fn seeded() -> u64 {
-    let seed = rand::random();
+    let seed = rounds(rand::random(), 1);
     eprintln!("seed {seed}");
     seed
 }
@@ -160,10 +160,10 @@ fn call_anything(elector: &Elector, random: &mut StdRng, is_stopped: bool) {
 fn an_elector_that_is_stopped_or_dropped_while_others_call_everything_leaves_nobody_waiting() {
     in_own_process(|| {
         const THREADS: u64 = 8;
-        const ROUNDS: u64 = 40;
+
         let seed = seeded();
         let calls = Arc::new(AtomicUsize::new(0));
-        for round in 0..ROUNDS {
+        for round in 0..rounds(40, 6) {
             let elector = Arc::new(steady(&MemoryStore::new()).start().expect("good options"));
             let first = leads(&elector);
             let (events, promote, demote) = (elector.events(), elector.on_promote(), elector.on_demote());
@@ -183,12 +183,16 @@ fn an_elector_that_is_stopped_or_dropped_while_others_call_everything_leaves_nob
                     done.send(()).expect("the receiver exists");
                 });
             }
-            thread::sleep(5 * MS);
+            let more_calls = || {
+                let before = calls.load(Ordering::Relaxed);
+                wait_until(|| calls.load(Ordering::Relaxed) >= before + 50);
+            };
+            more_calls();
             if stops {
                 // The threads call methods of an elector that is stopping, and of one that has stopped.
                 elector.stop().expect("the memory store answers");
                 assert!(!elector.is_leader());
-                thread::sleep(MS);
+                more_calls();
             }
             is_over.store(true, Ordering::Relaxed);
             drop(elector);
@@ -234,17 +238,16 @@ fn channels_and_leaderships_that_outlive_an_elector_keep_no_thread_alive() {
 }
 
 #[test]
-fn a_thousand_electors_that_come_and_go_leave_nothing_behind_with_redis_down() {
+fn electors_that_come_and_go_leave_nothing_behind_with_redis_down() {
     in_own_process(|| {
         let (url, group) = (format!("redis://127.0.0.1:{}/", free_port()), unique_group("down"));
         let start = || short_lease(&url, &group).start().expect("no server is needed to start");
-        expect_flat("refused and stopped", CYCLES, || {
+        expect_flat("refused and stopped", rounds(1000, 25), || {
             let elector = start();
             elector.on_error().recv_timeout(CAP).expect("nobody listens there");
-            // With a ttl of 100 ms on a slow machine, the threads may end later than a stop waits for them.
-            _ = elector.stop();
+            elector.stop().expect("there is nothing to release");
         });
-        expect_flat("dropped", CYCLES, || drop(start()));
+        expect_flat("dropped", rounds(1000, 25), || drop(start()));
     });
 }
 
@@ -262,7 +265,7 @@ fn electors_that_come_and_go_leave_nothing_behind_with_a_server_that_never_answe
                 thread::spawn(move || read(stream).ok());
             }
         });
-        expect_flat("unanswered", CYCLES / 10, || {
+        expect_flat("unanswered", rounds(100, 5), || {
             let elector = short_lease(&url, &group).start().expect("no server is needed to start");
             elector.on_error().recv_timeout(CAP).expect("nobody answers");
             // An error is fine: as far as the elector knows, its attempt may still win.
@@ -336,15 +339,6 @@ fn a_drop_that_could_not_release_says_so() {
             |warning: &String| warning.contains("dropping") && warning.contains("was not released");
         assert!(warnings.iter().any(reported), "{warnings:?}");
     });
-}
-
-#[test]
-fn a_start_and_a_drop_while_nobody_answers_take_no_longer_than_they_say() {
-    let builder = TaskRunner::builder("redis://127.0.0.1:1/", "group").call_limit(Duration::from_millis(300));
-    let from = Instant::now();
-    let runner = builder.start().expect("it does no I/O");
-    drop(runner);
-    assert!(from.elapsed() < Duration::from_secs(10), "{:?}", from.elapsed());
 }
 
 #[test]

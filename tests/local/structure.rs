@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
@@ -173,8 +174,10 @@ impl Modules {
         Some((at, path.next().cloned()))
     }
 
-    fn of_library() -> Self {
-        Self::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs"))
+    fn of_library() -> &'static Self {
+        static LIBRARY: LazyLock<Modules> =
+            LazyLock::new(|| Modules::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")));
+        &LIBRARY
     }
 
     /// Lists each use of these paths and names in the selected parts of `runner`.
@@ -226,9 +229,8 @@ fn reachable(from: &ModulePath, needs: &BTreeMap<&ModulePath, BTreeSet<ModulePat
 
 #[test]
 fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    for root in ["lib.rs", "bin/taskrunner/main.rs"] {
-        let modules = Modules::read(&source.join(root));
+    let program = Modules::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin/taskrunner/main.rs"));
+    for (root, modules) in [("the library", Modules::of_library()), ("the program", &program)] {
         assert!(modules.files.len() > 5, "{root} has more modules than {:?}", modules.files.keys());
         let needs = modules.needs();
         let layer = |module: &ModulePath| {

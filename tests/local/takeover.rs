@@ -4,26 +4,31 @@ use std::time::Duration;
 
 use taskrunner::election::{Event, MemoryStore};
 
-use crate::support::electors::{follows, leads, slow};
-use crate::support::{CAP, eventually};
+use crate::support::electors::{follows, leads, next, slow};
+use crate::support::{CAP, eventually, wait_until};
 
 #[test]
 fn a_release_wakes_the_next_one_at_once() {
     let store = MemoryStore::new();
-    let mut leader = slow(&store).start().expect("good options");
-    for _ in 0..100 {
-        let token = leads(&leader).token();
-        let follower = slow(&store).start().expect("good options");
-        follows(&follower);
-        leader.stop().expect("the memory store answers");
-        assert!(leads(&follower).token() > token);
-        match follower.status().counters.notifications {
-            // The release came before the follower was subscribed. It made an attempt when it was.
-            0 => leader = follower,
-            notifications => return assert_eq!(notifications, 1),
-        }
-    }
-    panic!("none of a hundred releases notified the follower");
+    let start = || slow(&store).jitter(Duration::ZERO).start().expect("good options");
+    let one = start();
+    leads(&one);
+    let two = start();
+    follows(&two);
+    // It wins by the notification, or by the attempt that follows its subscription. Either way it is subscribed then.
+    one.set_candidate(false).expect("the memory store answers");
+    leads(&two);
+    two.set_candidate(false).expect("the memory store answers");
+    one.set_candidate(true).expect("it runs");
+    let token = leads(&one).token();
+    let before = two.status().counters;
+    two.set_candidate(true).expect("it runs");
+    wait_until(|| two.status().counters.attempts > before.attempts);
+    // Requests are answered in order, so that attempt has lost. The next one is due only after the cap.
+    two.current_leader().expect("the memory store answers");
+    one.stop().expect("the memory store answers");
+    assert!(leads(&two).token() > token);
+    wait_until(|| two.status().counters.notifications > before.notifications);
 }
 
 #[test]
@@ -50,14 +55,14 @@ fn a_change_of_the_leader_is_told_to_followers() {
     follows(&third);
     let events = third.events();
     first.stop().expect("the memory store answers");
-    let next = eventually(CAP, || match (second.is_leader(), third.is_leader()) {
+    let winner = eventually(CAP, || match (second.is_leader(), third.is_leader()) {
         (true, _) => Ok(&second),
         (_, true) => Ok(&third),
         _ => Err("nobody leads"),
     });
-    let found = events.iter().find_map(|event| match event {
-        Event::LeaderChanged(Some(leader)) if leader.id == next.id() => Some(leader),
+    let found = next(&events, "of the new leader", |event| match event {
+        Event::LeaderChanged(Some(leader)) if leader.id == winner.id() => Some(leader.token),
         _ => None,
     });
-    assert!(found.is_some_and(|leader| leader.token.is_some()));
+    assert!(found.is_some());
 }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -196,25 +196,6 @@ fn a_context_for_a_test_is_that_of_a_first_attempt_unless_it_says_otherwise() {
 
     let context = Context::for_test(mail().timeout(Duration::from_millis(10)));
     assert_eq!(context.sleep(HOUR).expect_err("it should end").kind(), ErrorKind::Overrun);
-}
-
-#[test]
-fn a_hundred_unit_tests_of_tasks_take_less_than_a_second() {
-    let unit_test = |number: u32| {
-        let (client, name) = (TestClient::new(), format!("user {number}"));
-        sign_up(&client, &name).expect("it is dispatched");
-        client.assert_dispatched(mail(), &mail_to(&name));
-        assert_eq!(client.run(mail(), |context, mail| send(context, &mail)).expect("all succeed"), 2);
-        let context = Context::for_test("mail").with_attempt(3);
-        send(&context, &mail_to("slow")).expect("the third attempt succeeds");
-    };
-    let mut took = [(); 21].map(|()| {
-        let began = Instant::now();
-        (0..100).for_each(unit_test);
-        began.elapsed()
-    });
-    took.sort_unstable();
-    assert!(took[10] < Duration::from_secs(1), "{took:?}");
 }
 
 #[test]

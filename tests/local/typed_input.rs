@@ -12,7 +12,7 @@ use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
 
 use crate::support::command_line::{fails, refused, taskrunner};
 use crate::support::http::get;
-use crate::support::{CAP, Campaign, eventually, run};
+use crate::support::{CAP, Campaign, eventually, rounds, run};
 
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 
@@ -131,7 +131,7 @@ fn every_duration_option_explains_an_invalid_value() {
         "--timeout",
         "--linger",
     ];
-    for (typed, cause) in [
+    let values = [
         ("5", "unit is missing"),
         ("1.5", "unit is missing"),
         ("1h30", "unit is missing"),
@@ -145,8 +145,11 @@ fn every_duration_option_explains_an_invalid_value() {
         ("\"5s\"", "quotes"),
         ("${TTL}", "not expanded"),
         (&url_with(":hunter2"), "belongs in REDIS_URL"),
-    ] {
-        for option in run {
+    ];
+    // By default each value goes to one of the options of `run`, and each of those gets a value.
+    let step = rounds(1, run.len());
+    for (index, (typed, cause)) in values.into_iter().enumerate() {
+        for option in run.into_iter().skip(index % step).step_by(step) {
             assert_rejected(&[option, typed], &[option, cause]);
         }
         for (line, option) in [

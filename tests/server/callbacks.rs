@@ -2,7 +2,7 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
@@ -11,18 +11,20 @@ use taskrunner::election::{
     Builder, Elector, Event, Inspection, Reason, RedisStore, RenewErrorPolicy, inspect,
 };
 
-use crate::support::electors::{MS, builder, leads, long_lease, next};
+use crate::support::electors::{
+    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, wait_for_errors,
+};
+use crate::support::leaks::{GROWTH_BOUND_KB, expect_growth_below};
 use crate::support::procfs::memory_kb;
-use crate::support::{CAP, Proxy, Server, eventually, in_own_process, unique_group};
+use crate::support::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group, wait_until};
 
 #[test]
 fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {
     in_own_process(|| {
         let mut server = Server::start();
-        let store = RedisStore::open(&server.url()).expect("a good url");
+
         let (ttl, margin) = (200 * MS, 10 * MS);
-        let elector = Elector::builder(store, unique_group("unread"))
-            .ttl(ttl)
+        let elector = expiring(&server.url(), &unique_group("unread"), ttl)
             .safety_margin(margin)
             // Frequent attempts, and therefore many errors.
             .wait(10 * MS)
@@ -35,16 +37,11 @@ fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {
         server.kill();
         // No renewal was sent after this moment, so nothing proves leadership after this deadline.
         let deadline = Instant::now() + ttl - margin;
-        let mut last_true = None;
-        loop {
-            let before = Instant::now();
-            match elector.is_leader() {
-                true => last_true = Some(before),
-                false => break,
-            }
-            thread::sleep(MS / 2);
-        }
-        assert!(last_true.is_none_or(|at| at < deadline), "it led after its deadline");
+        wait_until(|| {
+            let (asked, leads) = (Instant::now(), elector.is_leader());
+            assert!(!leads || asked < deadline, "it led after its deadline");
+            !leads
+        });
         assert!(leadership.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
 
         // First all buffers fill up; from then on nothing may grow.
@@ -53,14 +50,14 @@ fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {
             lengths if lengths.iter().all(|length| *length >= 256) => Ok(lengths),
             lengths => Err(lengths),
         });
-        let (filled, renewal) = (memory_kb(process::id()), ttl / 2);
-        thread::sleep(50 * renewal);
+        let (filled, errors) = (memory_kb(process::id()), rounds(1000, 20));
+        wait_for_errors(&elector, elector.status().counters.errors + errors);
         let after = memory_kb(process::id());
-        eprintln!("100 unread subscriptions through 50 renewals without Redis: {filled} kB, then {after} kB");
+        eprintln!("100 unread subscriptions through {errors} more errors: {filled} kB, then {after} kB");
         assert_eq!(lengths(), full, "a full subscription takes no more");
         assert!(channels.2.len() == 16 && channels.1.len() == 1 && channels.0.is_empty());
         // If each subscription kept each error, that would be some hundred kB a second.
-        assert!(after < filled + 512, "memory has grown by {} kB", after - filled);
+        expect_growth_below("unread errors", after.saturating_sub(filled), GROWTH_BOUND_KB);
 
         elector.stop().expect("the lease has expired long ago");
         for subscription in subscriptions {
@@ -77,20 +74,15 @@ fn recv(events: &Receiver<Event>) -> Event {
 }
 
 #[test]
-fn promotions_and_demotions_alternate_strictly_through_two_hundred_lost_leases() {
+fn promotions_and_demotions_alternate_strictly_through_many_lost_leases() {
     const GROUPS: usize = 4;
-    const LOSSES: usize = 50;
     let server = Server::start();
-    let lose_fifty = || {
-        let store = RedisStore::open(&server.url()).expect("a good url");
-        let elector = Elector::builder(store, unique_group("alternate"))
-            .ttl(100 * MS)
-            .wait(50 * MS)
-            .start()
-            .expect("good options");
+    side_by_side(0..GROUPS, |_| {
+        let elector =
+            expiring(&server.url(), &unique_group("alternate"), 100 * MS).start().expect("good options");
         let (events, mut admin) = (elector.events(), server.admin());
         let (mut leading, mut last, mut lost) = (None, 0, 0);
-        while lost < LOSSES {
+        while lost < rounds(50, 5) {
             match recv(&events) {
                 Event::Promoted(leadership) => {
                     let token = leadership.token();
@@ -123,11 +115,6 @@ fn promotions_and_demotions_alternate_strictly_through_two_hundred_lost_leases()
             }
         }
         assert_eq!(leading, None, "stopped while promoted");
-    };
-    thread::scope(|scope| {
-        for _ in 0..GROUPS {
-            scope.spawn(lose_fifty);
-        }
     });
 }
 
@@ -208,7 +195,8 @@ type Exit = (&'static str, Reason, fn(Builder) -> Builder, fn(Scene<'_>));
 #[test]
 fn every_way_out_of_a_term_is_told_once_and_says_why() {
     let as_it_is: fn(Builder) -> Builder = |builder| builder;
-    let retries: fn(Builder) -> Builder = |builder| builder.renew_error(RenewErrorPolicy::Retry);
+    let retries: fn(Builder) -> Builder =
+        |builder| builder.renew_error(RenewErrorPolicy::Retry).ttl(600 * MS).grace_period(CAP);
     let exits: &[Exit] = &[
         ("another's value", Reason::Lost, as_it_is, |scene| {
             scene.command(&["SET", scene.elector.key(), "foreign", "PX", "60000"]);
@@ -275,11 +263,14 @@ fn every_way_out_of_a_term_is_told_once_and_says_why() {
             scope.spawn(move || {
                 let server = Server::start();
                 let proxy = Proxy::to(&server);
-                let elector = build(builder(&proxy.url(), &unique_group("ways-out")).ttl(600 * MS));
+                // The first term must not end before the test has subscribed.
+                proxy.hold();
+                let elector = build(builder(&proxy.url(), &unique_group("ways-out")).ttl(SAFE_TTL));
                 let (sender, received) = bounded(100);
                 let elector = elector.on_demote(move |demotion| sender.send(demotion).expect("room"));
                 let elector = elector.start().expect("good options");
                 let events = elector.events();
+                proxy.pass();
                 let token = next(&events, "promoted", |event| match event {
                     Event::Promoted(leadership) => Some(leadership.token()),
                     _ => None,
@@ -332,7 +323,7 @@ fn tokens(events: &Receiver<Event>) -> Vec<u64> {
 /// Seen in other libraries: while leaders changed, asking who leads returned an error, or data of two leaders.
 #[test]
 fn who_leads_is_a_whole_answer_while_leaders_change() {
-    const CHANGES: u64 = 300;
+    let enough = rounds(300, 30);
     let server = Server::start();
     let group = unique_group("changes");
     let start = || builder(&server.url(), &group).wait(CAP).start().expect("good options");
@@ -344,10 +335,14 @@ fn who_leads_is_a_whole_answer_while_leaders_change() {
     };
     let terms = electors.each_ref().map(tokens_of);
     let (is_over, store) = (AtomicBool::new(false), RedisStore::open(&server.url()).expect("a good url"));
+    let answered = AtomicU64::new(0);
     let ask = |ask: &dyn Fn() -> Inspection| {
         let mut answers = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
-            answers.extend(ask().leader);
+            if let Some(leader) = ask().leader {
+                answers.push(leader);
+                answered.fetch_add(1, Ordering::Relaxed);
+            }
         }
         answers
     };
@@ -357,7 +352,7 @@ fn who_leads_is_a_whole_answer_while_leaders_change() {
         // The two threads that ask must end even if this one panics.
         let _over = OnDrop(|| is_over.store(true, Ordering::Relaxed));
         let changes = || electors.iter().map(|elector| elector.status().counters.promotions).sum::<u64>();
-        while changes() < CHANGES {
+        while changes() < enough || answered.load(Ordering::Relaxed) < enough {
             let leader = eventually(CAP, || electors.iter().find(|it| it.is_leader()).ok_or("nobody leads"));
             // The other elector is notified, and leads meanwhile.
             leader.step_down(2 * MS).unwrap_or_else(|error| panic!("{}", error.to_string()));
@@ -369,7 +364,7 @@ fn who_leads_is_a_whole_answer_while_leaders_change() {
     });
     electors.iter().for_each(|elector| elector.stop().expect("released"));
     let terms = terms.map(|terms| terms.join().expect("no panic"));
-    assert!(answers.len() > 100, "{} answers are too few to prove anything", answers.len());
+
     for leader in &answers {
         let which = electors.iter().position(|elector| elector.id() == leader.id).expect("one of the two");
         let token = leader.token.expect("both keep a term");

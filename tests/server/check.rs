@@ -1,7 +1,6 @@
 //! What `RedisStore::check` and `taskrunner check` find on a server.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde_json::Value;
 use taskrunner::election::{Finding, RedisStore, Strict};
@@ -9,9 +8,9 @@ use taskrunner::runner::TaskRunner;
 
 use crate::logins::{rights, set_user};
 use crate::support::command_line::{fails, nowhere, taskrunner};
-use crate::support::electors::{MS, builder, follows, key_of, leads, long_lease, term_of};
+use crate::support::electors::{MS, builder, expiring, follows, key_of, leads, long_lease, term_of};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Replicas, Reply, Server, eventually, in_own_process, run, unique_group};
+use crate::support::{CAP, Replicas, Reply, Server, eventually, in_own_process, rounds, run, unique_group};
 
 /// A server that keeps leases in a restart.
 const SAFE: [&str; 2] = ["--appendonly", "yes"];
@@ -47,7 +46,7 @@ fn a_safe_server_has_no_problem_and_neither_it_nor_the_election_notices_the_chec
         fields.list().chunks(2).map(|field| format!("{field:?}")).collect::<BTreeSet<_>>()
     };
     let before = term();
-    for _ in 0..100 {
+    for _ in 0..rounds(100, 5) {
         assert_eq!(problems(&server.url(), &group), [""; 0]);
     }
     assert_eq!((term(), server.command(&["DBSIZE"])), (before, Reply::Int(2)));
@@ -91,8 +90,8 @@ fn replicas_and_missing_persistence_are_no_problem_once_the_group_is_strict() {
     let (url, group) = (servers.master.url(), unique_group("strict"));
     let found = problems(&url, &group);
     assert!(found.len() == 2 && found.iter().all(|problem| problem.contains("--strict 1")), "{found:?}");
-    let strict = Strict::replicas(1).longest_ttl(2000 * MS);
-    let elector = builder(&url, &group).ttl(2000 * MS).wait(100 * MS).strict(strict).start();
+    let strict = Strict::replicas(1).longest_ttl(600 * MS);
+    let elector = expiring(&url, &group, 600 * MS).strict(strict).start();
     let elector = elector.expect("good options");
     // Strict mode parks the lease first.
     eventually(CAP, || match problems(&url, &group) {
@@ -120,7 +119,7 @@ fn each_right_that_an_election_lacks_is_found_and_the_attempt_leaves_nothing() {
         let name = right.trim_start_matches('+');
         one_problem(&url, "example", &["rights: ", name]);
         // Without DEL, a key expires a millisecond later.
-        eventually(Duration::from_secs(5), || match server.command(&["KEYS", "*"]) {
+        eventually(CAP, || match server.command(&["KEYS", "*"]) {
             Reply::List(keys) if keys.is_empty() => Ok(()),
             keys => Err((right, keys)),
         });

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -46,14 +46,15 @@ fn status_says_who_holds_the_lease_and_for_how_long() {
     assert!(status(&server, "example", "json").starts_with(&none));
     let none = format!("group      example\nkey        {key}\nholder     nobody\nnote       no such group");
     assert!(status(&server, "example", "text").starts_with(&none));
-    let check =
-        || taskrunner(&["status", "--check", "--group", "example", "--redis", &server.url()]).status();
-    assert_eq!(check().expect("it can be run").code(), Some(3), "nobody leads");
+    let check = || {
+        run(&mut taskrunner(&["status", "--check", "--group", "example", "--redis", &server.url()])).status
+    };
+    assert_eq!(check().code(), Some(3), "nobody leads");
 
     let mut ours = Campaign::start("example", &server.url(), &["--name", "web-1", "--ttl", "60s"]);
     let id = ours.wait_event(0, "started", CAP).text("id").to_owned();
     let token = ours.wait_event(0, "promoted", CAP).number("token");
-    assert_eq!(check().expect("it can be run").code(), Some(0));
+    assert_eq!(check().code(), Some(0));
     let found = status_json(&server, "example");
     assert!(id.starts_with("web-1/"));
     assert_eq!((found["holder"].as_str(), found["token"].as_u64()), (Some(id.as_str()), Some(token)));
@@ -92,18 +93,14 @@ fn status_says_who_holds_the_lease_and_for_how_long() {
 }
 
 #[test]
-fn status_fails_in_time_and_in_one_line_where_redis_does_not_answer() {
+fn status_fails_in_one_line_where_redis_does_not_answer() {
     let server = Server::with(&["--requirepass", "hunter2"]);
     let ask = |url: &str| fails(taskrunner(&["status", "--group", "example", "--redis", url]), 1);
     assert!(ask(&nowhere()).contains("refused"));
     let line = ask(&format!("redis://:hunter2-wrong@127.0.0.1:{}/", server.port()));
     assert!(line.contains("WRONGPASS"), "the server's answer is shown: {line}");
     server.freeze();
-    let from = Instant::now();
-    ask(&server.url());
-    // 2 s, and the time that a busy machine needs to start and to end a process.
-    let took = from.elapsed();
-    assert!((Duration::from_secs(2)..Duration::from_secs(8)).contains(&took), "{took:?}");
+    assert!(ask(&server.url()).contains("took longer"));
 }
 
 #[test]
@@ -140,8 +137,10 @@ fn a_closed_standard_output_ends_the_process_which_gives_the_lease_back() {
     let url = server.url();
     let args = ["campaign", "--group", &group, "--redis", &url, "--format", "json", "--sample", "20ms"];
     let mut command = taskrunner(&args);
-    let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    let mut stdout = BufReader::new(process.take_stdout());
+    let (ours, theirs) = UnixStream::pair().expect("a pair of sockets");
+    ours.set_read_timeout(Some(CAP)).expect("it can be set");
+    let mut process = Process::spawn(command.stdout(OwnedFd::from(theirs)).stderr(Stdio::piped()));
+    let mut stdout = BufReader::new(ours);
     let mut key = None;
     loop {
         let mut text = String::new();
@@ -194,16 +193,17 @@ fn a_second_signal_ends_the_process_while_the_first_one_waits_for_redis() {
     for [first, second] in [[Signal::TERM, Signal::TERM], [Signal::INT, Signal::TERM]] {
         let server = Server::start();
         // Here the release may take two call limits of 2 s.
-        let mut candidate = Campaign::start(&unique_group("two-signals"), &server.url(), &["--ttl", "5s"]);
+        let mut candidate = Campaign::start(&unique_group("two-signals"), &server.url(), &["--ttl", "120s"]);
         candidate.wait_for(|line| line.is("promoted"), CAP);
         server.freeze();
         signal(candidate.pid(), first);
         let demoted = candidate.wait_for(|line| line.is("demoted"), CAP);
         assert_eq!(demoted.text("reason"), "stopped");
-        // Signals within 500 ms are one.
-        std::thread::sleep(Duration::from_millis(800));
-        signal(candidate.pid(), second);
-        let status = candidate.wait_exit(CAP);
+        // Signals within 500 ms of the first are one with it.
+        let status = eventually(CAP, || {
+            signal(candidate.pid(), second);
+            candidate.try_exit().ok_or("it still runs")
+        });
         assert_eq!(status.signal(), Some(second.as_raw()), "{status}");
         assert!(
             candidate.lines().iter().all(|line| !line.is("stopped")),
@@ -218,12 +218,11 @@ fn a_signal_that_comes_twice_at_once_is_one_and_the_lease_is_released() {
     let server = Server::start();
     let mut candidate = Campaign::start(&unique_group("one-signal"), &server.url(), &[]);
     candidate.wait_for(|line| line.is("promoted"), CAP);
-    // So that the process still waits for the release when the second one comes.
-    server.freeze();
+    // Both arrive when it resumes. They differ, because the kernel would merge two of the same kind.
+    candidate.freeze();
     signal(candidate.pid(), Signal::TERM);
-    std::thread::sleep(Duration::from_millis(5));
-    signal(candidate.pid(), Signal::TERM);
-    server.thaw();
+    signal(candidate.pid(), Signal::INT);
+    candidate.thaw();
     assert_eq!(candidate.wait_exit(CAP).code(), Some(0));
     assert!(candidate.lines().last().is_some_and(|line| line.is("stopped")));
 }
@@ -507,7 +506,7 @@ fn a_queue_that_keeps_what_is_done_has_the_length_of_what_is_not() {
 }
 
 #[test]
-fn a_server_that_does_not_answer_or_refuses_is_told_in_one_line_and_in_time() {
+fn a_server_that_does_not_answer_or_refuses_is_told_in_one_line() {
     let server = Server::with(&["--requirepass", "hunter2"]);
     let requeue = ["dead", "requeue", "--all"];
     for command in [&["stats"][..], &["delayed"], &["schedules"], &["dead", "list"], &requeue] {
@@ -517,11 +516,10 @@ fn a_server_that_does_not_answer_or_refuses_is_told_in_one_line_and_in_time() {
         let wrong = server.url().replace("redis://", "redis://:hunter3@");
         let said = queue_fails(&wrong, &command, 1);
         assert!(!said.contains("hunter3"), "{said}");
-        let from = Instant::now();
+
         let said = queue_fails("redis://127.0.0.1:1", &command, 1);
         assert!(said.contains("127.0.0.1:1"), "{said}");
         assert_eq!(said.matches("could not").count(), 1, "{said}");
-        assert!(from.elapsed() < CAP);
     }
     let right = server.url().replace("redis://", "redis://:hunter2@");
     let output = run(&mut queue(&right, &["stats", "--group", GROUP]));

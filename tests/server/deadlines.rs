@@ -2,10 +2,13 @@
 
 use crate::support::candidates::{
     end, first_reading_after_the_gap, id_and_key, lease_end_us, next_leader, renewed_after,
-    take_away_between_attempts, wait_until_following,
+    wait_until_following,
+};
+use crate::support::electors::{
+    expect_listeners, hold_winning_attempt, holder, key_of, prompt_renewal, term_field, term_of,
 };
 use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::{CAP, Campaign, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Campaign, Proxy, Server, unique_group, wait_until};
 
 #[test]
 fn a_renewals_reply_that_lay_there_while_the_leader_stood_still_does_not_revive_the_term() {
@@ -13,17 +16,19 @@ fn a_renewals_reply_that_lay_there_while_the_leader_stood_still_does_not_revive_
     let mut admin = server.admin();
     let proxy = Proxy::to(&server);
     let group = unique_group("buffered");
-    // The deadline is 1350 ms after a renewal is due.
-    let args = ["--ttl", "3s", "--wait", "600ms", "--sample", "5ms"];
+
+    let args = ["--ttl", "5s", "--wait", "600ms", "--sample", "20ms"];
     let mut candidates = vec![Campaign::start(&group, &proxy.url(), &args).named("behind the proxy")];
     let leader = next_leader(&candidates, 0);
     candidates.push(Campaign::start(&group, &server.url(), &args).named("direct"));
     wait_until_following(&candidates[1]);
     let (_, key) = id_and_key(&candidates[0]);
 
+    expect_listeners(&mut admin, &key, 2);
     // Read the lease's end first: if a renewal comes in between, its reply still arrives.
     let end_us = lease_end_us(&mut admin, &key).expect("a leader has a lease");
     proxy.hold_replies();
+    prompt_renewal(&mut admin, &key, 2);
     let end_us = renewed_after(&mut admin, &key, end_us);
     candidates[0].freeze();
     // The reply is in the kernel's buffer when the process resumes.
@@ -46,32 +51,22 @@ fn an_acquires_reply_that_lay_there_while_the_candidate_stood_still_promotes_nob
     let mut admin = server.admin();
     let proxy = Proxy::to(&server);
     let group = unique_group("buffered-win");
-    // A call may take half a ttl, and attempts are a wait apart. Both are more than a busy machine needs.
-    let args = ["--ttl", "3s", "--wait", "2s", "--sample", "5ms"];
-    let mut first = Campaign::start(&group, &server.url(), &args).named("first");
-    first.wait_event(0, "promoted", CAP);
-    let late = Campaign::start(&group, &proxy.url(), &args).named("behind the proxy");
+    let key = key_of(&group);
+    admin.command(&["SET", &key, "foreign", "PX", "120000"]);
+    let late = Campaign::start(&group, &proxy.url(), &["--ttl", "1s", "--wait", "120s", "--sample", "20ms"]);
     wait_until_following(&late);
-    let (late_id, key) = id_and_key(&late);
 
-    first.kill9();
-    take_away_between_attempts(&mut admin, &key, &proxy, Proxy::hold_replies);
-    eventually(CAP, || match admin.command(&["GET", &key]) {
-        Reply::Text(holder) if holder == late_id => Ok(()),
-        other => Err(other),
-    });
+    hold_winning_attempt(&mut admin, &key, &proxy);
+    proxy.hold_replies();
+    wait_until(|| admin.command(&["EXISTS", &term_of(&key)]).int() == 1);
     late.freeze();
-    let term = format!("{{{key}}}:term");
-    let won: u64 = admin.command(&["HGET", &term, "token"]).text().parse().expect("a token is a number");
+    let won = term_field(&mut admin, &key, "token");
     // When the process resumes, the reply is in the kernel's buffer, but the lease that it won has expired.
     proxy.pass();
-    eventually(CAP, || match admin.command(&["GET", &key]) {
-        Reply::Nil => Ok(()),
-        other => Err(other),
-    });
+    wait_until(|| holder(&mut admin, &key).is_none());
     late.thaw();
     // Nobody else contends, so it wins again, and that term is valid.
     let promoted = late.wait_event(0, "promoted", CAP);
     assert!(promoted.token() > Some(won), "{}, while {won} came too late", promoted.value);
-    assert_one_leader_at_a_time(&end(&mut [first, late]));
+    assert_one_leader_at_a_time(&end(&mut [late]));
 }

@@ -4,15 +4,19 @@ mod writes;
 
 use taskrunner::election::{Event, Reason};
 
-use crate::support::electors::{MS, Name, builder, demotion, follows, holder, leads, next, term_of};
+use crate::support::electors::{
+    LONG, Name, builder, demotion, expect_listeners, follows, holder, leads, long_lease, next,
+    prompt_renewal, term_of,
+};
 use crate::support::go::GO_RELEASE;
+use crate::support::replicas::ARGS;
 use crate::support::{CAP, Reply, Server, eventually, unique_group};
 
 #[test]
 fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {
     let server = Server::start();
     let group = unique_group("operator");
-    let elector = builder(&server.url(), &group).ttl(1000 * MS).start().expect("good options");
+    let elector = long_lease(&server.url(), &group).start().expect("good options");
     let events = elector.events();
     let before = elector.wait_for_leadership(CAP).expect("leads");
     let mut admin = server.admin();
@@ -21,6 +25,7 @@ fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {
     {
         let leadership = elector.wait_for_leadership(CAP).expect("leads");
         admin.command(&["EVAL", script, "1", elector.key(), elector.id()]);
+        prompt_renewal(&mut admin, elector.key(), 1);
         let demotion = next(&events, "demoted", |event| match event {
             Event::Demoted(demotion) => Some(demotion.clone()),
             _ => None,
@@ -43,7 +48,7 @@ fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {
 /// was promoted.
 #[test]
 fn a_lease_that_the_promoted_replica_never_heard_of_is_lost_and_the_next_token_is_larger() {
-    let (mut primary, replica) = (Server::start(), Server::start());
+    let (mut primary, replica) = (Server::with(&ARGS), Server::with(&ARGS));
     let group = unique_group("promoted");
     let port = primary.port().to_string();
     replica.command(&["REPLICAOF", "127.0.0.1", &port]);
@@ -55,13 +60,14 @@ fn a_lease_that_the_promoted_replica_never_heard_of_is_lost_and_the_next_token_i
     replica.command(&["REPLICAOF", "NO", "ONE"]);
 
     let name = Name::of(&primary);
-    let old = name.builder(&group).ttl(4000 * MS).start().expect("good options");
+    let old = name.builder(&group).ttl(LONG).start().expect("good options");
     let events = old.events();
     let first = leads(&old);
     // The replica knows neither the lease nor its token.
-    let new = builder(&replica.url(), &group).ttl(4000 * MS).start().expect("good options");
+    let new = builder(&replica.url(), &group).ttl(LONG).start().expect("good options");
     let second = leads(&new);
     assert!(second.token() > first.token(), "{} after {}", second.token(), first.token());
+    expect_listeners(&mut primary.admin(), old.key(), 1);
     name.move_to(&replica);
     primary.kill();
     // It asks the promoted replica, where another instance holds the lease. That is a loss: no error, and no retries
@@ -83,7 +89,7 @@ fn tokens_grow_whatever_part_of_the_data_is_lost() {
     let mut last = 0;
     for loss in ["FLUSHALL", "both", "term", "nothing"] {
         // This instance has seen no token of an earlier term.
-        let elector = builder(&server.url(), &group).ttl(1000 * MS).start().expect("good options");
+        let elector = long_lease(&server.url(), &group).start().expect("good options");
         let (events, token) = (elector.events(), leads(&elector).token());
         assert!(token > last, "{token} after {last}, and before {loss} is lost");
         let (lease, term) = (elector.key().to_owned(), term_of(elector.key()));
@@ -95,6 +101,7 @@ fn tokens_grow_whatever_part_of_the_data_is_lost() {
             _ => {}
         }
         if loss != "nothing" {
+            prompt_renewal(&mut admin, &lease, 1);
             let lost = next(&events, "demoted", demotion);
             assert_eq!(lost, (token, Reason::Lost), "{loss}");
             let again = leads(&elector).token();

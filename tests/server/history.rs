@@ -10,7 +10,7 @@ use taskrunner::election::{
 };
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{LONG, MS, builder, key_of, leads, renews, term_of};
+use crate::support::electors::{LONG, MS, key_of, leads, long_lease, renews_now, term_of};
 use crate::support::{CAP, Cluster, Proxy, Server, eventually};
 
 fn open(url: &str) -> RedisStore {
@@ -153,16 +153,12 @@ fn the_record_keeps_fifty_terms_and_runs_and_the_last_success() {
 #[test]
 fn renewals_write_no_record() {
     let server = Server::start();
-    let elector = builder(&server.url(), "job").ttl(1000 * MS).start().expect("good options");
+    let elector = long_lease(&server.url(), "job").start().expect("good options");
     let calls = || ["hset", "time"].map(|command| server.admin().calls(command));
-    // A stall of the machine can end a term, and the next one is recorded.
-    let (before, after) = eventually(CAP, || {
-        let (term, before) = (leads(&elector), calls());
-        renews(&elector, 2);
-        let after = calls();
-        term.check().map(|()| (before, after))
-    });
-    assert_eq!(before, after);
+    leads(&elector);
+    let before = calls();
+    renews_now(&mut server.admin(), &elector);
+    assert_eq!(calls(), before);
 }
 
 #[test]

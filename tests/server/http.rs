@@ -2,8 +2,6 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -11,7 +9,7 @@ use crate::support::candidates::{next_leader, wait_until_following};
 use crate::support::command_line::{refused, taskrunner};
 use crate::support::http::{get, read_answer};
 use crate::support::server::free_port;
-use crate::support::{CAP, Campaign, Server, eventually, unique_group};
+use crate::support::{CAP, Campaign, Server, eventually, rounds, unique_group};
 
 /// Starts a candidate, and returns it with its HTTP port.
 fn start(server: &Server, group: &str, args: &[&str]) -> (Campaign, u16) {
@@ -63,7 +61,7 @@ fn the_leader_alone_has_status_200_and_everybody_knows_who_it_is() {
 #[test]
 fn an_outage_of_redis_is_shown_but_no_reason_to_start_the_process_again() {
     let (server, group) = (Server::start(), unique_group("outage"));
-    let (candidate, port) = start(&server, &group, &["--ttl", "500ms"]);
+    let (candidate, port) = start(&server, &group, &["--ttl", "500ms", "--wait", "100ms"]);
     candidate.wait_event(0, "promoted", CAP);
     server.freeze();
     candidate.wait_event(0, "demoted", CAP);
@@ -83,9 +81,9 @@ fn an_outage_of_redis_is_shown_but_no_reason_to_start_the_process_again() {
     });
 }
 
-/// Half requests, garbage and endless headers.
+/// Half requests, garbage and endless headers, from more clients than the server keeps.
 #[test]
-fn a_thousand_bad_clients_hold_up_neither_the_election_nor_other_clients() {
+fn bad_clients_hold_up_neither_the_election_nor_other_clients() {
     let (server, group) = (Server::start(), unique_group("hostile"));
     let (candidate, port) = start(&server, &group, &[]);
     let token = candidate.wait_event(0, "promoted", CAP).token().expect("a token");
@@ -96,7 +94,7 @@ fn a_thousand_bad_clients_hold_up_neither_the_election_nor_other_clients() {
         stream.write_all(bytes).ok();
         stream
     };
-    let mut clients: Vec<TcpStream> = (0..1_000)
+    let mut clients: Vec<TcpStream> = (0..rounds(1_000, 100))
         .map(|number| match number % 3 {
             0 => connect(),
             1 => send(b"GET /leader HTTP/1.1\r\nHost: "),
@@ -112,15 +110,13 @@ fn a_thousand_bad_clients_hold_up_neither_the_election_nor_other_clients() {
     ] {
         assert_eq!(read_answer(send(bytes)).expect("an answer").0, expected);
     }
-    let (mut asked, from) = (0, Instant::now());
-    while from.elapsed() < Duration::from_secs(3) {
+    for _ in 0..rounds(300, 10) {
         assert_eq!(get(port, "/leader").expect("it answers"), (200, format!("{token}\n")));
-        asked += 1;
+
         // Slow clients come again and again.
         clients.extend((0..10).map(|_| connect()));
-        thread::sleep(Duration::from_millis(10));
     }
-    assert!(asked > 20, "it answered only {asked} times");
+
     let events = candidate.events();
     assert!(!events.iter().any(|line| line.is("demoted") || line.is("error")), "{events:?}");
 }

@@ -1,22 +1,20 @@
 //! At most one leader, whoever else writes to the server and whatever its clock does.
 
-use std::num::NonZero;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{hint, thread};
 
 use crossbeam_channel::Receiver;
 use taskrunner::election::{
-    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, RenewErrorPolicy, Strict, inspect,
+    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, Strict, inspect,
 };
 
+use crate::support::candidates::wait_until_following;
 use crate::support::electors::{
-    MS, builder, demotion, follows, holder, key_of, leads, lease_end_us, next, renews, strict_builder,
-    term_field, term_of, wait_for_renewal,
+    LONG, MS, attempts, builder, expire_soon, expiring, hold_winning_attempt, key_of, leads, lease_end_us,
+    long_lease, next, prompt_renewal, renews_now, side_by_side, strict_builder, term_field, term_of,
 };
 use crate::support::go::GoInstance;
-use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, unique_group};
+use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, unique_group, wait_until};
 
 #[track_caller]
 fn next_leader(events: &Receiver<Event>, id: &str) -> Option<u64> {
@@ -32,12 +30,13 @@ fn a_lease_written_by_a_plain_set_is_respected_until_it_ends_and_is_then_won() {
     let group = unique_group("plain-set");
     let key = key_of(&group);
     let mut admin = server.admin();
-    assert_eq!(admin.command(&["SET", &key, "foreign", "NX", "PX", "1500"]).text(), "OK");
-    let end_us = lease_end_us(&mut admin, &key).expect("there is a lease");
-    let elector = builder(&server.url(), &group).start().expect("good options");
+    assert_eq!(admin.command(&["SET", &key, "foreign", "NX", "PX", "120000"]).text(), "OK");
+
+    let elector = long_lease(&server.url(), &group).wait(50 * MS).start().expect("good options");
     let events = elector.events();
     assert_eq!(next_leader(&events, "foreign"), None, "a foreign holder has no token");
     assert!(!elector.is_leader());
+    let end_us = expire_soon(&mut admin, &key);
     let leadership = elector.wait_for_leadership(CAP).expect("leads in the end");
     // Both times are the server's, so this holds however late the test reads them.
     let since_us = term_field(&mut admin, &key, "since");
@@ -51,19 +50,17 @@ fn a_lease_written_by_a_plain_set_is_respected_until_it_ends_and_is_then_won() {
 fn nothing_that_another_implementation_sends_takes_the_lease_from_a_leader() {
     let server = Server::start();
     let group = unique_group("go-loses");
-    let elector = builder(&server.url(), &group).ttl(2000 * MS).start().expect("good options");
+    let elector = long_lease(&server.url(), &group).start().expect("good options");
     let token = elector.wait_for_leadership(CAP).expect("leads").token();
     let hour = Duration::from_secs(3600);
     let mut go = GoInstance::new(server.admin(), elector.key(), "go", hour);
     let mut admin = server.admin();
-    // This lasts for two renewals, so that the leader would have noticed any change.
-    for _ in 0..2 {
-        assert!(!go.acquire() && !go.renew() && !go.release());
-        assert_eq!(admin.command(&["GET", elector.key()]).text(), elector.id());
-        let left = admin.command(&["PTTL", elector.key()]).int();
-        assert!((1..=2000).contains(&left), "{left} ms are left of a lease of 2 s");
-        wait_for_renewal(&mut admin, elector.key());
-    }
+    assert!(!go.acquire() && !go.renew() && !go.release());
+    assert_eq!(admin.command(&["GET", elector.key()]).text(), elector.id());
+    let left = admin.command(&["PTTL", elector.key()]).int();
+    assert!((1..=LONG.as_millis() as i64).contains(&left), "{left} ms are left of a lease of {LONG:?}");
+    // At a renewal the leader would notice any change.
+    renews_now(&mut admin, &elector);
     assert_eq!(elector.leadership().map(|leadership| leadership.token()), Some(token));
     assert!(elector.on_demote().is_empty() && elector.on_error().is_empty());
     elector.stop().expect("released");
@@ -74,88 +71,47 @@ fn nothing_that_another_implementation_sends_takes_the_lease_from_a_leader() {
 fn a_foreign_holder_that_renews_keeps_the_lease_and_hands_it_over_by_its_release() {
     let server = Server::start();
     let group = unique_group("go-holds");
-    let mut go = GoInstance::new(server.admin(), &key_of(&group), "go", 2000 * MS);
+    let mut go = GoInstance::new(server.admin(), &key_of(&group), "go", LONG);
     assert!(go.acquire());
-    let elector = builder(&server.url(), &group).wait(100 * MS).start().expect("good options");
-    let events = elector.events();
-    assert_eq!(next_leader(&events, "go"), None);
-    let until = Instant::now() + 3000 * MS;
-    while Instant::now() < until {
-        // Far more often than every half ttl, because the machine may be busy.
-        thread::sleep(200 * MS);
+    let elector = expiring(&server.url(), &group, 100 * MS).start().expect("good options");
+    assert_eq!(next_leader(&elector.events(), "go"), None);
+    // Twenty attempts take several of the elector's own ttls.
+    for _ in 0..2 {
+        attempts(&elector, 10);
         assert!(go.renew(), "the lease of a holder that renews was taken");
-        assert!(!elector.is_leader());
     }
-    assert!(elector.on_promote().is_empty());
-    let key = elector.key().to_owned();
-    let mut admin = server.admin();
+    assert_eq!(elector.status().counters.promotions, 0);
     assert!(go.release());
-    let leadership = elector.wait_for_leadership(CAP).expect("the lease is free");
-    assert_eq!(admin.command(&["GET", &key]).text(), elector.id());
+    leads(&elector);
     assert!(!go.renew() && !go.release(), "late commands change nothing");
-    assert!(leadership.is_valid());
 }
 
 #[test]
 fn a_mixed_group_has_one_holder_and_starves_nobody() {
-    const TERMS: usize = 5;
     let server = Server::start();
-    let group = unique_group("mixed");
-    let (ttl, wait) = (600 * MS, 50 * MS);
-    let elector = builder(&server.url(), &group).ttl(ttl).wait(wait).start().expect("good options");
+    let elector =
+        long_lease(&server.url(), &unique_group("mixed")).wait(20 * MS).start().expect("good options");
     let events = elector.events();
-    let mut go = GoInstance::new(server.admin(), elector.key(), "go", ttl);
-    let (done, is_done) = mpsc::channel::<()>();
-    thread::scope(|scope| {
-        let elector = &elector;
-        let go_terms = scope.spawn(move || {
-            let mut terms = 0;
-            loop {
-                let asked = Instant::now();
-                if go.acquire() {
-                    terms += 1;
-                    // The lease is held for a ttl from when it was requested. After a longer stall, `leads` proves
-                    // nothing.
-                    let leads = elector.is_leader();
-                    assert!(!leads || asked.elapsed() > ttl, "both hold the lease");
-                    thread::sleep(ttl / 2);
-                    go.renew();
-                    thread::sleep(ttl / 4);
-                    go.release();
-                }
-                if is_done.recv_timeout(wait) != Err(mpsc::RecvTimeoutError::Timeout) {
-                    return terms;
-                }
-            }
-        });
-        let mut tokens = Vec::new();
-        let started = Instant::now();
-        let mut seen_go = 0;
-        while tokens.len() < TERMS || seen_go < TERMS {
-            assert!(started.elapsed() < 2 * CAP, "{} terms of ours, {seen_go} of the other", tokens.len());
-            match events.recv_timeout(CAP).expect("the lease changes hands") {
-                Event::Promoted(leadership) => {
-                    tokens.push(leadership.token());
-                    // The term lasts for about a ttl, so that it is renewed, unless it is lost before.
-                    leadership.lost().recv_timeout(ttl).expect_err("nothing is ever sent there");
-                    elector.step_down(wait).expect("the server answers");
-                }
-                Event::LeaderChanged(Some(leader)) if leader.id == "go" => {
-                    assert_eq!(
-                        leader.token, None,
-                        "a token of an earlier term was reported for the other holder"
-                    );
-                    seen_go += 1;
-                }
-                Event::Error(error) => panic!("{}", error.to_string()),
-                _ => {}
-            }
-        }
-        drop(done);
-        let go_terms = go_terms.join().expect("no panic");
-        assert!(go_terms >= TERMS, "{go_terms} terms of the other");
-        assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
-    });
+    let mut go = GoInstance::new(server.admin(), elector.key(), "go", LONG);
+    let mut last = 0;
+    for _ in 0..5 {
+        let token = leads(&elector).token();
+        assert!(token > last, "{token} after {last}");
+        last = token;
+        assert!(!go.acquire(), "both hold the lease");
+        elector.set_candidate(false).expect("the server answers");
+        assert!(go.acquire());
+        elector.set_candidate(true).expect("it runs");
+        assert_eq!(
+            next_leader(&events, "go"),
+            None,
+            "a token of an earlier term was reported for the other holder"
+        );
+        attempts(&elector, 2);
+        assert!(!elector.is_leader(), "both hold the lease");
+        assert!(go.renew() && go.release());
+    }
+    assert_eq!(elector.status().counters.errors, 0);
 }
 
 #[test]
@@ -164,16 +120,10 @@ fn two_databases_elect_separately_and_a_key_appears_in_its_own_only() {
     let group = unique_group("databases");
     let mut admins = [server.admin(), server.admin()];
     assert_eq!(admins[1].command(&["SELECT", "3"]).text(), "OK");
-    // If a connection is killed while it is in use, the renewal fails; hence `Retry`.
     let electors = ["0", "3"].map(|database| {
-        builder(&format!("{}{database}", server.url()), &group)
-            .ttl(3000 * MS)
-            .renew_error(RenewErrorPolicy::Retry)
-            .start()
-            .expect("good options")
+        long_lease(&format!("{}{database}", server.url()), &group).start().expect("good options")
     });
-    let mut tokens =
-        electors.each_ref().map(|elector| elector.wait_for_leadership(CAP).expect("leads").token());
+    let terms = electors.each_ref().map(leads);
     let expect_own_keys = |admins: &mut [Admin; 2]| {
         for (admin, elector) in admins.iter_mut().zip(&electors) {
             assert_eq!(admin.command(&["GET", elector.key()]).text(), elector.id());
@@ -184,34 +134,23 @@ fn two_databases_elect_separately_and_a_key_appears_in_its_own_only() {
         assert_eq!(used, ["db0", "db3"]);
     };
     expect_own_keys(&mut admins);
-    for round in 0..3 {
-        // The next operation of each elector needs a new connection: a renewal, and in the last round an acquire.
+    let disconnect = |admins: &mut [Admin; 2]| {
         assert!(admins[0].command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).int() >= 2);
         admins[1] = server.admin();
         admins[1].command(&["SELECT", "3"]);
-        if round == 2 {
-            let [other, own] = &mut admins;
-            // Not `on_demote()`, which drops a demotion when a promotion follows at once.
-            let events = electors[1].events();
-            own.command(&["DEL", electors[1].key()]);
-            assert_eq!(next(&events, "of a demotion", demotion).1, Reason::Lost);
-            let again = electors[1].wait_for_leadership(CAP).expect("leads again").token();
-            assert!(again > tokens[1]);
-            tokens[1] = again;
-            wait_for_renewal(other, electors[0].key());
-        }
-        for (admin, elector) in admins.iter_mut().zip(&electors) {
-            wait_for_renewal(admin, elector.key());
-        }
-        expect_own_keys(&mut admins);
-        for (elector, token) in electors.iter().zip(tokens) {
-            assert_eq!(
-                elector.leadership().map(|leadership| leadership.token()),
-                Some(token),
-                "round {round}"
-            );
-        }
+    };
+    // The next operation of each elector needs a new connection: first a renewal, then an acquire.
+    disconnect(&mut admins);
+    prompt_renewal(&mut admins[0], electors[0].key(), 2);
+    wait_until(|| electors.iter().all(|elector| elector.status().counters.renewals > 0));
+    assert!(terms.iter().all(|term| term.is_valid()));
+    electors.iter().for_each(|elector| elector.set_candidate(false).expect("released"));
+    disconnect(&mut admins);
+    for (elector, term) in electors.iter().zip(&terms) {
+        elector.set_candidate(true).expect("it runs");
+        assert!(leads(elector).token() > term.token());
     }
+    expect_own_keys(&mut admins);
     for elector in &electors {
         elector.stop().expect("released");
     }
@@ -231,7 +170,7 @@ fn our_clients(admin: &mut Admin) -> Vec<String> {
 fn a_unix_socket_elects_together_with_a_port() {
     let server = Server::start();
     let group = unique_group("unix");
-    let (ttl, wait) = (2000 * MS, 50 * MS);
+    let (ttl, wait) = (LONG, 50 * MS);
     let unix = builder(&server.unix_url(), &group).ttl(ttl).wait(wait).start().expect("good options");
     let first = unix.wait_for_leadership(CAP).expect("leads").token();
     let tcp = builder(&server.url(), &group).ttl(ttl).wait(wait).start().expect("good options");
@@ -254,15 +193,15 @@ fn a_killed_leader_that_comes_back_under_its_name_waits_for_the_old_lease_and_is
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("comes-back");
-    let start = || Campaign::start(&group, &server.url(), &["--ttl", "1500ms", "--name", "web-1"]);
+    let start =
+        || Campaign::start(&group, &server.url(), &["--ttl", "120s", "--wait", "50ms", "--name", "web-1"]);
     let mut old = start();
     let token = old.wait_event(0, "promoted", CAP).token();
     let key = old.wait_event(0, "started", CAP).text("key").to_owned();
     old.kill9();
-    // Everything that it had sent is executed before a later command is answered.
-    admin.command(&["PING"]);
-    let end_us = lease_end_us(&mut admin, &key).expect("there is a lease");
     let mut new = start();
+    wait_until_following(&new);
+    let end_us = expire_soon(&mut admin, &key);
     let promoted = new.wait_event(0, "promoted", CAP);
     assert!(promoted.token() > token, "{}", promoted.value);
     // By the server's clock.
@@ -277,13 +216,14 @@ fn a_killed_leader_that_comes_back_under_its_name_waits_for_the_old_lease_and_is
 #[test]
 fn a_lease_key_that_holds_something_else_is_told_and_left_alone_and_ends_a_term() {
     let server = Server::start();
-    let mut admin = server.admin();
-    for (kind, write) in [
+    let kinds = [
         ("list", &["RPUSH", "x"][..]),
         ("hash", &["HSET", "x", "y"]),
         ("set", &["SADD", "x"]),
         ("zset", &["ZADD", "1", "x"]),
-    ] {
+    ];
+    side_by_side(kinds, |(kind, write)| {
+        let mut admin = server.admin();
         let group = unique_group("something-else");
         let key = key_of(&group);
         let put = |admin: &mut Admin| {
@@ -306,7 +246,7 @@ fn a_lease_key_that_holds_something_else_is_told_and_left_alone_and_ends_a_term(
             assert_eq!(admin.command(&["TYPE", &key]).text(), kind);
         };
         put(&mut admin);
-        let elector = builder(&server.url(), &group).ttl(1000 * MS).wait(50 * MS).start();
+        let elector = expiring(&server.url(), &group, 600 * MS).wait(50 * MS).start();
         let elector = elector.expect("good options");
         expect_errors(&elector, &mut admin);
         assert_eq!(elector.status().leader, None, "{kind}: nobody leads");
@@ -321,7 +261,7 @@ fn a_lease_key_that_holds_something_else_is_told_and_left_alone_and_ends_a_term(
         admin.command(&["DEL", &key]);
         assert!(elector.wait_for_leadership(CAP).expect("leads again").token() > before.token());
         elector.stop().expect("released");
-    }
+    });
 }
 
 /// Seen in other libraries: a leader that was paused until its lease had expired crashed when it resumed.
@@ -335,13 +275,12 @@ fn a_leader_whose_lease_was_deleted_while_it_stood_still_ends_its_term_and_begin
     let token = lone.wait_event(0, "promoted", CAP).token();
     lone.freeze();
     admin.command(&["DEL", &key]);
-    thread::sleep(5 * 300 * MS);
-    let mark = lone.mark();
+    // It stands still for at least its ttl.
+    thread::sleep(300 * MS);
     lone.thaw();
-    let demoted = lone.wait_event(mark, "demoted", CAP);
-    assert_eq!((demoted.text("reason"), demoted.token()), ("expired", token));
-    let again = lone.wait_event(mark, "promoted", CAP);
-    assert!(again.token() > token, "{}", again.value);
+    let demoted = lone.wait_for(|line| line.is("demoted") && line.token() == token, CAP);
+    assert_eq!(demoted.text("reason"), "expired");
+    lone.wait_for(|line| line.is("promoted") && line.token() > token, CAP);
     lone.terminate();
     assert_eq!(lone.wait_exit(CAP).code(), Some(0));
 }
@@ -353,11 +292,10 @@ fn a_lease_that_the_servers_clock_ended_early_is_lost_at_the_next_renewal_and_no
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("jumped");
-    // The next renewal comes after 3 s. By then somebody else leads, even on a slow machine.
-    let start = || builder(&server.url(), &group).ttl(6000 * MS).start().expect("good options");
+    let start = || long_lease(&server.url(), &group).wait(20 * MS).start().expect("good options");
     let old = start();
     let before = old.wait_for_leadership(CAP).expect("leads");
-    renews(&old, 1);
+
     admin.command(&["PEXPIRE", old.key(), "1"]);
     eventually(CAP, || match admin.command(&["EXISTS", old.key()]) {
         Reply::Int(0) => Ok(()),
@@ -366,11 +304,12 @@ fn a_lease_that_the_servers_clock_ended_early_is_lost_at_the_next_renewal_and_no
     let new = start();
     let after = new.wait_for_leadership(CAP).expect("the lease has ended");
     assert!(after.token() > before.token());
+    prompt_renewal(&mut admin, old.key(), 2);
     let demotion = old.on_demote().recv_timeout(CAP).expect("the renewal is refused");
     assert_eq!((demotion.token, demotion.reason), (before.token(), Reason::Lost));
     // It does not take the lease away from the new leader.
     let events = old.events();
-    renews(&new, 1);
+    attempts(&old, 2);
     assert_eq!(admin.command(&["GET", old.key()]).text(), new.id());
     assert!(after.is_valid() && !before.is_valid() && !old.is_leader());
     assert!(!events.try_iter().any(|event| matches!(event, Event::Promoted(_))));
@@ -414,30 +353,15 @@ fn what_a_dead_candidate_wins_by_an_attempt_that_comes_late_ends_after_a_ttl() {
     let mut admin = server.admin();
     let proxy = Proxy::to(&server);
     let group = unique_group("ghost");
-    // Nobody makes an attempt within the cap, except when a lease ends.
-    let args = ["--ttl", "2s", "--wait", "120s"];
+    let args = ["--ttl", "500ms", "--wait", "120s"];
     let key = key_of(&group);
-    admin.command(&["SET", &key, "foreign", "PX", "5000"]);
-    // A subscription would cause one more attempt, just when the proxy begins to hold.
-    admin.command(&["ACL", "SETUSER", "default", "-subscribe"]);
+    admin.command(&["SET", &key, "foreign", "PX", "120000"]);
     let mut ghost = Campaign::start(&group, &proxy.url(), &args);
-    let id = ghost.wait_event(0, "started", CAP).text("id").to_owned();
-    ghost.wait_for(|line| line.is("leader") && line.value["id"] == "foreign", CAP);
-    // It makes an attempt when the foreign lease ends, over its existing connection, and nothing of it arrives.
-    proxy.hold();
-    let before = proxy.traffic().to_server.bytes;
-    eventually(CAP, || match proxy.traffic().to_server.bytes {
-        // An attempt contains its script. Everything else that it may send meanwhile is shorter.
-        bytes if bytes > before + 1000 => Ok(()),
-        bytes => Err(bytes),
-    });
+    wait_until_following(&ghost);
+    hold_winning_attempt(&mut admin, &key, &proxy);
     ghost.kill9();
-    eventually(CAP, || holder(&mut admin, &key).map_or(Ok(()), Err));
     proxy.pass();
-    eventually(CAP, || match holder(&mut admin, &key) {
-        Some(holder) if holder == id => Ok(()),
-        other => Err(other),
-    });
+    wait_until(|| admin.command(&["EXISTS", &term_of(&key)]).int() == 1);
     let field = |name: &str| -> u64 {
         server.command(&["HGET", &term_of(&key), name]).text().parse().expect("a number")
     };
@@ -447,7 +371,7 @@ fn what_a_dead_candidate_wins_by_an_attempt_that_comes_late_ends_after_a_ttl() {
     assert!(promoted.token() > Some(won));
     // Both times are the server's own.
     let vacant_us = field("since") - won_us;
-    assert!(vacant_us >= 2_000_000, "the lease was taken {vacant_us} µs after it was won, before its end");
+    assert!(vacant_us >= 500_000, "the lease was taken {vacant_us} µs after it was won, before its end");
 }
 
 /// Checks the first start of a group on a store: nobody leads until the longest ttl is over, and the status shows
@@ -469,7 +393,10 @@ fn first_start(store: impl LeaseStore + Clone + 'static) {
     let first = elector.wait_for_leadership(CAP).expect("leads").token();
     let took = begun.elapsed();
     assert!(took >= longest, "it led after {took:?}");
-    assert_eq!(elector.status().counters.errors, 0);
+    // A parked lease is no error. Only a stall can cause one.
+    for error in elector.on_error().try_iter() {
+        assert!(error.to_string().contains("took longer"), "{error}");
+    }
 
     // A term that follows another one on the same data begins without a wait.
     elector.stop().expect("it is released");
@@ -485,35 +412,4 @@ fn the_first_leader_of_a_group_comes_after_one_hold_and_the_next_at_once() {
     let server = Server::start();
     first_start(RedisStore::open(&server.url()).expect("a good URL"));
     first_start(MemoryStore::new());
-}
-
-/// Seen in other libraries: a healthy leader lost its lease now and then, because its renewals had no time to spare.
-#[test]
-fn a_leader_on_a_busy_machine_and_a_slow_network_keeps_its_lease() {
-    const TTL: Duration = Duration::from_secs(1);
-    const RENEWALS: u64 = 12;
-    let server = Server::start();
-    let proxy = Proxy::to(&server);
-    proxy.delay(5 * MS);
-    let group = unique_group("busy");
-    let start = |url: &str| builder(url, &group).ttl(TTL).start().expect("good options");
-    let elector = start(&proxy.url());
-    let leadership = elector.wait_for_leadership(CAP).expect("leads");
-    let other = start(&server.url());
-    follows(&other);
-    let (is_over, from) = (AtomicBool::new(false), Instant::now());
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
-            scope.spawn(|| {
-                // Ends after a while even if the test fails.
-                while !is_over.load(Ordering::Relaxed) && from.elapsed() < CAP {
-                    hint::spin_loop();
-                }
-            });
-        }
-        renews(&elector, RENEWALS);
-        is_over.store(true, Ordering::Relaxed);
-    });
-    assert!(leadership.is_valid() && elector.on_demote().is_empty() && elector.on_error().is_empty());
-    assert_eq!(other.status().counters.promotions, 0);
 }

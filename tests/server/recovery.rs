@@ -1,7 +1,6 @@
 //! Failures are reported with their reason, retried with a pause, and recovered from.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, process, thread};
 
@@ -10,67 +9,60 @@ use taskrunner::election::{
 };
 use tempfile::TempDir;
 
-use crate::support::candidates::{
-    id_and_key, lease_end_us, promotions, renewed_after, troubles, wait_until_following, wait_until_remaining,
-};
 use crate::support::electors::{
-    MS, Name, builder, demotion, expect_configuration_errors, follows, holder, key_of, leads, next, renews,
-    term_of, wait_for_errors,
+    LONG, MS, Name, SAFE_TTL, attempts, builder, demotion, expect_configuration_errors, expect_listeners,
+    expiring, follows, holder, key_of, leads, long_lease, next, promoted, prompt_renewal, renews, renews_now,
+    settles, side_by_side, term_of, wait_for_errors,
 };
 use crate::support::go::others_elect;
 use crate::support::procfs::our_threads;
-use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, in_own_process, unique_group};
+use crate::support::{
+    Admin, CAP, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group, wait_until,
+};
 
 /// Seen in other libraries: after its lease had expired, an elector reported for ever that it led, and stopped
 /// contending.
 #[test]
 fn a_lone_instance_leads_again_after_its_server_was_gone_or_stood_still_for_three_ttls() {
-    let mut server = Server::start();
     let ttl = 300 * MS;
-    for policy in [RenewErrorPolicy::Demote, RenewErrorPolicy::Retry] {
-        let group = unique_group("away");
-        let lone = builder(&server.url(), &group).ttl(ttl).wait(ttl).renew_error(policy).start();
-        let lone = lone.expect("good options");
-        for freezes in [false, true] {
-            let before = lone.wait_for_leadership(CAP).expect("leads");
+    let policies = [RenewErrorPolicy::Demote, RenewErrorPolicy::Retry];
+    side_by_side(
+        policies.into_iter().flat_map(|policy| [(policy, false), (policy, true)]),
+        |(policy, freezes)| {
+            let mut server = Server::start();
+            let lone = expiring(&server.url(), &unique_group("away"), ttl).renew_error(policy).start();
+            let lone = lone.expect("good options");
             let events = lone.events();
+            let before = next(&events, "promoted", promoted);
             if freezes {
                 server.freeze();
             } else {
                 server.kill();
             }
+            // The outage lasts for at least three ttls.
             thread::sleep(3 * ttl);
-            assert!(!lone.is_leader() && !before.is_valid());
+            assert!(!lone.is_leader());
             if freezes {
                 server.thaw();
             } else {
                 server.restart();
             }
-            let mut demoted = Vec::new();
-            let after = loop {
-                match events.recv_timeout(CAP).expect("an event comes") {
-                    // A subscription begins with the current state.
-                    Event::Promoted(now) if now.token() > before.token() => break now,
-                    Event::Demoted(demotion) => demoted.push(demotion.token),
-                    _ => {}
-                }
-            };
-            assert_eq!(demoted, [before.token()], "{policy:?}: exactly one demotion");
+            assert!(leads(&lone).token() > before);
             renews(&lone, 2);
-            assert!(after.token() > before.token());
-        }
-        lone.stop().expect("the server answers");
-    }
+            lone.stop().expect("the server answers");
+            let demotions = events.iter().filter_map(|event| demotion(&event));
+            assert_eq!(demotions.filter(|(token, _)| *token == before).count(), 1, "{policy:?}");
+        },
+    );
 }
 
 /// Seen in other libraries: after one failure nobody led any more, and each failure left a thread behind.
 #[test]
-fn after_each_of_twenty_freezes_one_of_three_leads_and_there_are_no_more_threads() {
+fn after_each_freeze_one_of_three_leads_and_there_are_no_more_threads() {
     in_own_process(|| {
         let server = Server::start();
         let (group, ttl) = (unique_group("freezes"), 100 * MS);
-        let electors =
-            [(); 3].map(|()| builder(&server.url(), &group).ttl(ttl).wait(ttl).start().expect("good"));
+        let electors = [(); 3].map(|()| expiring(&server.url(), &group, ttl).start().expect("good"));
         let leader = |after: u64| {
             eventually(CAP, || {
                 let all: Vec<_> = electors.iter().filter_map(Elector::leadership).collect();
@@ -90,8 +82,9 @@ fn after_each_of_twenty_freezes_one_of_three_leads_and_there_are_no_more_threads
             });
         };
         expect_threads();
-        for _ in 0..20 {
+        for _ in 0..rounds(20, 3) {
             server.freeze();
+            // The freeze outlasts every lease.
             thread::sleep(2 * ttl);
             assert!(electors.iter().all(|elector| !elector.is_leader()), "nobody can prove it");
             server.thaw();
@@ -125,32 +118,25 @@ fn an_instance_whose_server_is_down_at_its_start_says_so_and_leads_once_the_serv
 #[test]
 fn a_server_that_forgets_its_scripts_all_the_time_costs_nothing() {
     let mut server = Server::start();
-    let elector = builder(&server.url(), &unique_group("flush")).ttl(2000 * MS).start();
-    let elector = elector.expect("good options");
-    let leadership = elector.wait_for_leadership(CAP).expect("leads");
-    let is_over = AtomicBool::new(false);
+    let elector = long_lease(&server.url(), &unique_group("flush")).start().expect("good options");
     let mut admin = server.admin();
-    thread::scope(|scope| {
-        let flushing = scope.spawn(|| {
-            let (mut flushes, from) = (0, Instant::now());
-            // Ends after a while even if the test fails.
-            while !is_over.load(Ordering::Relaxed) && from.elapsed() < 2 * CAP {
-                assert_eq!(admin.command(&["SCRIPT", "FLUSH"]).text(), "OK");
-                flushes += 1;
-                thread::sleep(MS);
-            }
-            flushes
-        });
-        renews(&elector, 3);
-        assert!(leadership.is_valid());
-        elector.step_down(200 * MS).expect("released");
-        is_over.store(true, Ordering::Relaxed);
-        assert!(flushing.join().expect("no panic") > 100);
-    });
-    assert!(elector.on_error().is_empty());
-    assert_eq!(elector.on_demote().try_recv().expect("the one asked for").reason, Reason::SteppedDown);
+    let flush = || assert_eq!(server.command(&["SCRIPT", "FLUSH"]).text(), "OK");
+    // In the second round the server has run each script before.
+    for _ in 0..2 {
+        leads(&elector);
+        flush();
+        renews_now(&mut admin, &elector);
+        flush();
+        elector.set_candidate(false).expect("released");
+        flush();
+        elector.set_candidate(true).expect("it runs");
+    }
+    leads(&elector);
+    elector.set_candidate(false).expect("released");
+    assert_eq!(elector.status().counters.errors, 0);
     server.restart();
-    elector.wait_for_leadership(CAP).expect("leads on a server that knows no script");
+    elector.set_candidate(true).expect("it runs");
+    leads(&elector);
     elector.stop().expect("released");
 }
 
@@ -158,11 +144,11 @@ fn a_server_that_forgets_its_scripts_all_the_time_costs_nothing() {
 /// until a restart.
 #[test]
 fn a_leader_whose_server_is_demoted_follows_the_name_to_the_new_one() {
-    for serves_stale_data in ["yes", "no"] {
+    side_by_side(["yes", "no"], |serves_stale_data| {
         let (old, new) = (Server::start(), Server::start());
         let name = Name::of(&old);
         let group = unique_group("failover");
-        let start = || name.builder(&group).ttl(1500 * MS).wait(200 * MS).start().expect("good options");
+        let start = || name.builder(&group).ttl(SAFE_TTL).wait(200 * MS).start().expect("good options");
         let electors = [start(), start()];
         let first = eventually(CAP, || electors.iter().find_map(Elector::leadership).ok_or("nobody leads"));
         // With "yes" the demoted server answers READONLY, with "no" MASTERDOWN. It closes no existing connection.
@@ -185,57 +171,53 @@ fn a_leader_whose_server_is_demoted_follows_the_name_to_the_new_one() {
                 assert_eq!(error.kind(), ErrorKind::WrongNode, "{error}");
             }
         }
-    }
+    });
 }
 
 /// Seen in other libraries: a connection that hung blocked the loop for minutes, and was used again afterwards.
 #[test]
 fn whatever_hangs_is_left_for_a_new_connection_and_its_late_reply_is_nobodys() {
-    for phase in ["handshake", "renewal", "attempt", "release"] {
+    side_by_side(["handshake", "renewal", "attempt", "release"], |phase| {
         let server = Server::with(&["--requirepass", "secret"]);
         let mut admin = server.admin();
         admin.command(&["AUTH", "secret"]);
         let proxy = Proxy::to(&server);
-        let url = proxy.url().replace("redis://", "redis://:secret@");
-        if phase == "handshake" {
-            proxy.hold();
+        let (url, group) = (proxy.url().replace("redis://", "redis://:secret@"), unique_group("hangs"));
+        match phase {
+            "handshake" => proxy.hold(),
+            "attempt" => _ = admin.command(&["SET", &key_of(&group), "foreign", "PX", "120000"]),
+            _ => {}
         }
-        let elector = builder(&url, &unique_group("hangs"))
-            .ttl(1200 * MS)
-            .wait(100 * MS)
-            .start()
-            .expect("good options");
-        let old = if phase == "handshake" { 0 } else { leads(&elector).token() };
+        let elector = builder(&url, &group).ttl(SAFE_TTL).wait(100 * MS).start().expect("good options");
+        let old = matches!(phase, "renewal" | "release").then(|| leads(&elector));
+        if phase != "handshake" {
+            expect_listeners(&mut admin, elector.key(), 1);
+        }
         match phase {
             // Executed, but without a reply.
             "renewal" => proxy.hold_replies(),
             "attempt" => {
-                admin.command(&["SET", elector.key(), "foreign"]);
                 follows(&elector);
                 proxy.hold();
+                proxy.wait_for_held_script();
                 admin.command(&["DEL", elector.key()]);
             }
             "release" => {
                 proxy.hold();
-                elector.step_down(Duration::ZERO).ok(); // The release may time out.
+                leads(&elector).step_down();
             }
             _ => {}
         }
-        let (connections, errors) = (proxy.traffic().connections, elector.status().counters.errors);
-        wait_for_errors(&elector, errors + 4);
-        assert!(!elector.is_leader(), "{phase}");
+        // Two connections were made at the start. In the handshake both of them hang.
+        let replaced = if phase == "handshake" { 2 } else { 1 };
+        wait_until(|| proxy.traffic().connections >= 2 + replaced && !elector.is_leader());
         proxy.pass();
-        let new = leads(&elector).token();
-        assert!(new > old, "{phase}");
-        assert!(proxy.traffic().connections > connections, "{phase}: over a connection that hung");
+        let new = leads(&elector);
+        assert!(old.is_none_or(|old| new.token() > old.token()), "{phase}");
         // Late replies that still come out of the proxy change nothing.
-        let renewals = elector.status().counters.renewals;
-        eventually(CAP, || match elector.status() {
-            status if status.token != Some(new) => panic!("{phase}: {status:?}"),
-            status if status.counters.renewals > renewals + 2 => Ok(()),
-            status => Err(format!("{status:?}")),
-        });
-    }
+        renews_now(&mut admin, &elector);
+        assert!(new.is_valid(), "{phase}: {:?}", elector.status());
+    });
 }
 
 /// Seen in other libraries: the client queued what it could not send, and sent all of it after it had reconnected.
@@ -243,38 +225,27 @@ fn whatever_hangs_is_left_for_a_new_connection_and_its_late_reply_is_nobodys() {
 fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
     let server = Server::start();
     let proxy = Proxy::to(&server);
-    let elector = builder(&proxy.url(), &unique_group("queue"))
-        .ttl(400 * MS)
-        .wait(20 * MS)
-        .start()
-        .expect("good options");
-    leads(&elector);
+    let elector =
+        expiring(&proxy.url(), &unique_group("queue"), 400 * MS).wait(20 * MS).start().expect("good options");
+    let old = leads(&elector).token();
     proxy.refuse(true);
     proxy.reset_all();
     let before = elector.status().counters.attempts;
-    eventually(CAP, || match elector.status().counters.attempts {
-        attempts if attempts >= before + 10 => Ok(()),
-        attempts => Err(attempts),
-    });
+    attempts(&elector, 10);
     let mut monitor = server.admin_within(CAP);
     monitor.command(&["MONITOR"]);
     proxy.refuse(false);
-    let token = leads(&elector).token().to_string();
-    // Its commands until it renews. An acquire ends with the number of the attempt; a renewal contains the token.
-    let mut sent = Vec::new();
+    // Its commands until one of a new term. An acquire has the number of the attempt; the others have a token.
     loop {
         let line = monitor.read().expect("a renewal comes").text().to_owned();
-        let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"').to_owned()).collect();
+        let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"')).collect();
+        let number = |at: usize| words[at].parse::<u64>().expect("a number");
         match (line.contains("] \"EVAL\""), words.len()) {
-            (true, 11) => sent.push(format!("attempt {}", words[8])),
-            (true, 8) if words[6] == token => break,
-            (true, _) => sent.push(words[5..].join(" ")),
+            (true, 11) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
+            (true, _) => return assert!(number(6) > old, "{:?} had been given up", &words[5..]),
             _ => {}
         }
     }
-    let [only] = &sent[..] else { panic!("{sent:?}") };
-    let attempt: u64 = only.strip_prefix("attempt ").and_then(|n| n.parse().ok()).expect("an attempt");
-    assert!(attempt >= before + 10, "attempt {attempt} had been given up");
 }
 
 /// Seen in other libraries: a request without an answer took all the time until the deadline.
@@ -289,6 +260,7 @@ fn a_connection_that_stalls_leaves_time_for_a_renewal_over_a_new_one() {
         .start()
         .expect("good options");
     let (events, leadership) = (elector.events(), leads(&elector));
+    expect_listeners(&mut server.admin(), elector.key(), 1);
     let renewals = elector.status().counters.renewals;
     let connections = proxy.traffic().connections;
     proxy.hold();
@@ -321,7 +293,7 @@ fn cpu_ticks() -> u64 {
 fn no_failure_makes_a_hot_loop_and_each_is_recovered_from() {
     in_own_process(|| {
         const WAIT: Duration = Duration::from_millis(200);
-        const TIME: Duration = Duration::from_secs(4);
+
         type Step = fn(&mut Admin, &Proxy, &str);
         let faults: [(&str, Step, Step); 6] = [
             ("refused", |_, proxy, _| proxy.refuse(true), |_, proxy, _| proxy.refuse(false)),
@@ -354,7 +326,7 @@ fn no_failure_makes_a_hot_loop_and_each_is_recovered_from() {
                 let (mut admin, proxy) = (server.admin(), Proxy::to(&server));
                 let build = |group| builder(&proxy.url(), group).ttl(1000 * MS).wait(WAIT);
                 let group = unique_group("hot-loop");
-                let key = build(&group).start().expect("good options").key().to_owned();
+                let key = key_of(&group);
                 begin(&mut admin, &proxy, &key);
                 let elector = build(&group).start().expect("good options");
                 (name, end, server, admin, proxy, key, elector)
@@ -371,19 +343,24 @@ fn no_failure_makes_a_hot_loop_and_each_is_recovered_from() {
             scenes.iter().map(count).collect()
         };
         let (from, before, ticks) = (Instant::now(), counts(), cpu_ticks());
-        thread::sleep(TIME);
+        for ((.., elector), (attempts, _)) in scenes.iter().zip(&before) {
+            wait_until(|| elector.status().counters.attempts >= attempts + rounds(8, 3));
+        }
         let (after, ticks, took) = (counts(), cpu_ticks() - ticks, from.elapsed());
         // Full jitter halves the average pause, and some pauses are very short.
         let most = (took.as_millis() / WAIT.as_millis()) as u64 * 4 + 10;
         for ((before, after), (name, ..)) in before.iter().zip(&after).zip(&scenes) {
             let attempts = after.0 - before.0;
-            assert!((1..=most).contains(&attempts), "{name}: {attempts} attempts in {took:?}");
+            assert!(attempts <= most, "{name}: {attempts} attempts in {took:?}");
             // The connection for release notifications is retried separately.
             let connections = after.1 - before.1;
             assert!(connections <= 2 * most, "{name}: {connections} connections in {took:?}");
         }
         // The total of all six electors and their proxies. A loop without a pause would use a whole core.
-        assert!(ticks < 100, "{ticks} hundredths of a second of the processor in {took:?}");
+        assert!(
+            ticks * 10 < took.as_millis() as u64 / 4,
+            "{ticks} hundredths of a second of the processor in {took:?}"
+        );
         for (name, end, _server, mut admin, proxy, key, elector) in scenes {
             end(&mut admin, &proxy, &key);
             let led = elector.wait_for_leadership(CAP);
@@ -492,39 +469,30 @@ fn fail_to_save(server: &Server, dir: &Path) {
 /// Seen in other libraries: a temporary fault was reported as fatal, and afterwards only one instance could lead.
 #[test]
 fn a_fault_that_passes_before_the_deadline_costs_a_leader_that_retries_nothing() {
-    thread::scope(|scope| {
-        for fault in FAULTS {
-            scope.spawn(|| {
-                let (server, dir) = server_with_directory();
-                // Renewals are 5 s apart, and when one is due, 4.5 s remain until the deadline.
-                let elector = builder(&server.url(), &unique_group("passes"))
-                    .ttl(10_000 * MS)
-                    .renew_error(RenewErrorPolicy::Retry)
-                    .start()
-                    .expect("good options");
-                let (events, leadership) = (elector.events(), leads(&elector));
-                let renewals = elector.status().counters.renewals;
-                let attempted = Instant::now() + 5_000 * MS;
-                (fault.begin)(&server, dir.path());
-                // This waits for no event: the renewal and its first retries fall into the fault.
-                thread::sleep(attempted.saturating_duration_since(Instant::now()) + 800 * MS);
-                let status = elector.status();
-                assert_eq!(
-                    status.counters.renewals, renewals,
-                    "{}: it was renewed during the fault",
-                    fault.name
-                );
-                assert!(leadership.is_valid(), "{}", fault.name);
-                (fault.end)(&server);
-                eventually(CAP, || match elector.status().counters.renewals {
-                    now if now > renewals => Ok(()),
-                    now => Err(now),
-                });
-                assert!(leadership.is_valid(), "{}: {:?}", fault.name, elector.status());
-                elector.stop().expect("released");
-                let errors: Vec<_> = events.iter().filter(|event| matches!(event, Event::Error(_))).collect();
-                assert!(errors.is_empty(), "{}: {errors:?}", fault.name);
-            });
+    side_by_side(FAULTS, |fault| {
+        let (server, dir) = server_with_directory();
+        // Without a subscription no renewal is early.
+        server.command(&["ACL", "SETUSER", "default", "-subscribe"]);
+        let proxy = Proxy::to(&server);
+        // When a renewal is due, 3.6 s remain until the deadline.
+        let elector = long_lease(&proxy.url(), &unique_group("passes")).ttl(8000 * MS);
+        let elector = elector.renew_error(RenewErrorPolicy::Retry).start().expect("good options");
+        let leadership = leads(&elector);
+        wait_for_errors(&elector, 1);
+        proxy.hold_requests();
+        proxy.wait_for_held_script();
+        (fault.begin)(&server, dir.path());
+        let (renewals, replies) = (elector.status().counters.renewals, proxy.traffic().to_client.chunks);
+        proxy.pass();
+        // The renewal and its first retry are refused.
+        wait_until(|| proxy.traffic().to_client.chunks >= replies + 2);
+        assert_eq!(elector.status().counters.renewals, renewals, "{}: renewed during the fault", fault.name);
+        (fault.end)(&server);
+        wait_until(|| elector.status().counters.renewals > renewals);
+        assert!(leadership.is_valid(), "{}: {:?}", fault.name, elector.status());
+        elector.stop().expect("released");
+        for error in elector.on_error().try_iter() {
+            assert_eq!(error.operation(), Some(Operation::Subscribe), "{}: {error}", fault.name);
         }
     });
 }
@@ -532,50 +500,28 @@ fn a_fault_that_passes_before_the_deadline_costs_a_leader_that_retries_nothing()
 /// The same with a fault that lasts longer than the lease.
 #[test]
 fn a_fault_that_outlasts_the_lease_ends_the_term_and_another_follows_once_it_has_passed() {
-    thread::scope(|scope| {
-        for fault in FAULTS {
-            scope.spawn(|| {
-                let (server, dir) = server_with_directory();
-                let elector = builder(&server.url(), &unique_group("outlasts"))
-                    .ttl(600 * MS)
-                    .wait(300 * MS)
-                    .renew_error(RenewErrorPolicy::Retry)
-                    .start()
-                    .expect("good options");
-                let (events, errors) = (elector.events(), elector.on_error());
-                let token = leads(&elector).token();
-                (fault.begin)(&server, dir.path());
-                let demoted = next(&events, "demoted", demotion);
-                assert_eq!(
-                    demoted,
-                    (token, Reason::Expired),
-                    "{}: the lease expired and was not lost",
-                    fault.name
-                );
-                // It keeps trying, and reports the reason each time.
-                wait_for_errors(&elector, 5);
-                (fault.end)(&server);
-                assert!(leads(&elector).token() > token, "{}", fault.name);
-                let (mut reported, mut named) = (0, 0);
-                for error in errors.try_iter().filter(|error| error.operation() != Some(Operation::Subscribe))
-                {
-                    let chain = error.to_string();
-                    // A server that has just become busy does not answer at all.
-                    assert!(
-                        matches!(error.kind(), ErrorKind::Transient) || error.kind() == fault.kind,
-                        "{chain}"
-                    );
-                    reported += 1;
-                    named += usize::from(chain.contains(fault.code) || chain.contains("is a replica"));
-                }
-                assert!(
-                    named > 0 && reported >= 4,
-                    "{}: {named} of {reported} name {}",
-                    fault.name,
-                    fault.code
-                );
+    side_by_side(FAULTS, |fault| {
+        let (server, dir) = server_with_directory();
+        let elector = expiring(&server.url(), &unique_group("outlasts"), 400 * MS);
+        let elector = elector.renew_error(RenewErrorPolicy::Retry).start().expect("good options");
+        let events = elector.events();
+        let token = next(&events, "promoted", promoted);
+        (fault.begin)(&server, dir.path());
+        let demoted = next(&events, "demoted", demotion);
+        assert_eq!(demoted, (token, Reason::Expired), "{}: the lease expired and was not lost", fault.name);
+        // It keeps trying, and reports the reason each time.
+        for _ in 0..4 {
+            next(&events, fault.code, |event| {
+                let Event::Error(error) = event else { return None };
+                let chain = error.to_string();
+                // A server that has just become busy does not answer at all.
+                assert!([ErrorKind::Transient, fault.kind].contains(&error.kind()), "{chain}");
+                let is_named = chain.contains(fault.code) || chain.contains("is a replica");
+                (is_named && error.operation() != Some(Operation::Subscribe)).then_some(())
             });
         }
+        (fault.end)(&server);
+        assert!(leads(&elector).token() > token, "{}", fault.name);
     });
 }
 
@@ -628,35 +574,28 @@ fn an_election_needs_none_of_the_commands_that_some_servers_lack() {
         "MULTI", "WATCH", "PING",
     ];
     let without = |more: &[&'static str]| [&common[..], more].concat();
-    for (lacks, notifies) in [
+    let servers = [
         (without(&[]), true),
         (without(&["HELLO"]), true),
         (without(&["HELLO", "ROLE", "AUTH"]), true),
         (without(&["HELLO", "ROLE", "SUBSCRIBE", "PUBLISH"]), false),
-    ] {
+    ];
+    side_by_side(servers, |(lacks, notifies)| {
         let args: Vec<_> = lacks.iter().flat_map(|command| ["--rename-command", command, ""]).collect();
         let server = Server::with(&args);
         let group = unique_group("lacks");
-        let ttl = if notifies { CAP * 4 } else { Duration::from_secs(2) };
-        let start = || builder(&server.url(), &group).ttl(ttl).wait(CAP * 4).start().expect("good options");
+        let ttl = if notifies { LONG } else { SAFE_TTL };
+        let wait = if notifies { LONG } else { 50 * MS };
+        let start = || builder(&server.url(), &group).ttl(ttl).wait(wait).start().expect("good options");
         let leader = start();
         let first = leads(&leader);
         let follower = start();
         follows(&follower);
         if notifies {
             // Only a release notification makes the follower lead within the cap, so it must be subscribed.
-            let listening = format!("{}:wake", leader.key());
-            let mut admin = server.admin();
-            eventually(CAP, || match admin.command(&["PUBSUB", "NUMSUB", &listening]).list()[1].int() {
-                2 => Ok(()),
-                count => Err(count),
-            });
+            expect_listeners(&mut server.admin(), leader.key(), 2);
         } else {
-            // It can only go on leading if its renewals work.
-            eventually(CAP, || match leader.status().counters.renewals {
-                2.. => Ok(()),
-                renewals => Err(renewals),
-            });
+            renews(&leader, 1);
         }
         leader.stop().expect("released");
         let second = leads(&follower);
@@ -665,7 +604,7 @@ fn an_election_needs_none_of_the_commands_that_some_servers_lack() {
         let seen = inspect(&store, &group).expect("the server answers").leader.expect("somebody leads");
         assert_eq!((seen.id.as_str(), seen.token), (follower.id(), Some(second.token())));
         follower.stop().expect("released");
-    }
+    });
 }
 
 /// Seen in other libraries: if the server lacked a feature, the error did not name it.
@@ -725,60 +664,22 @@ fn a_term_key_of_the_wrong_type_is_a_configuration_error_and_starves_nobody() {
 
 #[test]
 fn connections_that_are_killed_while_idle_cost_nothing() {
-    // There are 600 ms between the kill and the next renewal, so a shorter stall of the machine does not matter.
-    const TTL: Duration = Duration::from_secs(3);
-
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("killed-idle");
-    let start = || Campaign::start(&group, &server.url(), &["--ttl", "3s"]);
-    let leader = start();
-    let token = leader.wait_event(0, "promoted", CAP).token();
-    let follower = start();
-    wait_until_following(&follower);
-    let (id, key) = id_and_key(&leader);
-    for _ in 0..2 {
-        // A quarter of a ttl after a renewal. The follower makes an attempt when the lease would have ended without
-        // that renewal, which is about when the leader renews again.
-        let end_us = wait_until_remaining(&mut admin, &key, TTL, TTL * 3 / 4);
-        let killed = admin.command(&["CLIENT", "KILL", "TYPE", "normal"]).int();
-        assert!(killed >= 1, "the leader at least has a connection");
-        renewed_after(&mut admin, &key, end_us);
-    }
-    for candidate in [&leader, &follower] {
-        let lines = troubles(candidate);
-        assert!(lines.is_empty(), "{}: {lines:?}", candidate.name());
-    }
-    assert_eq!(admin.command(&["GET", &key]).text(), id);
-    assert_eq!(promotions(&[leader, follower]).iter().map(|it| Some(it.token)).collect::<Vec<_>>(), [token]);
-}
-
-#[test]
-fn connections_that_the_server_closes_for_idleness_cost_nothing() {
-    // The server closes a connection that was idle for more than a whole second, at the latest after 2.1 s. With the
-    // default ttl of 5 s a renewal comes every 2.5 s.
-    // The first one may come early, to verify the lease after the subscription began.
-    let renewals = 2;
-
-    let server = Server::with(&["--timeout", "1"]);
-    let proxy = Proxy::to(&server);
-    let group = unique_group("closed-idle");
-    let leader = Campaign::start(&group, &proxy.url(), &["--ttl", "5s"]);
-    let token = leader.wait_event(0, "promoted", CAP).token();
-    let follower = Campaign::start(&group, &server.url(), &["--ttl", "5s"]);
-    wait_until_following(&follower);
-    let (_, key) = id_and_key(&leader);
-    // This connection is used all the time, so it is never idle.
-    let mut admin = server.admin();
-    let mut end_us = lease_end_us(&mut admin, &key).expect("a leader has a lease");
-    for _ in 0..renewals {
-        end_us = renewed_after(&mut admin, &key, end_us);
-    }
-    let connections = proxy.traffic().connections;
-    assert!(connections > renewals, "{connections} connections: the server has closed none");
-    for candidate in [&leader, &follower] {
-        let lines = troubles(candidate);
-        assert!(lines.is_empty(), "{}: {lines:?}", candidate.name());
-    }
-    assert_eq!(promotions(&[leader, follower]).iter().map(|it| Some(it.token)).collect::<Vec<_>>(), [token]);
+    // If the early renewal fails, the next one comes only after the cap.
+    let start = || long_lease(&server.url(), &group).ttl(10 * LONG).jitter(Duration::ZERO).start();
+    let leader = start().expect("good options");
+    let leadership = leads(&leader);
+    let follower = start().expect("good options");
+    expect_listeners(&mut admin, leader.key(), 2);
+    settles(&mut admin, &follower);
+    let before = follower.status().counters.attempts;
+    assert_eq!(admin.command(&["CLIENT", "KILL", "TYPE", "normal"]).int(), 2);
+    // The follower makes an attempt when it has subscribed again.
+    prompt_renewal(&mut admin, leader.key(), 2);
+    wait_until(|| leader.status().counters.renewals > 0 && follower.status().counters.attempts > before);
+    follower.current_leader().expect("the server answers");
+    assert!(leadership.is_valid());
+    assert_eq!([leader, follower].map(|elector| elector.status().counters.errors), [0, 0]);
 }

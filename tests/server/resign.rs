@@ -2,21 +2,28 @@
 
 use crate::support::candidates::{next_leader, wait_until_following};
 use crate::support::command_line::{fails, taskrunner};
-use crate::support::electors::key_of;
-use crate::support::{CAP, Campaign, Server, run, unique_group};
+use crate::support::electors::{key_of, prompt_renewal, term_of};
+use crate::support::{CAP, Campaign, Process, Server, run, unique_group, wait_until};
 
 #[test]
 fn the_leader_steps_down_and_another_instance_leads() {
     let (server, group) = (Server::start(), unique_group("resign"));
+    let command = || taskrunner(&["resign", "--group", &group, "--redis", &server.url()]);
+    let output = run(&mut command());
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("nobody leads group {group:?}\n"));
     let resign = || {
-        let mut command = taskrunner(&["resign", "--group", &group, "--redis", &server.url()]);
-        let output = run(&mut command);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).expect("text")
+        let (key, mut admin) = (key_of(&group), server.admin());
+        let field = |name| server.command(&["HGET", &term_of(&key), name]);
+        let mut process = Process::capture(&mut command());
+        wait_until(|| field("resign") == field("token"));
+        // A leader learns of the request when it renews.
+        prompt_renewal(&mut admin, &key, 2);
+        process.finish();
+        process.stdout()
     };
-    assert_eq!(resign(), format!("nobody leads group {group:?}\n"));
     let start =
-        |name| Campaign::start(&group, &server.url(), &["--ttl", "1s", "--wait", "2s", "--name", name]);
+        |name| Campaign::start(&group, &server.url(), &["--ttl", "60s", "--wait", "2s", "--name", name]);
     let first = start("first");
     let led = next_leader(std::slice::from_ref(&first), 0);
     let second = start("second");

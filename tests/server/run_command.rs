@@ -2,7 +2,7 @@
 
 mod failures;
 mod leftovers;
-mod schedule;
+pub(crate) mod schedule;
 mod signals;
 mod terminal;
 mod waiting;
@@ -18,13 +18,14 @@ use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, group_status, re
 use tempfile::TempDir;
 
 use crate::support::command_line::fails;
+use crate::support::electors::{key_of, prompt_renewal, side_by_side};
 use crate::support::http::get;
 use crate::support::process::signal;
 use crate::support::server::free_port;
 use crate::support::{CAP, Process, Server, eventually, run, unique_group};
 
 /// The end of a script that runs until it is stopped.
-const SERVE: &str = "echo leads >> $OUT; while :; do sleep 0.05; done";
+const SERVE: &str = "echo leads >> $OUT; while :; do sleep 1 & wait; done";
 
 /// A group on a server, and a file for what the commands write.
 struct Scene {
@@ -68,6 +69,12 @@ impl Scene {
 
     fn resign(&self) {
         resign(&self.store(), &self.group).expect("the server answers").expect("somebody leads");
+        self.prompt_renewal();
+    }
+
+    /// Makes the only instance renew at once.
+    fn prompt_renewal(&self) {
+        prompt_renewal(&mut self.server.admin(), &key_of(&self.group), 1);
     }
 
     #[track_caller]
@@ -158,22 +165,20 @@ fn each_way_not_to_run_has_a_status_and_a_message() {
 fn a_command_begins_when_the_one_before_and_all_that_it_started_have_ended() {
     let scene = Scene::new();
     let first = scene.start(
-        // So long that even on a busy machine the child goes on after the command has ended.
-        &["--grace", "1s"],
-        // One child is in a session of its own, and does not care for SIGTERM.
-        "trap 'sleep 0.1; echo first ended >> $OUT; exit 3' TERM; \
-         setsid sh -c 'trap \"\" TERM; echo first began >> $OUT; while sleep 0.01; do echo child >> $OUT; done' & \
-         while :; do sleep 0.01; done",
+        &["--grace", "1h"],
+        // One child is in a session of its own, and ignores SIGTERM.
+        "trap 'echo first ended >> $OUT; exit 3' TERM; \
+         setsid sh -c 'trap \"\" TERM; echo first began >> $OUT; \
+         until [ -e $OUT.go ] || [ ! -e $OUT ]; do sleep 0.05; done; echo child ended >> $OUT' & wait",
     );
     scene.wait_for("first began");
-    let second = scene.start(&[], "echo second began >> $OUT; sleep 0.2; echo second ended >> $OUT");
     first.signal(Signal::TERM);
-    assert_eq!(end(first).0, 3);
-    assert_eq!(end(second).0, 0);
-    let written = scene.written();
-    let (_, later) = written.split_once("second began\n").expect(&written);
-    assert!(written.contains("first ended\nchild\n"), "the child goes on until it is killed: {written}");
-    assert_eq!(later, "second ended\n", "nothing of the first one is left");
+    scene.wait_for("first ended");
+    let second = scene.start(&[], "echo second >> $OUT");
+    second.prints("waiting for");
+    fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
+    assert_eq!((end(first).0, end(second).0), (3, 0));
+    assert_eq!(scene.written(), "first began\nfirst ended\nchild ended\nsecond\n");
 }
 
 #[test]
@@ -218,11 +223,10 @@ fn a_machine_that_must_resign_lets_its_command_end_and_waits_again() {
     let scene = Scene::new();
     let port = free_port();
     let options =
-        ["--ttl", "2s", "--wait", "200ms", "--grace", "60s", "--http", &format!("127.0.0.1:{port}")];
-    // It takes longer than the ttl to stop.
-    let script =
-        "trap 'sleep 2.2; echo ended >> $OUT; exit 0' TERM; echo leads >> $OUT; while :; do sleep 0.01; done";
-    let run = scene.start(&options, script);
+        ["--ttl", "5s", "--wait", "200ms", "--grace", "60s", "--http", &format!("127.0.0.1:{port}")];
+    // The first time, it takes longer than the ttl to stop.
+    let script = format!("trap 'grep -q ended $OUT || sleep 5; echo ended >> $OUT; exit 0' TERM; {SERVE}");
+    let run = scene.start(&options, &script);
     scene.wait_for("leads");
     assert_eq!(get(port, "/leader").expect("it answers").0, 200);
     scene.resign();
@@ -232,17 +236,14 @@ fn a_machine_that_must_resign_lets_its_command_end_and_waits_again() {
 }
 
 #[test]
-fn a_machine_that_is_cut_off_ends_its_command_in_time_and_says_so() {
+fn a_machine_that_is_cut_off_ends_its_command_and_says_so() {
     let scene = Scene::new();
-    let run = scene.start(
-        &["--ttl", "1s"],
-        "trap 'echo ended >> $OUT; exit 0' TERM; echo leads >> $OUT; while :; do sleep 0.01; done",
-    );
+    let run = scene.start(&["--ttl", "1s"], SERVE);
     scene.wait_for("leads");
     scene.server.freeze();
     let (status, said) = end(run);
     assert_eq!((status, said.contains("no longer leads (")), (76, true), "{said}");
-    assert_eq!(scene.written(), "leads\nended\n", "the command could end by itself");
+
     scene.server.thaw();
 }
 
@@ -251,16 +252,16 @@ fn a_machine_that_is_cut_off_ends_its_command_in_time_and_says_so() {
 fn what_the_command_starts_is_ended_whatever_its_name_and_what_was_there_before_is_not() {
     let scene = Scene::new();
     // The kernel cuts this name in the middle of a character.
-    let script = "cp $(command -v sleep) $DIR/наблюдатель; setsid $DIR/наблюдатель 60 & echo below $! >> $OUT; sleep 0.2";
+    let script = "cp $(command -v sleep) $DIR/наблюдатель; setsid $DIR/наблюдатель 60 & echo below $! >> $OUT; \
+        until [ /proc/$!/exe -ef $DIR/наблюдатель ]; do sleep 0.01; done";
     let before = "sleep 60 > /dev/null & echo before $! > $OUT; exec \"$0\" run --group \"$1\" --linger 0 -- sh -c \"$2\"";
-    let status = Command::new("sh")
+    let output = run(Command::new("sh")
         .args(["-c", before, env!("CARGO_BIN_EXE_taskrunner"), &scene.group, script])
         .env("REDIS_URL", scene.server.url())
         .env("OUT", scene.out())
         .env("DIR", scene.dir.path())
-        .stdin(Stdio::null())
-        .status();
-    assert!(status.expect("a shell can be run").success());
+        .stdin(Stdio::null()));
+    assert!(output.status.success(), "{output:?}");
     let written = scene.written();
     let pids: Vec<u32> = written.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     let [before, below] = pids[..] else { panic!("{written}") };

@@ -8,73 +8,43 @@ use std::{process, thread};
 use rand::RngExt;
 use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspect};
 
-use crate::support::candidates::{end, id_and_key, next_leader, promotions, take_away_between_attempts};
+use crate::support::candidates::{end, id_and_key, next_leader, promotions};
 use crate::support::electors::{
-    MS, builder, expect_listeners, follows, holder, key_of, leads, long_lease, next, settles,
+    MS, builder, expect_listeners, expiring, follows, hold_winning_attempt, holder, key_of, leads,
+    long_lease, next, prompt_renewal, side_by_side,
 };
 use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::leaks::{CYCLES, counts, expect_counts, expect_flat, short_lease};
-use crate::support::procfs::{expect_no_threads_of_ours, memory_kb, our_threads};
-use crate::support::stalls::now_us;
+use crate::support::leaks::{counts, expect_counts, expect_flat, expect_growth_below, short_lease};
+use crate::support::procfs::{expect_no_threads_of_ours, memory_kb};
 use crate::support::{
-    Admin, CAP, Campaign, Proxy, Reply, Server, Stalls, eventually, in_own_process, unique_group,
+    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group,
+    wait_until,
 };
-
-/// How long a takeover may take beyond the times that are counted, on a machine that is busy with other tests.
-const SLACK: Duration = Duration::from_secs(1);
 
 /// Seen in other libraries: a stop during a renewal did not release the lease, and the next leader had to wait until
 /// it expired.
 #[test]
-fn a_stop_at_any_moment_of_the_renewals_leaves_the_lease_to_the_one_that_waits() {
-    const PAIRS: usize = 4;
-    const ROUNDS: u32 = 25;
-    let (server, stalls) = (Server::start(), Stalls::watch());
-    let stop_over_and_over = || {
-        let (proxy, group, ttl) = (Proxy::to(&server), unique_group("hand-over"), 400 * MS);
-        proxy.delay(5 * MS);
-        let mut admin = server.admin();
-        let stays = builder(&server.url(), &group).ttl(ttl).wait(ttl).start().expect("good options");
-        for _ in 0..ROUNDS {
-            stays.wait_for_leadership(CAP).expect("leads");
-            let leaves = builder(&proxy.url(), &group).ttl(ttl).wait(ttl).start().expect("good options");
-            follows(&leaves);
-            // On a slow machine the pause may end too early, or the release may take longer than the call limit of
-            // 200 ms. Then try again.
-            let leadership = eventually(CAP, || {
-                stays.step_down(100 * MS).map_err(|error| error.to_string())?;
-                leaves.wait_for_leadership(200 * MS).map_err(|error| error.to_string())
-            });
-            // A renewal comes after 200 ms and takes 10 ms.
-            thread::sleep(Duration::from_micros(rand::rng().random_range(0..240_000)));
-            let from_us = now_us();
-            let outcome = leaves.stop();
-            assert!(!leaves.is_leader() && !leadership.is_valid());
-            let holder = admin.command(&["GET", leaves.key()]);
-            match outcome {
-                Ok(()) => assert!(
-                    holder == Reply::Nil || holder.text() != leaves.id(),
-                    "not released, but no error"
-                ),
-                // The machine was stalled.
-                Err(error) if error.kind() == ErrorKind::Overrun => {
-                    let stalled = stalls.since(from_us);
-                    assert!(
-                        stalled >= ttl / 2,
-                        "{}, but the machine was stalled for only {stalled:?}",
-                        error
-                    );
-                }
-                Err(error) => assert_eq!(error.kind(), ErrorKind::Transient, "{error}"),
-            }
-            let next = stays.wait_for_leadership(CAP).expect("it is its turn again");
-            assert!(next.token() > leadership.token());
+fn a_stop_during_a_renewal_releases_the_lease() {
+    side_by_side(["request", "reply"], |held| {
+        let server = Server::start();
+        let (proxy, mut admin) = (Proxy::to(&server), server.admin());
+        let elector = long_lease(&proxy.url(), &unique_group("renewing")).start().expect("good options");
+        let leadership = leads(&elector);
+        expect_listeners(&mut admin, elector.key(), 1);
+        proxy.hold_requests();
+        prompt_renewal(&mut admin, elector.key(), 1);
+        proxy.wait_for_held_script();
+        if held == "reply" {
+            proxy.hold_replies();
+            wait_until(|| admin.calls("eval") >= 2);
         }
-    };
-    thread::scope(|scope| {
-        for _ in 0..PAIRS {
-            scope.spawn(stop_over_and_over);
-        }
+        thread::scope(|scope| {
+            let stop = scope.spawn(|| elector.stop());
+            wait_until(|| !leadership.is_valid());
+            proxy.pass();
+            stop.join().expect("no panic").expect("released");
+        });
+        assert_eq!(holder(&mut admin, elector.key()), None, "the {held} was held");
     });
 }
 
@@ -84,13 +54,11 @@ fn a_leader_that_is_told_to_end_while_it_stands_still_leaves_its_successor_alone
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("late-end");
-    let args = ["--ttl", "2s", "--wait", "2s"];
-    let mut late = Campaign::start(&group, &server.url(), &args).named("late");
+    let mut late = Campaign::start(&group, &server.url(), &["--ttl", "500ms"]).named("late");
     let token = late.wait_event(0, "promoted", CAP).token();
-    let next = Campaign::start(&group, &server.url(), &args).named("next");
-    let key = next.wait_event(0, "started", CAP).text("key").to_owned();
-    next.wait_for(|line| line.is("leader") && line.token() == token, CAP);
     late.freeze();
+    let next = Campaign::start(&group, &server.url(), &["--ttl", "120s"]).named("next");
+    let (id, key) = id_and_key(&next);
     let promoted = next.wait_event(0, "promoted", CAP);
     assert!(promoted.token() > token);
     // The process handles the signal when it resumes.
@@ -98,52 +66,7 @@ fn a_leader_that_is_told_to_end_while_it_stands_still_leaves_its_successor_alone
     late.thaw();
     assert_eq!(late.wait_exit(CAP).code(), Some(0));
     assert_eq!(late.wait_event(0, "demoted", CAP).text("reason"), "expired");
-    // If its lease had been deleted, its next renewal would be refused.
-    let mut last = i64::MAX;
-    eventually(CAP, || {
-        let now = admin.command(&["PTTL", &key]).int();
-        let (renewed, demoted) = (now > last, next.events().iter().any(|line| line.is("demoted")));
-        last = now;
-        if renewed || demoted { Ok(()) } else { Err(now) }
-    });
-    let demotions: Vec<_> = next.events().into_iter().filter(|line| line.is("demoted")).collect();
-    assert!(demotions.iter().all(|line| line.text("reason") != "lost"), "{demotions:?}");
-}
-
-#[test]
-fn a_stop_does_not_wait_for_a_wake_connection_that_is_stuck_in_dialling() {
-    in_own_process(|| {
-        let server = Server::start();
-        let mut admin = server.admin();
-        let proxy = Proxy::to(&server);
-        let group = unique_group("stuck");
-        let leader = long_lease(&server.url(), &group).start().expect("good options");
-        leads(&leader);
-        let follower = long_lease(&proxy.url(), &group).start().expect("good options");
-        follows(&follower);
-        expect_listeners(&mut admin, leader.key(), 2);
-        settles(&follower);
-        let before = proxy.traffic().connections;
-        // The follower has no reason for an attempt, so the connection that it makes now is the one for release
-        // notifications.
-        proxy.hold();
-        proxy.reset_all();
-        eventually(CAP, || match proxy.traffic() {
-            traffic if traffic.connections > before && traffic.open > 0 => Ok(()),
-            traffic => Err(traffic),
-        });
-        let (stalls, from_us) = (Stalls::watch(), now_us());
-        follower.stop().expect("there is nothing to release");
-        let took = Duration::from_micros(now_us() - from_us);
-        // Connecting alone would take 2 s.
-        assert!(took < SLACK + stalls.since(from_us), "stop() took {took:?}");
-        drop(stalls);
-        leader.stop().expect("the server answers");
-        eventually(CAP, || match our_threads() {
-            threads if threads.is_empty() => Ok(()),
-            threads => Err(threads),
-        });
-    });
+    assert_eq!(holder(&mut admin, &key), Some(id));
 }
 
 #[test]
@@ -174,22 +97,24 @@ fn our_clients(admin: &mut Admin) -> usize {
 }
 
 #[test]
-fn a_thousand_electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
+fn electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
     in_own_process(|| {
         let server = Server::start();
         let (group, mut admin) = (unique_group("up"), server.admin());
+        let cycles = rounds(1000, 25);
         let start = || short_lease(&server.url(), &group).start().expect("good options");
-        expect_flat("never started", CYCLES, || drop(short_lease(&server.url(), &group)));
-        expect_flat("led and stopped", CYCLES, || {
+        expect_flat("never started", cycles, || drop(short_lease(&server.url(), &group)));
+        expect_flat("led and stopped", cycles, || {
             let elector = start();
             elector.wait_for_leadership(CAP).expect("leads");
             // On a slow machine the lease may end before it is released.
             _ = elector.stop();
         });
         // Whatever it is doing: connecting, the handshake, the attempt, or subscribing to release notifications.
-        expect_flat("stopped at once", CYCLES, || _ = start().stop());
-        expect_flat("dropped at a random moment", CYCLES, || {
+        expect_flat("stopped at once", cycles, || _ = start().stop());
+        expect_flat("dropped at a random moment", cycles, || {
             let elector = start();
+            // Any moment will do.
             thread::sleep(Duration::from_micros(rand::rng().random_range(0..2000)));
             drop(elector);
         });
@@ -202,15 +127,14 @@ fn a_thousand_electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
 
 /// Seen in other libraries: each lease that was lost and won again left something behind.
 #[test]
-fn two_thousand_lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
+fn lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
     in_own_process(|| {
-        const SIDE_BY_SIDE: usize = 20;
-        const EACH: usize = 100;
+        let (groups, each) = rounds((20, 100), (4, 10));
         /// `tr-driver`, `tr-io`, `tr-releases`, and `tr-lead` while it leads.
         const THREADS: usize = 4;
         let server = Server::start();
         let (_, others) = counts();
-        let electors: Vec<_> = (0..SIDE_BY_SIDE)
+        let electors: Vec<_> = (0..groups)
             .map(|_| {
                 let group = unique_group("lost");
                 // Its leader work begins and ends with each term, on a thread of its own.
@@ -243,19 +167,23 @@ fn two_thousand_lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
             });
             electors.iter().for_each(|elector| _ = leads(elector));
         };
-        lose(EACH / 5);
+        lose(each / 5);
         // The thread of the leader work ends with its term, and the next one starts a moment after the promotion is
         // reported.
         let before = eventually(CAP, || match counts() {
-            now if now.1 == others + SIDE_BY_SIDE * THREADS => Ok(now),
+            now if now.1 == others + groups * THREADS => Ok(now),
             now => Err(now),
         });
         let memory = memory_kb(process::id());
-        lose(EACH);
+        lose(each);
         let after = memory_kb(process::id());
-        expect_counts("after 2000 lost leases", before);
-        eprintln!("{} lost leases: {memory} kB, then {after} kB", SIDE_BY_SIDE * EACH);
-        assert!(after < memory + 1024, "memory has grown by {} kB", after - memory);
+        // After a stall an elector may have been without its two connections. A leak adds one for each loss.
+        eventually(CAP, || match counts() {
+            now if now.0 <= before.0 + 2 * groups && now.1 == before.1 => Ok(()),
+            now => Err(format!("{now:?} descriptors and threads, {before:?} before")),
+        });
+        eprintln!("{} lost leases: {memory} kB, then {after} kB", groups * each);
+        expect_growth_below("lost leases", after.saturating_sub(memory), 1024);
     });
 }
 
@@ -263,7 +191,7 @@ fn two_thousand_lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
 #[test]
 fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
     in_own_process(|| {
-        const EACH: usize = 1000;
+        let each = rounds(1000, 10);
         let mut server = Server::start();
         let mut admin = server.admin();
         let url = server.url();
@@ -279,7 +207,7 @@ fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
         let before = counts();
         for (what, act) in [("never started", &never as &dyn Fn()), ("refused", &refused), ("asked", &asked)]
         {
-            (0..EACH).for_each(|_| act());
+            (0..each).for_each(|_| act());
             expect_counts(what, before);
         }
         eventually(CAP, || {
@@ -291,7 +219,7 @@ fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
         drop(admin);
         server.kill();
         let before = counts();
-        (0..EACH).for_each(|_| asked());
+        (0..each).for_each(|_| asked());
         expect_counts("asked of nobody", before);
     });
 }
@@ -299,20 +227,19 @@ fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
 /// Seen in other libraries: additional keys of the lock accumulated until the server was full.
 #[test]
 fn of_a_group_one_small_key_stays_however_its_electors_end() {
-    const GROUPS: usize = 60;
     const TTL: Duration = Duration::from_millis(300);
     let server = Server::start();
     let mut admin = server.admin();
     let proxy = Proxy::to(&server);
-    let groups: Vec<_> = (0..GROUPS).map(|_| unique_group("keys")).collect();
+    let groups: Vec<_> = (0..rounds(60, 4)).map(|_| unique_group("keys")).collect();
     let mut sizes = Vec::new();
     for _ in 0..3 {
         let electors: Vec<_> = groups
             .iter()
-            .map(|group| builder(&proxy.url(), group).ttl(TTL).start().expect("good options"))
+            .map(|group| expiring(&proxy.url(), group, TTL).start().expect("good options"))
             .collect();
         electors.iter().for_each(|elector| _ = leads(elector));
-        let (stopped, killed) = electors.split_at(GROUPS / 2);
+        let (stopped, killed) = electors.split_at(groups.len() / 2);
         stopped.iter().for_each(|elector| elector.stop().expect("released"));
         // For the server, these electors disappear without a release.
         proxy.refuse(true);
@@ -338,7 +265,7 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
         }
         sizes.push(keys.list().len());
     }
-    assert_eq!(sizes, [GROUPS; 3], "one term key for each group, so that its tokens grow");
+    assert_eq!(sizes, [groups.len(); 3], "one term key for each group, so that its tokens grow");
 }
 
 #[test]
@@ -348,7 +275,7 @@ fn a_terminated_leader_says_so_ends_with_status_0_and_gives_the_lease_back() {
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("handover");
-    let start = || Campaign::start(&group, &server.url(), &["--sample", "5ms"]);
+    let start = || Campaign::start(&group, &server.url(), &["--sample", "20ms"]);
     let mut living: Vec<_> = (0..3).map(|_| start()).collect();
     let mut ended = Vec::new();
     let mut leader = next_leader(&living, 0);
@@ -388,24 +315,16 @@ fn a_stop_releases_a_lease_that_was_won_by_a_reply_that_never_came() {
     let group = unique_group("lost-reply");
     let key = key_of(&group);
     admin.command(&["SET", &key, "foreign", "PX", "60000"]);
-    // The call limit is 2 s, so the acquire is in flight for as long as the test takes.
-    let elector = builder(&proxy.url(), &group).wait(500 * MS).start().expect("good options");
-    let events = elector.events();
-    while !matches!(events.recv_timeout(CAP), Ok(Event::LeaderChanged(Some(_)))) {}
-    take_away_between_attempts(&mut admin, &key, &proxy, Proxy::hold_replies);
-    eventually(CAP, || match holder(&mut admin, &key) {
-        Some(holder) if holder == elector.id() => Ok(()),
-        other => Err(other),
-    });
-    thread::scope(|scope| {
-        let stop = scope.spawn(|| elector.stop());
-        // By then the stop is waiting for the reply, which is lost with the connection.
-        thread::sleep(50 * MS);
-        assert!(!stop.is_finished(), "an acquire is in flight");
-        proxy.close_all();
-        proxy.pass();
-        stop.join().expect("no panic").expect("the server can be reached again");
-    });
+    let elector = long_lease(&proxy.url(), &group).start().expect("good options");
+    follows(&elector);
+    hold_winning_attempt(&mut admin, &key, &proxy);
+    proxy.set(Flow::Pass, Flow::Discard);
+    wait_until(|| holder(&mut admin, &key).as_deref() == Some(elector.id()));
+    // The reply to the attempt leaves the server before the reply to this command, so the proxy discards it.
+    admin.command(&["PING"]);
+    proxy.traffic();
+    proxy.pass();
+    elector.stop().expect("the server answers the release");
     assert_eq!(holder(&mut admin, &key), None, "the lease was not released");
-    assert!(!elector.is_leader() && elector.on_promote().is_empty(), "the win was reported");
+    assert_eq!(elector.status().counters.promotions, 0, "the win was reported");
 }

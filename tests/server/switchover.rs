@@ -2,16 +2,21 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use taskrunner::election::{Elector, Reason, RedisStore};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
-use crate::support::electors::{LONG, demotion, expect_listeners, key_of, leads, long_lease, next, renews};
+use crate::support::cluster::join;
+use crate::support::electors::{
+    LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,
+    side_by_side,
+};
 use crate::support::leaks::{counts, expect_counts};
 use crate::support::replicas::{ARGS, acknowledge, wait_for_replicas};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Cluster, Reply, Server, eventually, in_own_process};
+use crate::support::{CAP, Cluster, Reply, Server, eventually, in_own_process, wait_until};
 use crate::tasks::noting;
 
 /// An elector, a runner and a client. Their leases and fetches outlast the test, so no timer makes them move.
@@ -30,7 +35,8 @@ impl App {
             elector: Elector::builder(store(), "job").ttl(10 * LONG).start().expect("good options"),
             client: Client::builder(store(), "tasks")
                 .task("note")
-                .call_limit(CAP)
+                // A Sentinel that hangs uses up a quarter of this.
+                .call_limit(Duration::from_secs(8))
                 .connect()
                 .expect("good options"),
             ran,
@@ -162,13 +168,14 @@ fn the_failover_command_fails_no_call_if_the_name_leads_to_the_new_primary() {
     let (old, new) = primary_and_replica();
     let addresses = Arc::new(Mutex::new(vec![old.address(), new.address()]));
     let app = App::start(|| store_by_name(&addresses));
-    let renewing = Elector::builder(store_by_name(&addresses), "renewing").start().expect("good options");
+    let renewing =
+        Elector::builder(store_by_name(&addresses), "renewing").ttl(SAFE_TTL).start().expect("good options");
     let term = leads(&renewing);
     assert_eq!(old.command(&["FAILOVER"]).text(), "OK");
     wait_for_role(&new, "master");
     app.runs_task(1);
     app.still_has_its_first_term();
-    renews(&renewing, 2);
+    renews_when_due(&renewing, SAFE_TTL);
     assert!(term.is_valid());
 }
 
@@ -214,17 +221,19 @@ fn a_leader_notices_an_empty_restart_right_after_its_win_before_the_next_renewal
     let (events, token) = (elector.events(), leads(&elector).token());
     server.restart();
     assert_eq!(next(&events, "demoted", demotion), (token, Reason::Lost));
+    assert!(leads(&elector).token() > token, "tokens grow also over a loss of all data");
 }
 
 #[test]
 fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_connections() {
-    let cluster = Cluster::start();
+    let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
+    join(&nodes.each_ref().map(|node| (node, node.port())));
     let key = key_of("job");
-    let owner = cluster.master_of(cluster.slot(&key));
-    let url = format!("redis-cluster://{}", cluster.node((owner + 1) % 3).address());
+    let owner = usize::from(nodes[0].command(&["CLUSTER", "KEYSLOT", &key]).int() >= 8192);
+    let url = format!("redis-cluster://{}", nodes[1 - owner].address());
     let elector = long_lease(&url, "job").start().expect("good options");
     let (events, token) = (elector.events(), leads(&elector).token());
-    let mut admin = cluster.node(owner).admin();
+    let mut admin = nodes[owner].admin();
     expect_listeners(&mut admin, &key, 1);
     // An empty restart, too quick for a failover.
     admin.command(&["FLUSHALL"]);
@@ -234,18 +243,25 @@ fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_
 
 #[test]
 fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals_nor_the_stop() {
-    let (primary, replica) = primary_and_replica();
-    let addresses = Arc::new(Mutex::new(vec![primary.address()]));
-    let elector = Elector::builder(store_by_name(&addresses), "job").start().expect("good options");
-    let term = leads(&elector);
-    expect_listeners(&mut primary.admin(), elector.key(), 1);
-    *addresses.lock().expect("no panic") = vec![replica.address()];
-    // The name is checked at about every second renewal.
-    renews(&elector, 4);
-    *addresses.lock().expect("no panic") = vec![primary.address()];
-    renews(&elector, 3);
-    let _hanging = addresses.lock().expect("no panic");
-    renews(&elector, 3);
-    assert!(term.is_valid());
-    elector.stop().expect("a clean stop");
+    /// How long a connection is used before its name is looked up again.
+    const NAME_CHECK: Duration = Duration::from_secs(5);
+    side_by_side([false, true], |hangs| {
+        let (primary, replica) = (Server::start(), Server::with(&["--replicaof", "127.0.0.1", "1"]));
+        let addresses = Arc::new(Mutex::new(vec![primary.address()]));
+        // The second renewal comes just after the check is due.
+        let elector = Elector::builder(store_by_name(&addresses), "job").ttl(NAME_CHECK + 500 * MS);
+        let elector = elector.start().expect("good options");
+        let term = leads(&elector);
+        expect_listeners(&mut primary.admin(), elector.key(), 1);
+        // The connection was made before this answer.
+        let renewed_at = || elector.status().renewed_at.expect("it has led");
+        let connected_at = renewed_at() + renewed_at().elapsed();
+        let mut locked = addresses.lock().expect("no panic");
+        *locked = vec![replica.address()];
+        let _hanging = hangs.then_some(locked);
+        wait_until(|| renewed_at() >= connected_at + NAME_CHECK);
+        assert!(hangs || replica.admin().calls("hello") > 0, "the name was not checked");
+        assert!(term.is_valid());
+        elector.stop().expect("a clean stop");
+    });
 }

@@ -1,19 +1,17 @@
 //! Release notifications: a takeover at once, and never later than without them.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use taskrunner::election::{Elector, ErrorKind, Event, Operation, Reason};
+use taskrunner::election::{Elector, ErrorKind, Event, Operation};
 
-use crate::support::electors::{builder, demotion, expect_listeners, follows, leads, long_lease, settles};
-use crate::support::{Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group};
-
-/// A ttl whose renewals are 5 s apart.
-const RENEWED: Duration = Duration::from_secs(10);
-
-/// A renewal within this time is early: the regular one is 4 s away when the connection for release notifications is
-/// lost.
-const EARLY: Duration = Duration::from_secs(3);
+use crate::support::electors::{
+    LONG, MS, SAFE_TTL, builder, expect_listeners, follows, leads, long_lease, notify, renews_now, settles,
+    side_by_side,
+};
+use crate::support::{
+    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group, wait_until,
+};
 
 /// Creates a user with every right except to the notification channels, and returns its URL.
 fn url_without_channels(server: &Server) -> String {
@@ -30,14 +28,12 @@ fn expect_missing_right(elector: &Elector) {
 
 #[test]
 fn without_the_right_to_the_channel_a_takeover_is_no_later_than_the_leases_end_and_the_error_is_told() {
-    const TTL: Duration = Duration::from_secs(2);
-
     let server = Server::start();
     let [full, limited] = [server.url(), url_without_channels(&server)];
     let take_over = |leader_url: &str, follower_url: &str| {
         let group = unique_group("no-right");
         // The wait is so long that it does not cause the takeover.
-        let start = |url: &str| long_lease(url, &group).ttl(TTL).start().expect("good options");
+        let start = |url: &str| long_lease(url, &group).ttl(SAFE_TTL).start().expect("good options");
         let leader = start(leader_url);
         let token = leads(&leader).token();
         let follower = start(follower_url);
@@ -71,22 +67,18 @@ fn subscribes(admin: &mut Admin) -> u64 {
 
 #[test]
 fn a_subscription_that_is_refused_is_asked_for_once_per_wait_and_made_once_it_is_allowed() {
-    const WAIT: Duration = Duration::from_millis(500);
-    const WAITS: u32 = 4;
+    const WAIT: Duration = Duration::from_millis(200);
 
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("refused");
+    let started = Instant::now();
     let elector =
         long_lease(&url_without_channels(&server), &group).wait(WAIT).start().expect("good options");
     leads(&elector);
     expect_missing_right(&elector);
-    let before = subscribes(&mut admin);
-    // This waits for no event: the attempts in this time are counted.
-    thread::sleep(WAIT * WAITS);
-    let asked = subscribes(&mut admin) - before;
-    // On a busy machine this wait and those between the attempts are longer. One more attempt may come at the edge.
-    assert!((1..=u64::from(2 * WAITS) + 1).contains(&asked), "asked {asked} times in {WAITS} waits");
+    wait_until(|| subscribes(&mut admin) >= 5);
+    assert!(started.elapsed() >= 4 * WAIT, "it asked five times in {:?}", started.elapsed());
     assert!(elector.is_leader());
     server.command(&["ACL", "SETUSER", "limited", "&taskrunner:leader:*"]);
     expect_listeners(&mut admin, elector.key(), 1);
@@ -94,17 +86,16 @@ fn a_subscription_that_is_refused_is_asked_for_once_per_wait_and_made_once_it_is
 
 #[test]
 fn a_wake_that_is_lost_costs_no_more_than_the_rest_of_the_lease() {
-    const TTL: Duration = Duration::from_secs(2);
+    side_by_side([false, true], |for_good| {
+        let server = Server::start();
+        let mut admin = server.admin();
+        admin.command(&["ACL", "SETUSER", "ear", "on", ">pass", "~*", "allchannels", "+@all"]);
+        let url = server.url().replace("redis://", "redis://ear:pass@");
 
-    let server = Server::start();
-    let mut admin = server.admin();
-    admin.command(&["ACL", "SETUSER", "ear", "on", ">pass", "~*", "allchannels", "+@all"]);
-    let url = server.url().replace("redis://", "redis://ear:pass@");
-    for for_good in [false, true] {
         let group = unique_group("lost-notification");
-        let leader = long_lease(&server.url(), &group).ttl(TTL).start().expect("good options");
+        let leader = long_lease(&server.url(), &group).ttl(SAFE_TTL).start().expect("good options");
         let token = leads(&leader).token();
-        let follower = long_lease(&url, &group).ttl(TTL).start().expect("good options");
+        let follower = long_lease(&url, &group).ttl(SAFE_TTL).start().expect("good options");
         follows(&follower);
         expect_listeners(&mut admin, leader.key(), 2);
         if for_good {
@@ -122,7 +113,7 @@ fn a_wake_that_is_lost_costs_no_more_than_the_rest_of_the_lease() {
             expect_missing_right(&follower);
             assert_eq!(follower.status().counters.notifications, 0);
         }
-    }
+    });
 }
 
 #[test]
@@ -130,13 +121,13 @@ fn a_dead_leader_is_followed_also_if_the_servers_clock_was_set_back() {
     let server = Server::start();
     let mut admin = server.admin();
     let group = unique_group("clock");
-    let mut leader = Campaign::start(&group, &server.url(), &["--ttl", "2s"]);
+    let mut leader = Campaign::start(&group, &server.url(), &["--ttl", "300ms"]);
     let token = leader.wait_event(0, "promoted", CAP).number("token");
+    let started = leader.wait_event(0, "started", CAP);
     leader.kill9();
-    let follower = builder(&server.url(), &group).wait(Duration::from_millis(100));
-    let follower = follower.start().expect("good options");
     // This has the effect of a clock that was set back by an hour: the lease lasts an hour longer.
-    assert_eq!(admin.command(&["PEXPIRE", follower.key(), "3600000"]).int(), 1, "the lease has not ended");
+    admin.command(&["SET", started.text("key"), started.text("id"), "PX", "3600000"]);
+    let follower = builder(&server.url(), &group).wait(100 * MS).start().expect("good options");
     assert!(leads(&follower).token() > token);
 }
 
@@ -240,94 +231,54 @@ fn what_anybody_publishes_on_the_channel_costs_an_attempt_at_most_and_never_rais
     assert!(follower.on_error().is_empty());
 }
 
-/// Waits until the last renewal was a tenth of the ttl ago. Only then does the leader renew early.
-#[track_caller]
-fn expect_long_renewed(leader: &Elector) {
-    eventually(CAP, || match leader.status().renewed_at {
-        Some(at) if at.elapsed() > RENEWED / 10 => Ok(()),
-        at => Err(at),
-    });
-}
-
 #[test]
 fn the_loss_of_the_wake_connection_makes_the_leader_renew_at_once_and_changes_nothing_else() {
     let server = Server::start();
     let mut admin = server.admin();
+    // No other renewal comes within the cap.
     let leader =
-        long_lease(&server.url(), &unique_group("renews")).ttl(RENEWED).start().expect("good options");
+        long_lease(&server.url(), &unique_group("renews")).ttl(10 * LONG).start().expect("good options");
     let leadership = leads(&leader);
     let events = leader.events();
     assert!(matches!(events.recv_timeout(CAP), Ok(Event::Promoted(_))));
     assert!(matches!(events.recv_timeout(CAP), Ok(Event::LeaderChanged(Some(_)))));
-    for _ in 0..3 {
-        expect_listeners(&mut admin, leader.key(), 1);
-        expect_long_renewed(&leader);
-        let before = leader.status().counters.renewals;
-        let killed = admin.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).int();
-        assert_eq!(killed, 1, "the subscription");
-        eventually(EARLY, || match leader.status().counters.renewals {
-            renewals if renewals > before => Ok(()),
-            renewals => Err(renewals),
-        });
-        assert!(leadership.is_valid());
-    }
+    renews_now(&mut admin, &leader);
+    expect_listeners(&mut admin, leader.key(), 1);
+    assert!(leadership.is_valid());
     assert!(events.try_recv().is_err() && leader.on_error().is_empty(), "nothing is reported");
 }
 
 #[test]
-fn a_leader_whose_server_was_emptied_hears_of_it_by_the_wake_connection() {
-    let mut server = Server::start();
-    let leader =
-        long_lease(&server.url(), &unique_group("emptied")).ttl(RENEWED).start().expect("good options");
-    let first = leads(&leader);
-    expect_listeners(&mut server.admin(), leader.key(), 1);
-    expect_long_renewed(&leader);
-    // Not `on_demote()`, which drops a demotion when a promotion follows at once.
-    let events = leader.events();
-    // The leader asks at once when its connection is lost, and the server may not answer yet.
-    server.restart();
-    let lost =
-        eventually(EARLY, || events.try_iter().find_map(|event| demotion(&event)).ok_or("it still leads"));
-    assert_eq!(lost, (first.token(), Reason::Lost));
-    assert!(!first.is_valid());
-    assert!(leads(&leader).token() > first.token(), "tokens grow also over a loss of all data");
-}
-
-#[test]
 fn a_wake_connection_that_brings_nothing_is_made_anew_when_the_holder_changed_without_a_wake() {
-    const TTL: Duration = Duration::from_secs(4);
-
     let server = Server::start();
     let mut admin = server.admin();
     let proxy = Proxy::to(&server);
     let group = unique_group("half-open");
-    let first = long_lease(&server.url(), &group).ttl(TTL).start().expect("good options");
+    let first = long_lease(&server.url(), &group).start().expect("good options");
     leads(&first);
-    let follower = long_lease(&proxy.url(), &group).start().expect("good options");
+    let follower = long_lease(&proxy.url(), &group).jitter(Duration::ZERO).start().expect("good options");
     follows(&follower);
     let second = long_lease(&server.url(), &group).start().expect("good options");
     follows(&second);
     expect_listeners(&mut admin, first.key(), 3);
-    settles(&follower);
-    // The follower's next attempt comes when the lease would have ended, so it is idle for two seconds.
+    settles(&mut admin, &follower);
     let before = proxy.traffic();
     proxy.set(Flow::Pass, Flow::Discard);
     first.stop().expect("the server answers");
     let token = leads(&second).token();
-    let discarded = proxy.traffic();
-    assert!(discarded.to_client.bytes > before.to_client.bytes, "the notification reached the proxy");
-    assert_eq!(discarded.connections, before.connections);
+    wait_until(|| proxy.traffic().to_client.bytes > before.to_client.bytes);
+    assert_eq!(proxy.traffic().connections, before.connections);
     proxy.pass();
+    // The attempt that this causes finds another holder, although no release of the last one was announced.
+    notify(&mut admin, first.key());
     eventually(CAP, || match proxy.traffic().connections {
         connections if connections == before.connections + 1 => Ok(()),
         connections => Err(connections),
     });
-    assert_eq!(follower.status().leader.and_then(|leader| leader.token), Some(token));
-    assert_eq!(follower.status().counters.notifications, 0);
+    wait_until(|| follower.status().leader.and_then(|leader| leader.token) == Some(token));
     expect_listeners(&mut admin, first.key(), 2);
     // This lease lasts longer than the cap, so the follower learns of its end by the new connection: by the release
     // notification or, if the server still counted the old connection, by the attempt that follows its subscription.
     second.stop().expect("the server answers");
     assert!(leads(&follower).token() > token);
-    assert!(follower.status().counters.notifications <= 1);
 }

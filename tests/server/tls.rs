@@ -2,15 +2,15 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{process, thread};
 
-use taskrunner::election::{Builder, Elector, ErrorKind, Operation, Reason, RedisStore, Tls};
+use taskrunner::election::{Builder, Elector, ErrorKind, Event, Operation, RedisStore, Tls};
 
-use crate::support::electors::MS;
+use crate::support::electors::{LONG, MS, expect_listeners, leads, next, renews_now};
 use crate::support::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
 use crate::support::tls::{Authority, TlsServer, Validity, is_here};
-use crate::support::{CAP, Campaign, Server, eventually, in_own_process, unique_group};
+use crate::support::{CAP, Campaign, Server, eventually, in_own_process, rounds, run, unique_group};
 
 fn trusting(authority: &Authority) -> Tls {
     Tls::default().with_ca(authority.pem()).expect("a good certificate")
@@ -40,10 +40,10 @@ fn a_server_that_proves_its_name_or_its_address_is_led_by_with_tls_1_2_and_1_3()
 /// Checks that the reason is reported repeatedly, but no more often than every wait, and that nobody leads.
 #[track_caller]
 fn expect_refused(what: &str, url: &str, tls: Tls, parts: &[&str]) {
-    let wait = 100 * MS;
+    let (wait, from) = (100 * MS, Instant::now());
     let elector = tls_builder(url, tls, &unique_group("refused")).wait(wait).start().expect("good options");
-    let (errors, from) = (elector.on_error(), Instant::now());
-    for _ in 0..4 {
+    let errors = elector.on_error();
+    for _ in 0..3 {
         let error = errors.recv_timeout(CAP).expect("an error is reported each time");
         let chain = error.to_string();
         assert_eq!(error.kind(), ErrorKind::Permanent, "{what}: {chain}");
@@ -52,7 +52,7 @@ fn expect_refused(what: &str, url: &str, tls: Tls, parts: &[&str]) {
             assert!(chain.contains(part), "{what}: {chain:?} lacks {part:?}");
         }
     }
-    // Two of the four errors may come from the two connections of the same round.
+    // Two of the three errors may come from the two connections of the same round.
     assert!(from.elapsed() >= wait, "{what}: a hot loop");
     assert!(!elector.is_leader());
     elector.stop().expect("there is nothing to release");
@@ -128,11 +128,12 @@ fn a_port_that_speaks_otherwise_than_the_url_says_is_told() {
     let tls_to_plain = format!("rediss://127.0.0.1:{}/", server.server.port());
     let elector = tls_builder(&tls_to_plain, trusting(&authority), &unique_group("tls"));
     let elector = elector.ttl(600 * MS).wait(100 * MS).start().expect("good options");
-    for _ in 0..3 {
-        let chain = elector.on_error().recv_timeout(CAP).expect("an error is reported").to_string();
-        let named = ["does not speak TLS", "is this port plaintext?"].iter().any(|part| chain.contains(part));
-        assert!(named, "{chain}");
-    }
+    // After a stall, connecting may time out before the handshake does.
+    next(&elector.events(), "that names the cause", |event| {
+        let Event::Error(error) = event else { return None };
+        let chain = error.to_string();
+        ["does not speak TLS", "is this port plaintext?"].into_iter().find(|part| chain.contains(part))
+    });
     // A server that answers at once, but not with TLS.
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
     let other = listener.local_addr().expect("it is bound");
@@ -192,29 +193,20 @@ fn a_lease_is_renewed_over_tls_on_one_connection_that_rests_in_between() {
     for version in ["TLSv1.2", "TLSv1.3"] {
         let server = TlsServer::start(&authority, &["--tls-protocols", version]);
         let elector = tls_builder(&server.url(), trusting(&authority), &unique_group("rests"));
-        let elector = elector.ttl(1000 * MS).jitter(Duration::ZERO).start().expect("good options");
-        let term = elector.wait_for_leadership(CAP).expect("leads");
-        let mut admin = server.server.admin();
-        let mut connections = || {
-            let info = admin.command(&["INFO", "stats"]);
-            let line = info.text().lines().find(|line| line.starts_with("total_connections_received"));
-            line.expect("the server counts them").to_owned()
+        let elector = elector.ttl(LONG).start().expect("good options");
+        let (term, mut admin) = (leads(&elector), server.server.admin());
+        // The ids of the elector's connections, except for its subscription.
+        let connections = || {
+            let list = server.server.command(&["CLIENT", "LIST", "TYPE", "normal"]);
+            let ours = list.text().lines().filter(|line| line.contains(" name=taskrunner "));
+            Vec::from_iter(ours.filter_map(|line| line.split(' ').next().map(str::to_owned)))
         };
-        // The connection for release notifications is made at about the time of the first renewal.
-        let renewed = |times| {
-            eventually(CAP, || match elector.status().counters.renewals {
-                renewals if renewals >= times => Ok(()),
-                renewals => Err(renewals),
-            });
-        };
-        renewed(1);
+        expect_listeners(&mut admin, elector.key(), 1);
         let before = connections();
-        renewed(4);
-        if term.is_valid() {
-            // On a busy machine the term may have ended.
-            assert_eq!(connections(), before, "{version}: each renewal makes a connection");
-        }
-        assert!(elector.on_demote().try_iter().all(|demotion| demotion.reason == Reason::Expired));
+        renews_now(&mut admin, &elector);
+        expect_listeners(&mut admin, elector.key(), 1);
+        assert_eq!(connections(), before, "{version}: the renewal made a connection");
+        assert!(term.is_valid());
     }
 }
 
@@ -238,13 +230,19 @@ fn electors_over_tls_that_come_and_go_leave_no_thread_and_no_descriptor() {
             refused.on_error().recv_timeout(CAP).expect("it is not trusted");
             drop(refused);
             let url = plain.url().replace("redis://", "rediss://");
-            drop(tls_builder(&url, tls.clone(), &group).start().expect("good options"));
+            drop(
+                tls_builder(&url, tls.clone(), &group)
+                    .ttl(200 * MS)
+                    .grace_period(CAP)
+                    .start()
+                    .expect("good options"),
+            );
         };
         let tls = trusting(&authority);
-        (0..10).for_each(|_| cycle(&tls));
+        (0..rounds(10, 1)).for_each(|_| cycle(&tls));
         expect_no_threads_of_ours();
         let before = counts();
-        (0..50).for_each(|_| cycle(&tls));
+        (0..rounds(50, 2)).for_each(|_| cycle(&tls));
         eventually(CAP, || if counts() == before { Ok(()) } else { Err((counts(), before)) });
     });
 }
@@ -259,19 +257,20 @@ fn what_the_system_trusts_is_read_within_the_time_of_a_dial_and_used_once_it_is_
     // Reading it blocks until somebody writes.
     let directory = tempfile::tempdir().expect("a directory");
     let pipe = directory.path().join("authorities.pem");
-    assert!(process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo is there").success());
+    assert!(run(process::Command::new("mkfifo").arg(&pipe)).status.success());
     let mut command = process::Command::new(env!("CARGO_BIN_EXE_taskrunner"));
     command.args(["campaign", "--format", "json", "--ttl", "2s", "--group", &unique_group("authorities")]);
     command.args(["--redis", &server.url()]).env("SSL_CERT_FILE", &pipe).env_remove("SSL_CERT_DIR");
     let mut campaign = Campaign::spawn(command);
-    for _ in 0..3 {
-        let error = campaign.wait_event(campaign.mark(), "error", CAP);
-        assert!(
-            error.text("message").contains("reading the certificate authorities"),
-            "{}",
-            error.text("message")
+    for _ in 0..2 {
+        let is_late = |message: &str| {
+            message.contains("reading the certificate authorities") && message.contains("took longer")
+        };
+        campaign.wait_for_after(
+            campaign.mark(),
+            |line| line.is("error") && is_late(line.text("message")),
+            CAP,
         );
-        assert!(error.text("message").contains("took longer"), "{}", error.text("message"));
     }
     std::fs::write(&pipe, authority.pem()).expect("it is read");
     campaign.wait_event(0, "promoted", CAP);

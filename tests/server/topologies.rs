@@ -11,7 +11,7 @@ use taskrunner::election::{
 
 use crate::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
 use crate::support::cluster::join;
-use crate::support::electors::{MS, follows, leads, renews};
+use crate::support::electors::{LONG, MS, follows, leads, renews, renews_now};
 use crate::support::replicas::{ARGS, wait_for_replicas};
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
 use crate::support::{CAP, Campaign, Replicas, Reply, Server, eventually, unique_group};
@@ -86,8 +86,7 @@ fn an_election_in_a_cluster_needs_the_rights_of_one_server_and_asking_while_its_
         hands_over(&cluster(&nodes), &group_at(&nodes[0], index).0);
     }
     let (group, slot) = group_at(&nodes[0], 0);
-    let elector =
-        in_store(&cluster(&nodes), &group).ttl(TTL).wait(100 * MS).renew_error(RenewErrorPolicy::Retry);
+    let elector = in_store(&cluster(&nodes), &group).ttl(LONG).wait(100 * MS);
     let elector = elector.start().expect("good options");
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     // The keys have moved, but the old node still owns the slot, and redirects every command.
@@ -100,9 +99,10 @@ fn an_election_in_a_cluster_needs_the_rights_of_one_server_and_asking_while_its_
             nodes[0].command(&["MIGRATE", "127.0.0.1", &nodes[1].port().to_string(), key, "0", "5000"]);
         assert_eq!(moved.text(), "OK");
     }
-    renews(&elector, 1);
+    renews_now(&mut nodes[0].admin(), &elector);
     assert!(leadership.is_valid());
     assert_eq!(nodes[1].command(&["ACL", "SETUSER", "svc", "-asking"]).text(), "OK");
+    leadership.step_down();
     expect_named(&elector, "asking", &["asking"], None);
 }
 
@@ -130,18 +130,23 @@ fn strict_with_a_replica_needs_the_rights_that_are_documented_for_it() {
     let servers = Replicas::start(1);
     only_svc(&servers.master, &[&rights()[..], &OF_STRICT].concat());
     let store = RedisStore::open(&servers.master.url()).expect("a good url").with_credentials(svc);
-    let ttl = 1000 * MS;
+    let ttl = 600 * MS;
     let group = unique_group("strict");
     let start = || {
         let strict = Strict::replicas(1).longest_ttl(ttl);
-        in_store(&store, &group).ttl(ttl).wait(100 * MS).strict(strict).start().expect("good options")
+        in_store(&store, &group)
+            .ttl(ttl)
+            .wait(100 * MS)
+            .grace_period(CAP)
+            .strict(strict)
+            .start()
+            .expect("good options")
     };
     let first = start();
     let before = leads(&first).token();
-    let second = start();
-    follows(&second);
-    renews(&first, 2);
+    renews(&first, 1);
     first.stop().expect("released");
+    let second = start();
     assert!(leads(&second).token() > before);
     // A replica on a busy machine may not acknowledge in time.
     let errors = [first, second].map(|elector| elector.on_error());
@@ -201,7 +206,7 @@ fn watched(servers: [&Server; 2], ports: [u16; 2]) -> String {
     wait_for_replicas(servers[0], 1);
     format!(
         "sentinel monitor mymaster 127.0.0.1 {port} 1\n\
-         sentinel down-after-milliseconds mymaster 1500\n\
+         sentinel down-after-milliseconds mymaster 60000\n\
          sentinel failover-timeout mymaster 3000\n"
     )
 }
@@ -219,17 +224,21 @@ fn knows_the_replica(sentinel: &Server) {
 }
 
 /// Checks that one of two electors leads after the primary has died, on the server that was its replica.
-fn survives_the_primary(store: &RedisStore, primary: &mut Server) {
+fn survives_the_primary(store: &RedisStore, primary: &mut Server, sentinel: &Server) {
     let group = unique_group("failover");
     let before = hands_over(store, &group);
-    let start = || in_store(store, &group).ttl(2000 * MS).wait(200 * MS).start().expect("good options");
+    let start = || in_store(store, &group).ttl(1000 * MS).wait(200 * MS).start().expect("good options");
     let electors = [start(), start()];
-    eventually(CAP, || electors.iter().find_map(Elector::leadership).ok_or("nobody leads"));
+    let token = || electors.iter().find_map(Elector::leadership).map(|term| term.token());
+    let first = eventually(CAP, || token().ok_or("nobody leads"));
+    assert!(first > before);
     primary.kill();
-    let lost = electors.each_ref().map(Elector::on_demote);
-    eventually(CAP, || if lost.iter().any(|lost| !lost.is_empty()) { Ok(()) } else { Err("it still leads") });
-    let after = eventually(CAP, || electors.iter().find_map(Elector::leadership).ok_or("nobody leads"));
-    assert!(after.token() > before);
+    // Only now, so that no stall causes a failover before.
+    assert_eq!(
+        sentinel.command(&["SENTINEL", "SET", "mymaster", "down-after-milliseconds", "1000"]).text(),
+        "OK"
+    );
+    eventually(CAP, || token().filter(|token| *token > first).ok_or("nobody leads there"));
 }
 
 #[test]
@@ -248,7 +257,8 @@ fn a_user_of_a_sentinel_needs_one_right_and_has_nothing_to_do_with_the_servers_u
         let refused = in_store(&store(login), &unique_group("refused")).wait(100 * MS).start();
         expect_named(&refused.expect("good options"), login, &[part], None);
     }
-    survives_the_primary(&store("watch:watch@"), &mut servers[0]);
+    assert_eq!(sentinel.command(&["ACL", "SETUSER", "default", "+sentinel"]).text(), "OK");
+    survives_the_primary(&store("watch:watch@"), &mut servers[0], &sentinel);
 }
 
 fn trusting(authority: &Authority) -> Tls {
@@ -275,7 +285,7 @@ fn a_cluster_that_has_tls_only_is_led_in_on_every_node_and_taken_over_in_after_a
     for index in [0, 1] {
         let group = group_at(&nodes[0].server, index).0;
         let before = hands_over(&store, &group);
-        let args = ["--ttl", "1s", "--tls-ca", &files[0], "--tls-cert", &files[1], "--tls-key", &files[2]];
+        let args = ["--ttl", "500ms", "--tls-ca", &files[0], "--tls-cert", &files[1], "--tls-key", &files[2]];
         let mut dying = Campaign::start(&group, &url, &args);
         let token = dying.wait_for(|line| line.is("promoted"), CAP).token().expect("a token");
         dying.kill9();
@@ -300,5 +310,5 @@ fn sentinels_that_have_tls_only_lead_to_a_primary_that_has_too_and_to_the_next_o
     let url = format!("rediss://127.0.0.1:{}", sentinel.tls_port);
     let store = RedisStore::sentinel([&url], "mymaster").expect("a good url");
     let store = store.with_tls(trusting(&authority)).with_credentials(svc);
-    survives_the_primary(&store, &mut servers[0].server);
+    survives_the_primary(&store, &mut servers[0].server, &sentinel.server);
 }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
@@ -10,7 +11,7 @@ use taskrunner::election::{
     Strict,
 };
 
-use super::{Admin, CAP, Reply, Server, eventually};
+use super::{Admin, CAP, Proxy, Reply, Server, eventually, wait_until};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 
@@ -24,6 +25,24 @@ pub(crate) const LONG: Duration = Duration::from_secs(120);
 /// An elector that, once it leads or follows, does nothing by itself for longer than [`CAP`].
 pub(crate) fn long_lease(url: &str, group: &str) -> Builder {
     builder(url, group).ttl(LONG).wait(2 * LONG)
+}
+
+/// The ttl for a term that must last through regular renewals. A stall of two seconds costs neither a call nor the term.
+pub(crate) const SAFE_TTL: Duration = Duration::from_secs(5);
+
+/// An elector whose terms are so short that a stall can end one at any time, which the test must allow for. Its stops
+/// succeed all the same, because they may take as long as the grace period.
+pub(crate) fn expiring(url: &str, group: &str, ttl: Duration) -> Builder {
+    builder(url, group).ttl(ttl).wait(ttl / 4).grace_period(CAP)
+}
+
+/// Runs independent cases at the same time, for tests that mostly wait.
+pub(crate) fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, test: impl Fn(T) + Sync) {
+    thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| test(case));
+        }
+    });
 }
 
 /// Waits until the elector leads.
@@ -84,6 +103,62 @@ pub(crate) fn renews(elector: &Elector, times: u64) {
     });
 }
 
+/// Waits for a renewal that was due, as opposed to an early one, whose failure would not end the term.
+#[track_caller]
+pub(crate) fn renews_when_due(leader: &Elector, ttl: Duration) {
+    let renewed_at = || leader.status().renewed_at.expect("it has led");
+    let due = renewed_at() + ttl / 2;
+    wait_until(|| renewed_at() >= due);
+}
+
+/// Makes a leader renew at once: it verifies its lease when it loses its subscription. Waits until the group has this
+/// many subscriptions, and closes all that the server has. Another early renewal in the term takes a tenth of the ttl.
+#[track_caller]
+pub(crate) fn prompt_renewal(admin: &mut Admin, key: &str, listeners: i64) {
+    expect_listeners(admin, key, listeners);
+    admin.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+}
+
+/// Makes the only elector of a group renew at once, and waits until that has succeeded.
+#[track_caller]
+pub(crate) fn renews_now(admin: &mut Admin, leader: &Elector) {
+    let before = leader.status().counters.renewals;
+    prompt_renewal(admin, leader.key(), 1);
+    wait_until(|| leader.status().counters.renewals > before);
+}
+
+/// Waits until the elector has begun this many more attempts.
+#[track_caller]
+pub(crate) fn attempts(elector: &Elector, times: u64) {
+    let from = elector.status().counters.attempts;
+    wait_until(|| elector.status().counters.attempts >= from + times);
+}
+
+/// Makes the only elector of a group, which follows a foreign holder, send an attempt that the proxy holds. Then deletes
+/// the lease, so that the attempt wins once it is forwarded.
+#[track_caller]
+pub(crate) fn hold_winning_attempt(admin: &mut Admin, key: &str, proxy: &Proxy) {
+    expect_listeners(admin, key, 1);
+    proxy.hold_requests();
+    notify(admin, key);
+    proxy.wait_for_held_script();
+    admin.command(&["DEL", key]);
+}
+
+/// Publishes the release of a term that never was. Every follower makes an attempt.
+pub(crate) fn notify(admin: &mut Admin, key: &str) {
+    admin.command(&["PUBLISH", &format!("{key}:wake"), "1"]);
+}
+
+/// Lets the lease end in a moment. Returns when, in µs of the server's clock.
+pub(crate) fn expire_soon(admin: &mut Admin, key: &str) -> u64 {
+    let time = admin.command(&["TIME"]);
+    let [seconds, micros] = [0, 1].map(|at| time.list()[at].text().parse::<u64>().expect("a number"));
+    let end_ms = seconds * 1000 + micros / 1000 + 200;
+    assert_eq!(admin.command(&["PEXPIREAT", key, &end_ms.to_string()]).int(), 1, "there is a lease");
+    end_ms * 1000
+}
+
 /// The lease key of a group, computed by an elector that does not touch the test's server.
 pub(crate) fn key_of(group: &str) -> String {
     Elector::builder(MemoryStore::new(), group).start().expect("good options").key().to_owned()
@@ -141,16 +216,17 @@ pub(crate) fn expect_listeners(admin: &mut Admin, key: &str, count: i64) {
     });
 }
 
-/// Waits until a follower has made the extra attempt that follows its subscription, in case it missed a release
-/// before. A follower that was subscribed before its first attempt makes none, and nothing shows that; hence the
-/// limit of a second.
-pub(crate) fn settles(follower: &Elector) {
-    let until = Instant::now() + Duration::from_secs(1);
-    while follower.status().counters.attempts < 2 && Instant::now() < until {
-        std::thread::sleep(MS);
+/// Waits until a follower has no attempt left to make for its subscription. It must be subscribed and have no jitter.
+/// This costs it one notification.
+#[track_caller]
+pub(crate) fn settles(admin: &mut Admin, follower: &Elector) {
+    let before = follower.status().counters.notifications;
+    notify(admin, follower.key());
+    wait_until(|| follower.status().counters.notifications > before);
+    // Requests are answered in order. One attempt may be in flight, and one more may follow it.
+    for _ in 0..2 {
+        follower.current_leader().expect("the server answers");
     }
-    // Its requests are answered in order, so the attempt has been answered, too.
-    follower.current_leader().expect("the server answers");
 }
 
 /// A host name that can move to another server, as in a failover.
@@ -174,11 +250,6 @@ impl Name {
     }
 }
 
-/// An elector with short terms.
-pub(crate) fn quick(store: &MemoryStore) -> Builder {
-    Elector::builder(store.clone(), "group").ttl(200 * MS).wait(200 * MS)
-}
-
 /// The token of a promotion.
 pub(crate) fn promoted(event: &Event) -> Option<u64> {
     match event {
@@ -198,7 +269,12 @@ pub(crate) fn slow(store: &MemoryStore) -> Builder {
 }
 
 pub(crate) fn strict_builder(store: impl LeaseStore + 'static, strict: Strict) -> Builder {
-    Elector::builder(store, "group").ttl(200 * MS).wait(200 * MS).jitter(Duration::ZERO).strict(strict)
+    Elector::builder(store, "group")
+        .ttl(200 * MS)
+        .wait(200 * MS)
+        .jitter(Duration::ZERO)
+        .grace_period(CAP)
+        .strict(strict)
 }
 
 /// Receives the errors with the numbers `nths`, counted from 1, of an elector that was started at `started`. Each

@@ -5,15 +5,13 @@
 use std::process;
 use std::time::Instant;
 
-use taskrunner::election::{Builder, Elector, RedisStore};
+use taskrunner::election::Builder;
 
-use super::electors::MS;
+use super::electors::{MS, expiring};
 use super::procfs::{expect_no_threads_of_ours, fd_count, memory_kb, thread_names};
-use super::{CAP, eventually};
+use super::{CAP, eventually, rounds};
 
-pub(crate) const CYCLES: usize = 1000;
-
-/// How much the memory of a process may grow in [`CYCLES`] cycles, in kB. A buffer, channel or thread record of 1 kB
+/// How much the memory of a process may grow in a thousand cycles, in kB. A buffer, channel or thread record of 1 kB
 /// that leaks in each cycle would be twice as much. When threads end in another order than before, the allocator
 /// keeps a few more pages.
 pub(crate) const GROWTH_BOUND_KB: u64 = 512;
@@ -34,7 +32,13 @@ pub(crate) fn expect_counts(what: &str, before: (usize, usize)) {
 }
 
 pub(crate) fn short_lease(url: &str, group: &str) -> Builder {
-    Elector::builder(RedisStore::open(url).expect("a good url"), group).ttl(100 * MS).wait(50 * MS)
+    expiring(url, group, 100 * MS)
+}
+
+/// Checks how much the memory has grown, but only in the full soak run: a few cycles leak less than the allocator keeps.
+#[track_caller]
+pub(crate) fn expect_growth_below(what: &str, grown_kb: u64, bound_kb: u64) {
+    assert!(grown_kb < rounds(bound_kb, u64::MAX), "{what}: memory has grown by {grown_kb} kB");
 }
 
 /// Runs the cycle many times, and checks that it leaves no thread, no descriptor and no memory.
@@ -55,5 +59,5 @@ pub(crate) fn expect_flat(what: &str, cycles: usize, mut cycle: impl FnMut()) {
     eprintln!(
         "{what}: {cycles} cycles in {took:?}; {after:?} threads and descriptors; {memory} kB + {grown} kB"
     );
-    assert!(grown < GROWTH_BOUND_KB, "{what}: {grown} kB more after {cycles} cycles");
+    expect_growth_below(what, grown, GROWTH_BOUND_KB);
 }

@@ -19,8 +19,8 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_socket_linger;
 use rustix::net::{AddressFamily, SocketType, connect, connect_unspec};
 
-use super::CAP;
 use super::server::{Server, free_port};
+use super::{CAP, wait_until};
 
 /// What happens to the bytes of one direction. Every flow keeps their order, and the end of a connection comes after
 /// the bytes before it. A change also applies to the bytes that are still waiting.
@@ -51,6 +51,8 @@ pub(crate) struct Traffic {
     pub(crate) to_server: Count,
     /// From the server to the clients.
     pub(crate) to_client: Count,
+    /// How many bytes from the clients have not been forwarded yet.
+    pub(crate) held: usize,
     /// When the last byte came from a client.
     pub(crate) last_client_byte: Option<Instant>,
 }
@@ -127,6 +129,18 @@ impl Proxy {
     /// Forwards nothing, like a black hole: connections are accepted and stay open, but no byte arrives.
     pub(crate) fn hold(&self) {
         self.set(Flow::Hold, Flow::Hold);
+    }
+
+    /// Holds commands, and forwards what the server sends.
+    pub(crate) fn hold_requests(&self) {
+        self.set(Flow::Hold, Flow::Pass);
+    }
+
+    /// Waits until a command with a script is held.
+    #[track_caller]
+    pub(crate) fn wait_for_held_script(&self) {
+        // Handshakes are far shorter than any script.
+        wait_until(|| self.traffic().held > 1000);
     }
 
     /// Forwards commands, which are executed, and holds their replies.
@@ -344,6 +358,8 @@ impl Pump {
             self.listener = Some(listener);
         }
         self.traffic.open = self.connections.len();
+        let waiting = self.connections.iter().flat_map(|connection| &connection.to_server.chunks);
+        self.traffic.held = waiting.map(|(_, bytes)| bytes.len()).sum();
         let mut state = self.shared.lock();
         state.applied = number;
         state.traffic = self.traffic;

@@ -5,7 +5,9 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use taskrunner::runner::TaskRunner;
 
+use crate::run_command::schedule::rarely;
 use crate::support::command_line::taskrunner;
+use crate::support::electors::key_of;
 use crate::support::http::get;
 use crate::support::server::free_port;
 use crate::support::{CAP, Process, Server, eventually, run};
@@ -48,10 +50,12 @@ fn of_five_jobs_one_can_tell_which_failed_never_ran_hangs_or_changed_its_leader(
     spawn(&server, "run --group backup --once-per 1d -- true").wait();
     spawn(&server, "run --group export --name web-1 --once-per 1d -- false").wait();
     let _hangs = spawn(&server, "run --group import -- sleep 100");
-    let _waits = spawn(&server, "run --group report --cron @yearly -- true");
-    let crashes = spawn(&server, "run --group sync --name web-1 --ttl 3s -- sleep 100");
+    let _waits = spawn(&server, &format!("run --group report {} -- true", rarely().join(" ")));
+    let crashes = spawn(&server, "run --group sync --name web-1 --ttl 1h -- sleep 100");
     shows(&server, "groups", &["sync", "web-1", "running for"]);
     drop(crashes);
+    // As if its lease had expired.
+    server.command(&["DEL", &key_of("sync")]);
     spawn(&server, "run --group sync --name web-2 -- true").wait();
 
     shows(&server, "groups", &["import", "running for"]);
@@ -68,7 +72,7 @@ fn of_five_jobs_one_can_tell_which_failed_never_ran_hangs_or_changed_its_leader(
     );
     shows(&server, "status --group export", &["last run", "on web-1"]);
     shows(&server, "status --group export", &["failed (exit status 1) after"]);
-    shows(&server, "status --group report", &["next due", "-01-01T00:00:00Z"]);
+    shows(&server, "status --group report", &["next due", "T00:00:00Z"]);
     shows(&server, "history --group sync", &["term", "web-1", "crashed"]);
     assert_eq!(
         fields(&server, "history --group sync", &["/outcome", "/reason"]),
@@ -106,7 +110,7 @@ fn metrics_have_the_last_success_of_another_machine_even_while_redis_hangs() {
     let success =
         fields(&server, "status --group backup", &["/last_success_us"])[0][0].as_f64().expect("a time");
     let _waits =
-        spawn(&server, &format!("run --group backup --http 127.0.0.1:{port} --cron @yearly -- true"));
+        spawn(&server, &format!("run --group backup --http 127.0.0.1:{port} {} -- true", rarely().join(" ")));
     let series = "taskrunner_job_last_success_timestamp_seconds{name=\"backup\"}";
     assert!(include_str!("../../../src/guide/monitoring.md").contains(series), "the guide's alert uses it");
     let read = || {

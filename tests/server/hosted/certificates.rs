@@ -11,6 +11,7 @@ use rustls::{ServerConfig, ServerConnection};
 use taskrunner::election::{Tls, inspect};
 
 use super::{cluster, elects, open, refuses, trusting};
+use crate::support::electors::side_by_side;
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed, version_1};
 use crate::support::warnings::warnings;
 use crate::support::{CAP, eventually, in_own_process};
@@ -115,8 +116,8 @@ fn a_redirect_to_an_ip_address_needs_a_certificate_for_that_address_or_the_urls_
     if !is_here() {
         return;
     }
-    let authority = Authority::new();
-    for (name, is_accepted) in [("seed.test", true), ("127.0.0.1", true), ("other.test", false)] {
+    side_by_side([("seed.test", true), ("127.0.0.1", true), ("other.test", false)], |(name, is_accepted)| {
+        let authority = Authority::new();
         let [seed, _node] = cluster(&authority, ["seed.test", name]);
         let store = open(&format!("rediss-cluster://seed.test:{}", seed.tls_port))
             .with_tls(trusting(authority.pem()));
@@ -125,7 +126,7 @@ fn a_redirect_to_an_ip_address_needs_a_certificate_for_that_address_or_the_urls_
             true => assert!(eventually(CAP, || inspect(&store, &group)).leader.is_none()),
             false => refuses(store, &group, &["other.test", "as its certificate does"]),
         }
-    }
+    });
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn with_once_per_a_success_during_a_short_outage_reaches_the_history() {
     scene.wait_for("leads");
     scene.server.freeze();
     fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
-    // Longer than a write to the history waits.
+    // The outage lasts at least this long, which is longer than a write to the history waits.
     std::thread::sleep(Duration::from_secs(3));
     scene.server.thaw();
     assert_eq!((end(run).0, scene.last_outcome()), (0, Some(RunOutcome::Succeeded)));

@@ -16,7 +16,7 @@ fn a_leftover_process_finishes_under_the_lease() {
 #[test]
 fn terminating_or_killing_a_leftover_process_is_reported() {
     let scene = Scene::new();
-    let script = "trap '' TERM; sleep 60 & echo $! > $OUT; exit 4";
+    let script = "trap '' TERM; setsid sleep 60 & echo $! > $OUT; exit 4";
     let (status, said) = end(scene.start(&["--linger", "100ms", "--grace", "100ms"], script));
     let pid = format!("(pid {})", scene.written().trim());
     assert_eq!((status, said.matches(&pid).count()), (4, 2), "{said}");

@@ -2,6 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
+use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use taskrunner::election::{Elector, RunLog};
@@ -10,23 +11,35 @@ use super::*;
 use crate::support::command_line::taskrunner;
 
 const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
-/// So long that no due time arrives during a test.
-const YEARLY: [&str; 2] = ["--every", "365d"];
-const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+const DAY: u64 = 24 * 60 * 60;
+
+/// An interval of about a year that has no due time within a day of the present.
+static INTERVAL: LazyLock<Duration> = LazyLock::new(|| {
+    let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+    let mut intervals = (300..366).map(|days| days * DAY);
+    Duration::from_secs(intervals.find(|it| (DAY..it - DAY).contains(&(now % it))).expect("most have none"))
+});
+
+/// The options of a schedule whose next due time never arrives during a test.
+pub(crate) fn rarely() -> [&'static str; 2] {
+    static TEXT: LazyLock<String> = LazyLock::new(|| format!("{}s", INTERVAL.as_secs()));
+    ["--every", &TEXT]
+}
 
 fn time(line: &str) -> SystemTime {
     humantime::parse_rfc3339(line).expect(line)
 }
 
-/// Leaves the group as if its last leader had stopped some due times of [`YEARLY`] ago. Returns those times.
+/// Leaves the group as if its last leader had stopped some due times of [`rarely`] ago. Returns those times.
 fn miss(scene: &Scene, count: u32) -> Vec<SystemTime> {
-    let years = UNIX_EPOCH.elapsed().expect("after 1970").div_duration_f64(YEAR) as u32;
-    let done = UNIX_EPOCH + YEAR * (years - count);
+    let passed = UNIX_EPOCH.elapsed().expect("after 1970").div_duration_f64(*INTERVAL) as u32;
+    let done = UNIX_EPOCH + *INTERVAL * (passed - count);
     let elector = Elector::builder(scene.store(), &scene.group).start().expect("good options");
     let leadership = elector.wait_for_leadership(Some(CAP)).expect("it is alone");
     let log = RunLog::open(&scene.store(), &scene.group).expect("a good name");
-    log.set_due(&leadership, Some(done), Some(done + YEAR)).expect("it leads");
-    (1..=count).map(|index| done + YEAR * index).collect()
+    log.set_due(&leadership, Some(done), Some(done + *INTERVAL)).expect("it leads");
+    (1..=count).map(|index| done + *INTERVAL * index).collect()
 }
 
 #[test]
@@ -42,8 +55,12 @@ fn each_due_time_runs_once_in_order_even_if_runs_outlast_the_interval() {
 #[test]
 fn a_cron_schedule_waits_for_its_time_in_its_zone() {
     let scene = Scene::new();
-    for (zone, due) in [(&["--zone", "Europe/Berlin"][..], "-02-29T02:00:00Z"), (&[], "-02-29T03:00:00Z")] {
-        let run = scene.start(&[&["--cron", "0 3 29 2 *"], zone].concat(), LOG_DUE);
+    // A winter day that is not today.
+    let is_february = humantime::format_rfc3339(SystemTime::now()).to_string().contains("-02-");
+    let (cron, day) = if is_february { ("0 3 24 12 *", "12-24") } else { ("0 3 29 2 *", "02-29") };
+    for (zone, hour) in [(&["--zone", "Europe/Berlin"][..], 2), (&[], 3)] {
+        let due = &format!("-{day}T0{hour}:00:00Z");
+        let run = scene.start(&[&["--cron", cron], zone].concat(), LOG_DUE);
         run.prints(due);
         let next = humantime::format_rfc3339(scene.status().next_due.expect("it is recorded")).to_string();
         assert!(next.ends_with(due), "{next}");
@@ -60,7 +77,7 @@ fn times_missed_without_a_leader_follow_the_policy() {
     for (policy, count) in [(&[][..], 1), (&["--missed", "skip"], 0), (&["--missed", "all"], 3)] {
         let scene = Scene::new();
         let missed = miss(&scene, 3);
-        let run = scene.start(&[&YEARLY, policy].concat(), LOG_DUE);
+        let run = scene.start(&[&rarely(), policy].concat(), LOG_DUE);
         run.prints("the next run is due");
         assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), missed[..count], "{policy:?}");
         assert_eq!(run.stderr().contains("skipping"), count == 0);
@@ -98,9 +115,9 @@ fn a_failed_run_is_not_repeated_and_another_machine_takes_over() {
         let scene = Scene::new();
         miss(&scene, 1);
         let mut broken =
-            scene.start(&[&YEARLY[..], &["--timeout", timeout, "--wait", "1m"]].concat(), script);
+            scene.start(&[&rarely()[..], &["--timeout", timeout, "--wait", "1m"]].concat(), script);
         broken.prints("failed: ");
-        scene.start(&YEARLY, LOG_DUE).prints("this instance leads");
+        scene.start(&rarely(), LOG_DUE).prints("this instance leads");
         assert_eq!((scene.last_outcome(), scene.written().as_str()), (Some(outcome), ""));
         assert!(broken.try_wait().is_none(), "it stays up");
     }
@@ -123,7 +140,7 @@ fn a_broken_machine_leaves_the_backlog_to_a_healthy_one() {
     for (script, used_up) in [("exit 3", 1), ("kill -KILL $PPID; sleep 60", 0)] {
         let scene = Scene::new();
         let missed = miss(&scene, 3);
-        let options = [&YEARLY[..], &["--missed", "all", "--wait", "1m"]].concat();
+        let options = [&rarely()[..], &["--missed", "all", "--wait", "1m"]].concat();
         let broken = scene.start(&options, script);
         broken.prints("the run due at");
         scene.start(&options, LOG_DUE).prints("the next run is due");
@@ -136,7 +153,7 @@ fn a_run_that_keeps_killing_its_keeper_fails_after_three_attempts() {
     let scene = Scene::new();
     miss(&scene, 1);
     let script = format!("{LOG_DUE}; kill -KILL $PPID; sleep 60");
-    scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), &script).prints("the next run is due");
+    scene.start(&[&rarely()[..], &["--wait", "100ms"]].concat(), &script).prints("the next run is due");
     assert_eq!((scene.last_outcome(), scene.written().lines().count()), (Some(RunOutcome::Failed), 3));
 }
 
@@ -144,11 +161,11 @@ fn a_run_that_keeps_killing_its_keeper_fails_after_three_attempts() {
 fn a_catch_up_run_that_is_repeated_after_resigning_covers_all_missed_times() {
     let scene = Scene::new();
     let missed = miss(&scene, 3);
-    let options = [&YEARLY[..], &["--ttl", "2s", "--wait", "1m"]].concat();
+    let options = [&rarely()[..], &["--ttl", "1m", "--wait", "1m"]].concat();
     let _first = scene.start(&options, &format!("{LOG_DUE}; sleep 60"));
     scene.wait_for_lines(1);
     scene.resign();
-    scene.start(&YEARLY, LOG_DUE).prints("the next run is due");
+    scene.start(&rarely(), LOG_DUE).prints("the next run is due");
     assert_eq!(scene.written().lines().map(time).collect::<Vec<_>>(), [missed[0]; 2]);
 }
 
@@ -157,7 +174,7 @@ fn a_result_that_redis_rejects_is_recorded_in_the_next_term_without_another_run(
     let scene = Scene::new();
     miss(&scene, 1);
     let script = format!("{LOG_DUE}; until [ -e $OUT.go ]; do sleep 0.02; done");
-    let run = scene.start(&[&YEARLY[..], &["--ttl", "2s", "--wait", "100ms"]].concat(), &script);
+    let run = scene.start(&[&rarely()[..], &["--ttl", "5s", "--wait", "100ms"]].concat(), &script);
     scene.wait_for_lines(1);
     scene.server.command(&["ACL", "SETUSER", "default", "-hset"]);
     fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
@@ -172,11 +189,11 @@ fn a_revoked_permission_is_fatal_at_startup_but_not_for_a_standby() {
     let scene = Scene::new();
     let leader = scene.start(&["--ttl", "1h"], SERVE);
     scene.wait_for("leads");
-    let standby = scene.start(&[&YEARLY[..], &["--wait", "100ms"]].concat(), LOG_DUE);
+    let standby = scene.start(&[&rarely()[..], &["--wait", "100ms"]].concat(), LOG_DUE);
     standby.prints("waiting for");
     scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
     standby.prints("NOPERM");
-    ends_with(scene.start(&YEARLY, LOG_DUE), 69, "NOPERM");
+    ends_with(scene.start(&rarely(), LOG_DUE), 69, "NOPERM");
     scene.server.command(&["ACL", "SETUSER", "default", "+eval"]);
     leader.signal(Signal::TERM);
     standby.prints("this instance leads");
@@ -187,7 +204,7 @@ fn the_next_due_time_advances_through_a_backlog() {
     let scene = Scene::new();
     let missed = miss(&scene, 3);
     let script = format!("{LOG_DUE}; test $(wc -l < $OUT) -lt 2 || sleep 60");
-    let _run = scene.start(&[&YEARLY[..], &["--missed", "all"]].concat(), &script);
+    let _run = scene.start(&[&rarely()[..], &["--missed", "all"]].concat(), &script);
     scene.wait_for_lines(2);
     assert_eq!(scene.status().next_due, Some(missed[1]));
 }
@@ -199,8 +216,8 @@ fn reports_tell_an_overdue_run_from_a_running_one_in_a_single_write() {
         // Each write is a datagram. A second one could fail in `taskrunner history | head`.
         let (ours, theirs) = UnixDatagram::pair().expect("sockets");
         let mut command = taskrunner(arguments);
-        command.env("REDIS_URL", scene.server.url()).stdout(OwnedFd::from(theirs));
-        assert_eq!(end(Process::capture(&mut command)).0, 0);
+        command.env("REDIS_URL", scene.server.url());
+        assert_eq!(end(Process::capture_through(&mut command, OwnedFd::from(theirs)).0).0, 0);
         let mut buffer = [0; 4096];
         ours.set_nonblocking(true).expect("a socket");
         let length = ours.recv(&mut buffer).expect("output");
@@ -209,7 +226,7 @@ fn reports_tell_an_overdue_run_from_a_running_one_in_a_single_write() {
     };
     miss(&scene, 1);
     shows(&["groups"], "overdue by");
-    let _run = scene.start(&YEARLY, SERVE);
+    let _run = scene.start(&rarely(), SERVE);
     scene.wait_for("leads");
     shows(&["status", "--group", &scene.group], "(running now)");
     shows(&["history", "--group", &scene.group], "stopped");

@@ -3,7 +3,6 @@
 use rustix_libc_wrappers::process::SignalExt;
 
 use super::*;
-use crate::support::electors::key_of;
 
 /// Logs each SIGTERM as it arrives, and exits a moment after the first.
 const COUNTER: &str = "trap 'echo term >> $OUT; left=${left:-10}' TERM; echo leads >> $OUT; \
@@ -113,22 +112,22 @@ fn a_suspended_command_is_reported_and_can_still_stop_cleanly() {
 
 #[test]
 fn a_suspended_keeper_does_not_hold_the_lease_forever() {
-    assert_eq!(end(Scene::new().start(&["--ttl", "2s"], "kill -STOP $PPID; exit 7")).0, 7);
+    assert_eq!(end(Scene::new().start(&[], "kill -STOP $PPID; exit 7")).0, 7);
 }
 
 #[test]
 fn the_end_of_the_lease_cuts_the_grace_period_short_without_a_second_sigterm() {
     let steal =
         |scene: &Scene| _ = scene.server.command(&["SET", &key_of(&scene.group), "other", "EX", "600"]);
-    for fault in [steal as fn(&Scene), |scene| scene.server.freeze()] {
+    side_by_side([steal as fn(&Scene), |scene| scene.server.freeze()], |fault| {
         let scene = Scene::new();
         let run = scene
-            .start(&["--ttl", "2s", "--grace", "1h"], &format!("trap 'echo term >> $OUT' TERM; {SERVE}"));
+            .start(&["--ttl", "5s", "--grace", "1h"], &format!("trap 'echo term >> $OUT' TERM; {SERVE}"));
         scene.wait_for("leads");
         scene.resign();
         scene.wait_for("term");
         fault(&scene);
         run.prints("the command was stopped");
         assert_eq!(scene.written(), "leads\nterm\n");
-    }
+    });
 }

@@ -27,7 +27,7 @@ fn an_outage_during_the_wait_is_reported_and_not_blamed_on_the_old_leader() {
     let leader = scene.start(&["--ttl", "1h"], SERVE);
     scene.wait_for("leads");
     let patient = scene.start(&["--wait", "100ms"], "exit 7");
-    let limited = scene.start(&["--try-for", "6s", "--wait", "1h"], "exit 7");
+    let limited = scene.start(&["--try-for", "4s", "--wait", "1h"], "exit 7");
     limited.prints("waiting for");
     drop(leader);
     scene.server.kill();
@@ -73,7 +73,7 @@ fn the_wait_of_once_per_for_redis_is_bounded_and_can_be_interrupted() {
 #[test]
 fn with_try_a_machine_does_not_wait_again_after_resigning() {
     let scene = Scene::new();
-    let run = scene.start(&["--try", "--ttl", "2s"], SERVE);
+    let run = scene.start(&["--try", "--ttl", "1m"], SERVE);
     scene.wait_for("leads");
     scene.resign();
     ends_with(run, 76, "asked to resign");

@@ -1,5 +1,7 @@
 //! Tests that measure time. Each runs alone.
 
+mod busy;
+mod commands;
 mod faults;
 mod handover;
 mod hostile;
@@ -8,3 +10,4 @@ mod slow_network;
 mod stop;
 mod takeover;
 mod tls;
+mod unit_tests;

@@ -14,7 +14,7 @@ use taskrunner::election::{Builder, Elector, Error, ErrorKind, RedisStore};
 
 use crate::support::candidates::now_us;
 use crate::support::cluster::join;
-use crate::support::electors::{holder, key_of};
+use crate::support::electors::{expect_listeners, follows, holder, key_of, leads, long_lease, settles};
 use crate::support::procfs::expect_no_threads_of_ours;
 use crate::support::{Admin, CAP, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 
@@ -346,4 +346,37 @@ fn a_stop_is_back_in_time_when_every_node_of_a_cluster_is_frozen() {
         let error = outcome.expect_err("the lease cannot be released");
         assert!(error.to_string().contains("was not released"), "{}", error.to_string());
     }
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_wake_connection_that_is_stuck_in_dialling() {
+    in_own_process(|| {
+        let server = Server::start();
+        let mut admin = server.admin();
+        let proxy = Proxy::to(&server);
+        let group = unique_group("stuck");
+        let leader = long_lease(&server.url(), &group).start().expect("good options");
+        leads(&leader);
+        let follower = long_lease(&proxy.url(), &group).jitter(Duration::ZERO).start().expect("good options");
+        follows(&follower);
+        expect_listeners(&mut admin, leader.key(), 2);
+        settles(&mut admin, &follower);
+        let before = proxy.traffic().connections;
+        // The follower has no reason for an attempt, so the connection that it makes now is the one for release
+        // notifications.
+        proxy.hold();
+        proxy.reset_all();
+        eventually(CAP, || match proxy.traffic() {
+            traffic if traffic.connections > before && traffic.open > 0 => Ok(()),
+            traffic => Err(traffic),
+        });
+        let (stalls, from_us) = (Stalls::watch(), now_us());
+        follower.stop().expect("there is nothing to release");
+        let took = Duration::from_micros(now_us() - from_us);
+        // Connecting alone would take 2 s.
+        assert!(took < Duration::from_secs(1) + stalls.since(from_us), "stop() took {took:?}");
+        drop(stalls);
+        leader.stop().expect("the server answers");
+        expect_no_threads_of_ours();
+    });
 }
