@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Builder, Demotion, Elector, ErrorKind, Event, Leadership, MemoryStore, Reason};
 
 use crate::support::electors::{
-    MS, SAFE_TTL, leads, promoted, renews, renews_when_due, side_by_side, steady, wait_for_errors,
+    MS, SAFE_TTL, leads, patient, promoted, renews, renews_when_due, side_by_side, steady, wait_for_errors,
 };
 use crate::support::{CAP, eventually, rounds, wait_until};
 
@@ -486,11 +486,10 @@ fn plain(store: &MemoryStore) -> Builder {
 fn listeners_that_never_read_cause_no_more_renewals() {
     const RENEWALS: u64 = 3;
     let ttl = 200 * MS;
-    let elector = plain(&MemoryStore::new())
+    let elector = patient(plain(&MemoryStore::new()))
         .ttl(ttl)
         .wait(10 * MS)
         .jitter(Duration::ZERO)
-        .grace_period(CAP)
         .start()
         .expect("good options");
     let events = elector.events();

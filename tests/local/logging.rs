@@ -140,7 +140,7 @@ fn a_logger_that_asks_who_leads_costs_no_leadership() {
         log::set_logger(&ASKING).expect("the process has no other logger");
         log::set_max_level(LevelFilter::Debug);
         // The ttl is shorter than the time for which a thread would wait for its own answer.
-        let elector = steady(&MemoryStore::new()).ttl(400 * MS).grace_period(CAP).start().expect("it starts");
+        let elector = steady(&MemoryStore::new()).ttl(400 * MS).start().expect("it starts");
         let elector = ASKING.0.get_or_init(|| elector);
         elector.step_down(Duration::ZERO).expect("the memory store answers");
         // If the logger held that thread up at each promotion, no term would last until its renewal.

@@ -196,7 +196,7 @@ type Exit = (&'static str, Reason, fn(Builder) -> Builder, fn(Scene<'_>));
 fn every_way_out_of_a_term_is_told_once_and_says_why() {
     let as_it_is: fn(Builder) -> Builder = |builder| builder;
     let retries: fn(Builder) -> Builder =
-        |builder| builder.renew_error(RenewErrorPolicy::Retry).ttl(600 * MS).grace_period(CAP);
+        |builder| builder.renew_error(RenewErrorPolicy::Retry).ttl(600 * MS);
     let exits: &[Exit] = &[
         ("another's value", Reason::Lost, as_it_is, |scene| {
             scene.command(&["SET", scene.elector.key(), "foreign", "PX", "60000"]);

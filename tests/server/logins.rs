@@ -12,7 +12,7 @@ use taskrunner::election::{
 
 use crate::support::electors::{
     MS, SAFE_TTL, builder, demotion, expect_configuration_errors, expect_listeners, expiring, follows,
-    holder, leads, long_lease, next, renews, renews_now, side_by_side,
+    holder, leads, long_lease, next, patient, renews, renews_now, side_by_side,
 };
 use crate::support::{Admin, CAP, Server, eventually, unique_group, wait_until};
 
@@ -132,8 +132,7 @@ fn a_database_and_strict_need_the_rights_that_are_documented_for_them() {
     let elector = builder(&format!("{}/3", url(&server, "all").trim_end_matches('/')), &group);
     let ttl = 500 * MS;
     let strict = |replicas| Strict::replicas(replicas).longest_ttl(ttl);
-    let elector =
-        elector.ttl(ttl).wait(100 * MS).grace_period(CAP).strict(strict(0)).start().expect("good options");
+    let elector = patient(elector).ttl(ttl).wait(100 * MS).strict(strict(0)).start().expect("good options");
     leads(&elector);
     elector.stop().expect("released");
     let strict = |replicas| Strict::replicas(replicas).longest_ttl(SAFE_TTL);

@@ -7,7 +7,7 @@ use std::{process, thread};
 
 use taskrunner::election::{Builder, Elector, ErrorKind, Event, Operation, RedisStore, Tls};
 
-use crate::support::electors::{LONG, MS, expect_listeners, leads, next, renews_now};
+use crate::support::electors::{LONG, MS, expect_listeners, leads, next, patient, renews_now};
 use crate::support::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
 use crate::support::tls::{Authority, TlsServer, Validity, is_here};
 use crate::support::{CAP, Campaign, Server, eventually, in_own_process, rounds, run, unique_group};
@@ -231,11 +231,7 @@ fn electors_over_tls_that_come_and_go_leave_no_thread_and_no_descriptor() {
             drop(refused);
             let url = plain.url().replace("redis://", "rediss://");
             drop(
-                tls_builder(&url, tls.clone(), &group)
-                    .ttl(200 * MS)
-                    .grace_period(CAP)
-                    .start()
-                    .expect("good options"),
+                patient(tls_builder(&url, tls.clone(), &group)).ttl(200 * MS).start().expect("good options"),
             );
         };
         let tls = trusting(&authority);

@@ -11,7 +11,7 @@ use taskrunner::election::{
 
 use crate::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
 use crate::support::cluster::join;
-use crate::support::electors::{LONG, MS, follows, leads, renews, renews_now};
+use crate::support::electors::{LONG, MS, follows, leads, patient, renews, renews_now};
 use crate::support::replicas::{ARGS, wait_for_replicas};
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
 use crate::support::{CAP, Campaign, Replicas, Reply, Server, eventually, unique_group};
@@ -134,10 +134,9 @@ fn strict_with_a_replica_needs_the_rights_that_are_documented_for_it() {
     let group = unique_group("strict");
     let start = || {
         let strict = Strict::replicas(1).longest_ttl(ttl);
-        in_store(&store, &group)
+        patient(in_store(&store, &group))
             .ttl(ttl)
             .wait(100 * MS)
-            .grace_period(CAP)
             .strict(strict)
             .start()
             .expect("good options")

@@ -30,10 +30,15 @@ pub(crate) fn long_lease(url: &str, group: &str) -> Builder {
 /// The ttl for a term that must last through regular renewals. A stall of two seconds costs neither a call nor the term.
 pub(crate) const SAFE_TTL: Duration = Duration::from_secs(5);
 
-/// An elector whose terms are so short that a stall can end one at any time, which the test must allow for. Its stops
-/// succeed all the same, because they may take as long as the grace period.
+/// Lets stops take as long as [`CAP`]. With a short ttl they would give up during a stall. The grace period counts only
+/// for an elector that has leader work.
+pub(crate) fn patient(builder: Builder) -> Builder {
+    builder.grace_period(CAP).lead(|_| Ok(()))
+}
+
+/// An elector whose terms are so short that a stall can end one at any time, which the test must allow for.
 pub(crate) fn expiring(url: &str, group: &str, ttl: Duration) -> Builder {
-    builder(url, group).ttl(ttl).wait(ttl / 4).grace_period(CAP)
+    patient(builder(url, group).ttl(ttl).wait(ttl / 4))
 }
 
 /// Runs independent cases at the same time, for tests that mostly wait.
@@ -269,11 +274,10 @@ pub(crate) fn slow(store: &MemoryStore) -> Builder {
 }
 
 pub(crate) fn strict_builder(store: impl LeaseStore + 'static, strict: Strict) -> Builder {
-    Elector::builder(store, "group")
+    patient(Elector::builder(store, "group"))
         .ttl(200 * MS)
         .wait(200 * MS)
         .jitter(Duration::ZERO)
-        .grace_period(CAP)
         .strict(strict)
 }
 
