@@ -192,8 +192,10 @@ fn one_signal_ends_a_candidate_whose_output_nobody_reads() {
 fn a_second_signal_ends_the_process_while_the_first_one_waits_for_redis() {
     for [first, second] in [[Signal::TERM, Signal::TERM], [Signal::INT, Signal::TERM]] {
         let server = Server::start();
-        // Here the release may take two call limits of 2 s.
-        let mut candidate = Campaign::start(&unique_group("two-signals"), &server.url(), &["--ttl", "120s"]);
+        // With leader work it tries to release the lease for a ttl, which is longer than the cap.
+        let work = format!("--write-token={}/missing", server.dir().display());
+        let mut candidate =
+            Campaign::start(&unique_group("two-signals"), &server.url(), &["--ttl", "120s", &work]);
         candidate.wait_for(|line| line.is("promoted"), CAP);
         server.freeze();
         signal(candidate.pid(), first);

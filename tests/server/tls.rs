@@ -203,6 +203,7 @@ fn a_lease_is_renewed_over_tls_on_one_connection_that_rests_in_between() {
         };
         expect_listeners(&mut admin, elector.key(), 1);
         let before = connections();
+        assert_eq!(before.len(), 1, "{version}: it keeps a connection");
         renews_now(&mut admin, &elector);
         expect_listeners(&mut admin, elector.key(), 1);
         assert_eq!(connections(), before, "{version}: the renewal made a connection");
