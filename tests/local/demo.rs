@@ -1,6 +1,5 @@
 //! `taskrunner demo` from outside: what it shows, and in which order.
 
-use std::io::BufRead;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 

@@ -18,10 +18,11 @@ pub(crate) use process::Cli;
 pub(crate) use redis::Redis;
 use serde_json::Value;
 
-use crate::support::eventually;
+pub(crate) use crate::support::wait_until;
+use crate::support::{CAP, eventually};
 
 /// How long to wait for something that is certain to happen.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const LIMIT: Duration = CAP;
 
 /// In a pattern for [`assert_json`], stands for any string.
 pub(crate) const STRING: &str = "<any string>";
@@ -32,12 +33,6 @@ pub(crate) const NUMBER: &str = "<any number>";
 #[track_caller]
 pub(crate) fn wait_for<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     eventually(LIMIT, || poll().ok_or("nothing"))
-}
-
-/// Polls until the condition holds.
-#[track_caller]
-pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
-    wait_for(|| condition().then_some(()));
 }
 
 /// Asserts that the value has every field of the pattern, including the null ones. It may have more.

@@ -1,12 +1,12 @@
 //! Runs `taskrunner` where it needs quoted arguments, a redirection or a terminal.
 
 use std::io::Write;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use super::{Redis, wait_for};
+use super::Redis;
+use crate::support::Process;
 
-/// Dropping it kills the process.
-pub(crate) struct Shell(Child);
+pub(crate) struct Shell(Process);
 
 impl Redis {
     /// Starts `taskrunner` with this shell text as its arguments, and with this server in `REDIS_URL`.
@@ -18,8 +18,8 @@ impl Redis {
     pub(crate) fn terminal(&self, args: &str, typed: &str) -> Shell {
         let mut command = Command::new("script");
         command.args(["--quiet", "--return", "--command", &line(args), "/dev/null"]).env("SHELL", "/bin/sh");
-        let mut shell = Shell::start(&mut command, self);
-        shell.0.stdin.as_mut().expect("a pipe").write_all(typed.as_bytes()).expect("script reads its input");
+        let shell = Shell::start(&mut command, self);
+        shell.0.stdin().write_all(typed.as_bytes()).expect("script reads its input");
         shell
     }
 }
@@ -27,23 +27,14 @@ impl Redis {
 impl Shell {
     fn start(command: &mut Command, redis: &Redis) -> Self {
         command.env("PROGRAM", env!("CARGO_BIN_EXE_taskrunner")).env("REDIS_URL", redis.url());
-        command.env_remove("RUST_LOG").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("sh and util-linux are installed"))
+        command.env_remove("RUST_LOG").stdin(Stdio::piped());
+        Self(Process::capture(command))
     }
 
     /// Waits for the end, and asserts the exit status.
     #[track_caller]
     pub(crate) fn exits(mut self, status: i32) {
-        let ended = wait_for(|| self.0.try_wait().expect("a child can be waited for"));
-        assert_eq!(ended.code(), Some(status), "the exit status");
-    }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        // It may have ended already.
-        self.0.kill().ok();
-        self.0.wait().ok();
+        assert_eq!(self.0.exit_code(), status, "the exit status");
     }
 }
 

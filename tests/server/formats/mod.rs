@@ -14,10 +14,9 @@ mod workflows;
 
 use std::time::Duration;
 
+use crate::support::CAP;
 use fixture::Fixture;
 
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
 fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {

@@ -149,7 +149,7 @@ fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dea
         // The lock goes right after the acknowledgement.
         eventually(CAP, || client.dispatch("one", &GATED));
         gate.hold(|| {
-            assert_eq!(client.dispatch("one", &GATED).expect_err("it runs").kind(), ErrorKind::Duplicate)
+            assert_eq!(client.dispatch("one", &GATED).expect_err("it runs").kind(), ErrorKind::Duplicate);
         });
         all_come(&noted, [GATED]);
     }
@@ -222,7 +222,7 @@ fn while_slots_move_and_connections_break_no_task_is_lost() {
         let dispatching = scope.spawn(|| {
             let mut number = 0_u32;
             while is_over.recv_timeout(Duration::from_millis(1)).is_err_and(|error| error.is_timeout()) {
-                if number % 3 == 0 {
+                if number.is_multiple_of(3) {
                     let delay = Duration::from_millis(u64::from(number % 200));
                     surely(&|| client.dispatch_after("note", &number, delay).map(drop));
                 } else {

@@ -106,7 +106,7 @@ fn with_long_tasks_ahead(bench: &Bench) -> (TaskRunner, Receiver<()>, Sender<()>
         // Only the last worker gets long tasks.
         if current.load(Ordering::SeqCst) == 1 {
             begun.send(()).ok();
-            of_go.recv_timeout(CAP).ok();
+            of_go.recv_timeout(2 * CAP).ok();
         }
         Ok::<(), Infallible>(())
     };

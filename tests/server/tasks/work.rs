@@ -270,7 +270,11 @@ fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
     let work = move |_: &Context, number: u32| -> TaskResult {
         match number {
             0 => Ok(note.send(())?),
-            _ => Ok(client.dispatch_many("note", [number; 2]).remove(0).map(drop)?),
+            _ => {
+                // Slow enough that the fetcher always has the next one ready.
+                thread::sleep(Duration::from_millis(2));
+                Ok(client.dispatch_many("note", [number; 2]).remove(0).map(drop)?)
+            }
         }
     };
     let runner = bench.reclaiming().task("note", work).workers(1).start().expect("it starts");

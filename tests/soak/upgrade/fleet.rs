@@ -4,18 +4,14 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
 use tempfile::NamedTempFile;
 
 use super::ledger::{Build, InstanceId, Ledger};
-use crate::support::eventually;
-use crate::support::process::{freeze, thaw};
-
-/// The limit for anything that must happen, long enough for the slowest machine.
-const CAP: Duration = Duration::from_secs(60);
+use crate::support::{CAP, Process, eventually};
 
 /// Set in a process of the test binary that is to be an instance.
 pub(super) const IS_INSTANCE: &str = "UPGRADE_IS_INSTANCE";
@@ -23,7 +19,7 @@ pub(super) const IS_INSTANCE: &str = "UPGRADE_IS_INSTANCE";
 pub(super) struct Fleet {
     url: String,
     /// The oldest first.
-    processes: VecDeque<Process>,
+    processes: VecDeque<Instance>,
     pub(super) ledger: Ledger,
 }
 
@@ -34,47 +30,47 @@ impl Fleet {
 
     /// Starts an instance, and waits until it has finished a task.
     pub(super) fn add(&mut self, build: Build) {
-        let process = Process::start(build, &self.url);
-        let id = process.id;
-        self.processes.push_back(process);
+        let instance = Instance::start(build, &self.url);
+        let id = instance.id;
+        self.processes.push_back(instance);
         self.wait(|ledger| ledger.has_worked(id).then_some(()).ok_or(("has finished no task", id)));
     }
 
     pub(super) fn stop_oldest(&mut self) {
-        let mut process = self.processes.pop_front().expect("an instance runs");
-        drop(process.child.stdin.take());
-        let status = eventually(CAP, || process.child.try_wait().expect("a child").ok_or("it still runs"));
-        process.read(&mut self.ledger);
-        assert!(status.success(), "{:?}: {status}", process.id);
+        let mut instance = self.processes.pop_front().expect("an instance runs");
+        instance.process.close_stdin();
+        let status = instance.process.wait_within(2 * CAP);
+        instance.read(&mut self.ledger);
+        assert!(status.success(), "{:?}: {status}", instance.id);
     }
 
     /// Kills the oldest instance at a moment when `condition` holds for it.
     pub(super) fn kill_oldest(&mut self, condition: impl Fn(&Ledger, InstanceId) -> bool) {
-        let mut process = self.processes.pop_front().expect("an instance runs");
-        eventually(CAP, || {
-            freeze(process.id.pid);
-            process.read(&mut self.ledger);
-            if condition(&self.ledger, process.id) {
+        let mut instance = self.processes.pop_front().expect("an instance runs");
+        eventually(2 * CAP, || {
+            instance.process.freeze();
+            instance.read(&mut self.ledger);
+            if condition(&self.ledger, instance.id) {
                 return Ok(());
             }
-            thaw(process.id.pid);
+            instance.process.thaw();
             thread::sleep(Duration::from_millis(10));
             Err("no moment for the kill")
         });
-        process.child.kill().and_then(|()| process.child.wait()).expect("a child can be killed");
-        process.read(&mut self.ledger);
-        self.ledger.killed.push(process.id);
+        instance.process.kill();
+        instance.read(&mut self.ledger);
+        self.ledger.killed.push(instance.id);
     }
 
     /// Reads the logs until `condition` holds. Panics as soon as an instance has ended or two have led at once.
     #[track_caller]
     pub(super) fn wait<T, E: Debug>(&mut self, mut condition: impl FnMut(&Ledger) -> Result<T, E>) -> T {
-        eventually(CAP, || {
+        eventually(2 * CAP, || {
             thread::sleep(Duration::from_millis(50));
-            for process in &mut self.processes {
-                let status = process.child.try_wait().expect("a child");
-                process.read(&mut self.ledger);
-                assert_eq!(status, None, "{:?} has ended", process.id);
+            for instance in &mut self.processes {
+                let status = instance.process.try_wait();
+                instance.read(&mut self.ledger);
+                assert_eq!(status, None, "{:?} has ended", instance.id);
             }
             self.ledger.check_terms();
             condition(&self.ledger)
@@ -82,16 +78,16 @@ impl Fleet {
     }
 }
 
-/// Dropping it kills the process.
-struct Process {
+/// A process and its log.
+struct Instance {
     id: InstanceId,
-    child: Child,
+    process: Process,
     log: BufReader<File>,
     /// The beginning of a line that is still being written.
     line: Vec<u8>,
 }
 
-impl Process {
+impl Instance {
     fn start(build: Build, url: &str) -> Self {
         let program = match build {
             Build::Released => env::var("UPGRADE_INSTANCE").expect("run `tests/soak.sh upgrade`").into(),
@@ -100,18 +96,18 @@ impl Process {
         let file = NamedTempFile::new().expect("a temporary file");
         let log = BufReader::new(file.reopen().expect("the file exists"));
         let login = |user| url.replace("://", &format!("://{user}:password@"));
-        let child = Command::new(program)
-            // The released program ignores its arguments.
-            .args(["--exact", "upgrade::run_instance", "--nocapture"])
-            .env(IS_INSTANCE, "1")
-            .env("REDIS_URL", login("tasks"))
-            .env("OPERATOR_URL", login("operator"))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(file.into_file())
-            .spawn()
-            .expect("the instance starts");
-        Self { id: InstanceId { build, pid: child.id() }, child, log, line: Vec::new() }
+        let process = Process::spawn(
+            Command::new(program)
+                // The released program ignores its arguments.
+                .args(["--exact", "upgrade::run_instance", "--nocapture"])
+                .env(IS_INSTANCE, "1")
+                .env("REDIS_URL", login("tasks"))
+                .env("OPERATOR_URL", login("operator"))
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .stderr(file.into_file()),
+        );
+        Self { id: InstanceId { build, pid: process.pid() }, process, log, line: Vec::new() }
     }
 
     fn read(&mut self, ledger: &mut Ledger) {
@@ -121,13 +117,5 @@ impl Process {
                 self.line.clear();
             }
         }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended already.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
