@@ -40,6 +40,16 @@
 //!
 //! Three dependencies appear in the public API: `crossbeam-channel` 0.5 (`Receiver`), `redis` 1 (`Client` and
 //! `ConnectionInfo`) and `serde` 1 (the payload traits). The minimum Rust version is 1.88; patch releases do not raise it.
+//!
+//! ## Build time
+//!
+//! The `redis` crate depends on `url`, which by default builds ICU for international host names. Your lock file can
+//! choose a lighter back end that also supports them. For a program that only elects, this leaves 43 dependencies
+//! instead of 63:
+//!
+//! ```sh
+//! cargo update -p idna_adapter --precise 1.1.0
+//! ```
 
 mod causes;
 mod clock;
