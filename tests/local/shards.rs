@@ -10,7 +10,7 @@ use taskrunner::election::{ErrorKind, MemoryStore, Shards, ShardsBuilder, inspec
 use crate::support::electors::MS;
 use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process};
+use crate::support::{CAP, eventually, in_own_process, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -25,6 +25,14 @@ fn start(builder: ShardsBuilder) -> Shards {
 #[track_caller]
 fn holds(shards: &Shards, count: usize) {
     eventually(CAP, || Some(shards.held()).filter(|held| held.len() != count).map_or(Ok(()), Err));
+}
+
+/// Waits until the membership record shows this many shards as held. Before that, another instance may contend for one of
+/// them, and tries again only after `wait` if it never hears of that term.
+#[track_caller]
+fn published(store: &MemoryStore, count: usize) {
+    let members = || inspect_shards(store, "feeds").expect("it answers").members;
+    wait_until(|| members().iter().map(|member| member.held).sum::<usize>() == count);
 }
 
 #[track_caller]
@@ -63,6 +71,7 @@ fn a_drain_releases_each_shard_only_after_its_work_and_can_be_undone() {
         Ok(())
     }));
     holds(&one, 2);
+    published(&store, 2);
     let (before, two) = (one.held(), start(feeds(&store, 2)));
     std::thread::scope(|scope| {
         let drain = scope.spawn(|| one.set_candidate(false));
@@ -93,11 +102,15 @@ fn a_shard_runs_only_where_its_name_is_known() {
         holds(&one, 1);
         assert_eq!((one.names(), two.held().len()), (vec![name.to_owned()], 0));
         if terms == 3 {
+            published(&store, 1);
             two.add(name).expect("valid");
         }
         assert!(one.remove(name).expect("it runs") && !one.remove(name).expect("it runs"));
         reports(&one, "shards_known", 0);
         reports(&one, "terms_total", terms);
+        if terms < 3 {
+            published(&store, 0);
+        }
     }
     holds(&two, 1);
     one.stop().expect("a clean stop");

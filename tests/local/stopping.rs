@@ -18,7 +18,7 @@ use taskrunner::election::{Elector, Error, ErrorKind, Event, MemoryStore, Reason
 use taskrunner::runner;
 use taskrunner::runner::TaskRunner;
 
-use crate::support::electors::{MS, leads, steady};
+use crate::support::electors::{MS, leads, patient, steady};
 use crate::support::leaks::{counts, expect_counts, expect_flat, short_lease};
 use crate::support::procfs::expect_no_threads_of_ours;
 use crate::support::server::free_port;
@@ -329,8 +329,8 @@ fn a_drop_that_could_not_release_says_so() {
     in_own_process(|| {
         let warnings = warnings();
         let (cuttable, switch) = MemoryStore::new().with_switch();
-        // Longer than the stop takes, which is two call limits of 2 s.
-        let elector = Elector::builder(cuttable, "group").ttl(20_000 * MS).start().expect("good options");
+        // The release is tried for two call limits of 2 s. The drop waits longer by the grace period, which covers a stall.
+        let elector = patient(steady(&cuttable)).grace_period(3000 * MS).start().expect("good options");
         elector.wait_for_leadership(CAP).expect("leads");
         switch.cut();
         drop(elector);

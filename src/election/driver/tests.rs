@@ -250,7 +250,13 @@ fn stops_of_a_stuck_elector_are_bounded_together_and_say_that_it_leads_no_more()
     for events in subscriptions {
         events.iter().for_each(drop);
     }
-    wait_until(|| elector.stop().is_ok());
+    // A stop joins the threads once they have ended. It succeeds, unless a stall made the first ones give up before the
+    // driver had stopped: that error stays.
+    wait_until(|| {
+        elector.stop().ok();
+        Arc::strong_count(&store.listeners) == 1
+    });
+    assert!(rounds(elector.stop().is_ok(), true));
 }
 
 #[test]
