@@ -5,30 +5,28 @@ use std::time::Duration;
 use taskrunner::election::{Event, MemoryStore};
 
 use crate::support::electors::{follows, leads, next, slow};
-use crate::support::{CAP, eventually, wait_until};
+use crate::support::{CAP, eventually};
 
 #[test]
 fn a_release_wakes_the_next_one_at_once() {
     let store = MemoryStore::new();
     let start = || slow(&store).jitter(Duration::ZERO).start().expect("good options");
-    let one = start();
-    leads(&one);
-    let two = start();
-    follows(&two);
-    // It wins by the notification, or by the attempt that follows its subscription. Either way it is subscribed then.
-    one.set_candidate(false).expect("the memory store answers");
-    leads(&two);
-    two.set_candidate(false).expect("the memory store answers");
-    one.set_candidate(true).expect("it runs");
-    let token = leads(&one).token();
-    let before = two.status().counters;
-    two.set_candidate(true).expect("it runs");
-    wait_until(|| two.status().counters.attempts > before.attempts);
-    // Requests are answered in order, so that attempt has lost. The next one is due only after the cap.
-    two.current_leader().expect("the memory store answers");
-    one.stop().expect("the memory store answers");
-    assert!(leads(&two).token() > token);
-    wait_until(|| two.status().counters.notifications > before.notifications);
+    let electors = [start(), start()];
+    // Only a notification shows that a follower has subscribed, so the leader releases until one has arrived.
+    let (leader, follower) = eventually(CAP, || {
+        let index = electors.iter().position(|elector| elector.is_leader()).ok_or("nobody leads")?;
+        let (leader, follower) = (&electors[index], &electors[1 - index]);
+        if follower.status().counters.notifications > 0 {
+            return Ok((leader, follower));
+        }
+        leader.step_down(Duration::ZERO).expect("the memory store answers");
+        Err("the follower has had no notification")
+    });
+    let token = leads(leader).token();
+    // Requests are answered in order, so its last attempt has lost. The next one is due only after the cap.
+    follower.current_leader().expect("the memory store answers");
+    leader.stop().expect("the memory store answers");
+    assert!(leads(follower).token() > token);
 }
 
 #[test]
