@@ -36,7 +36,7 @@ models       9  every interleaving of the threads that share the proof of leader
 bugs         4  bugs planted on purpose, each of which a test must notice
 mutants     60  changes to the pure code, each of which a test must notice; needs cargo-mutants
 tools        1  tests of the test tools
-loops        5  tests/run.sh with all rounds of its loops, and new random cases
+loops       15  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 '
 
@@ -67,7 +67,11 @@ run() {
     timing | tasks | limits | chaos | shards) soak "$1::" ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
-    growth) SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth:: ;;
+    growth)
+        SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth::
+        # These check memory only with all their rounds.
+        SOAK_FULL=1 cargo test --test local --test server -- come_and_go lost_leases_leave nobody_reads_any_channel
+        ;;
     upgrade)
         # These tests mostly wait and measure no time, so the server and the cluster run side by side.
         local instance tests=(cargo test --test soak -- --test-threads=2 --show-output upgrade::)
@@ -111,7 +115,7 @@ run() {
         SIMULATION_SEED=1 CARGO_TARGET_DIR=$PWD/target/mutants cargo mutants --output target "${slice[@]}"
         ;;
     tools) cargo test --test tools ;;
-    loops) tests/run.sh ;;
+    loops) RUST_TEST_THREADS=2 tests/run.sh ;;
     speed) cargo bench --bench runner -- --check $( ((!short)) || echo --quick) ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac

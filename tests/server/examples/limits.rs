@@ -20,15 +20,16 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let task = Task::new("export").timeout(Duration::from_secs(1));
-    let runner = TaskRunner::builder(&url, "reports").task(&task, export).start()?;
+    let archive = Task::new("archive"); // Has no timeout.
+    let runner = TaskRunner::builder(&url, "reports").task(&task, export).task(&archive, export).start()?;
     let too_long = task.dispatch(runner.client(), &100)?;
     // It times out, and then waits for a retry.
     while runner.stats()?.failing == 0 {
         std::thread::sleep(Duration::from_millis(10));
     }
     println!("{:?}", runner.cancel(&too_long)?);
-    let running = task.dispatch(runner.client(), &100)?;
-    while runner.activity().busy == 0 {
+    let running = archive.dispatch(runner.client(), &100)?;
+    while runner.stats()?.pending == 0 {
         std::thread::sleep(Duration::from_millis(10));
     }
     println!("{:?}", runner.cancel(&running)?);

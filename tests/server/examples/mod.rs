@@ -14,7 +14,7 @@ mod webhooks;
 
 use std::env;
 use std::error::Error;
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 

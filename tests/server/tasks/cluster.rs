@@ -402,7 +402,9 @@ fn dead_letters_on_another_node_come_back_and_none_is_lost_if_one_of_the_nodes_f
     bury(&format!(r#"{{{locked},"task_name":"one","payload":{key}}}"#));
     let entry = r#"{"id":"a","task":"note","time":1,"payload":100}"#;
     dead.command(&["XADD", &it.dead, "*", "delayed", entry, "error", "too large"]);
-    let client = Client::builder(it.url(), it.group.as_str()).queue(it.queue.clone()).call_limit(CAP / 20);
+    let client = Client::builder(it.url(), it.group.as_str())
+        .queue(it.queue.clone())
+        .call_limit(Duration::from_secs(3));
     let client = client.connect().expect("a good description");
 
     let left = || dead.command(&["XLEN", &it.dead]).int();

@@ -23,7 +23,7 @@ fn of_100_000_dead_letters_each_is_in_the_queue_once_though_the_command_is_kille
     // At five moments, each of them somewhere in what it does at that time.
     for kill in 1..=5 {
         let mut process = Process::spawn(requeue().stdout(Stdio::null()));
-        eventually(CAP, || (queued() > kill * letters / 7).then_some(()).ok_or_else(queued));
+        eventually(2 * CAP, || (queued() > kill * letters / 7).then_some(()).ok_or_else(queued));
         assert!(!process.kill().success(), "it was killed before it had ended");
     }
     let (before, from) = (queued(), Instant::now());

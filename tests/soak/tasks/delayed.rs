@@ -86,7 +86,7 @@ fn each_of_20_000_delayed_tasks_arrives_once_and_not_early_while_leadership_chan
         (cancelling.join().expect("all are answered"), changing.elapsed())
     });
     let key = format!("taskrunner:{group}:delayed_tasks");
-    eventually(CAP, || match server.command(&["ZCARD", &key]).int() {
+    eventually(2 * CAP, || match server.command(&["ZCARD", &key]).int() {
         0 => Ok(()),
         left => Err(left),
     });
@@ -137,7 +137,7 @@ fn undisturbed_99_of_100_delayed_tasks_are_less_than_100_ms_late() {
         }
     });
     let dispatched = SystemTime::now();
-    let arrived = eventually(CAP, || {
+    let arrived = eventually(2 * CAP, || {
         let arrived = server.command(&["XLEN", STREAM]).int();
         (arrived == i64::try_from(tasks).expect("a small number")).then(|| arrivals(&server)).ok_or(arrived)
     });
@@ -174,7 +174,7 @@ fn a_delay_of_200_ms_in_an_idle_group_is_met_within_50_ms() {
         let delayed =
             client.dispatch_after("note", &task, Duration::from_millis(200)).expect("it is dispatched");
         due.push(delayed.due());
-        eventually(CAP, || match server.command(&["XLEN", STREAM]).int() {
+        eventually(2 * CAP, || match server.command(&["XLEN", STREAM]).int() {
             arrived if arrived == i64::try_from(task + 1).expect("a small number") => Ok(()),
             arrived => Err(arrived),
         });

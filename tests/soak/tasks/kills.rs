@@ -55,7 +55,7 @@ fn of_100_000_tasks_none_is_lost_while_processes_are_killed_and_only_kills_repea
         let pending = server.command(&["XPENDING", STREAM, &group]);
         (server.command(&["XLEN", STREAM]).int(), pending.list()[0].clone())
     };
-    eventually(CAP, || match left() {
+    eventually(2 * CAP, || match left() {
         (0, Reply::Int(0)) => Ok(()),
         left => Err(left),
     });

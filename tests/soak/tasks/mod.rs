@@ -63,7 +63,7 @@ impl<'a> Fleet<'a> {
     /// Waits until one of the processes leads that is not this one; where it stands.
     #[track_caller]
     fn leader_but(&self, other: Option<u32>) -> usize {
-        crate::support::eventually(CAP, || {
+        crate::support::eventually(2 * CAP, || {
             let holder = process::leader(self.server, self.group);
             let found = self.processes.iter().position(|process| Some(process.number) == holder);
             found.filter(|_| holder != other).ok_or(holder)

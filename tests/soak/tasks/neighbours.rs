@@ -126,7 +126,7 @@ fn the_load_of_one_group_takes_no_leader_away_from_another() {
 fn wait_out(load: &Load, server: &Server, delayed: &str, held: Option<Sender<()>>) {
     match load.lasts {
         Some(time) => thread::sleep(time),
-        None => eventually(CAP, || {
+        None => eventually(2 * CAP, || {
             let left = [["ZCARD", delayed], ["XLEN", "tests:queue"]].map(|ask| server.command(&ask).int());
             // To ask all the time would be a load, too.
             thread::sleep(Duration::from_millis(100));

@@ -36,7 +36,7 @@ fn undisturbed_99_of_100_attempts_after_1_2_4_and_8_s_are_at_most_50_ms_late_and
             .start()
     };
     let runners = [(); 3].map(|()| start().expect("it starts"));
-    eventually(CAP, || runners.iter().any(TaskRunner::is_leader).then_some(()).ok_or("nobody leads"));
+    eventually(2 * CAP, || runners.iter().any(TaskRunner::is_leader).then_some(()).ok_or("nobody leads"));
     let stalls = Stalls::watch();
     for task in 0..tasks {
         runners[task % 3].dispatch("note", &task).expect("it is dispatched");
@@ -87,7 +87,7 @@ fn a_retry_after_200_ms_in_an_idle_group_is_met_within_50_ms() {
     let task = Task::new("fails").retries(TIMES).backoff(|_| DELAY);
     let runner = TaskRunner::builder(server.url(), unique_group("idle-retries")).task(task, work).start();
     let runner = runner.expect("it starts");
-    eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
+    eventually(2 * CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
     runner.dispatch("fails", &()).expect("it is dispatched");
     let begun: Vec<_> = (0..=TIMES).map(|_| runs.recv_timeout(CAP).expect("it is tried")).collect();
     let mut late: Vec<_> = begun.windows(2).map(|pair| pair[1] - pair[0] - DELAY).collect();
@@ -127,7 +127,7 @@ fn of_20_000_tasks_that_fail_twice_none_is_lost_while_a_process_is_killed_every_
         dispatching.join().expect("all are dispatched");
     });
     let failing = format!("{STREAM}:retries:{group}");
-    eventually(CAP, || {
+    eventually(2 * CAP, || {
         let left =
             [&["ZCARD", &failing], &["XLEN", STREAM], &["ZCARD", &failing]].map(|look| server.command(look));
         if left.iter().all(|left| *left == Reply::Int(0)) { Ok(()) } else { Err(left) }

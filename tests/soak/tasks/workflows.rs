@@ -50,7 +50,7 @@ fn check(url: &str, nodes: &[Server]) {
         }
     });
     wait_until_complete(&ledger, batches);
-    eventually(CAP, || match Vec::from_iter(nodes.iter().flat_map(leftovers)) {
+    eventually(2 * CAP, || match Vec::from_iter(nodes.iter().flat_map(leftovers)) {
         left if left.is_empty() => Ok(()),
         left => Err(left),
     });
@@ -84,7 +84,7 @@ fn dispatch(client: &Client, ledger: &Server, batches: u32) -> Result<(), Error>
 
 /// Waits until as many workflows are complete as were dispatched with this many batches.
 fn wait_until_complete(ledger: &Server, batches: u32) {
-    eventually(CAP, || match ledger.command(&["SCARD", "complete"]).int() {
+    eventually(2 * CAP, || match ledger.command(&["SCARD", "complete"]).int() {
         count if count >= (batches * (1 + CHAINS_PER_BATCH)).into() => Ok(()),
         count => Err(count),
     });

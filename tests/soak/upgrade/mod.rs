@@ -22,7 +22,7 @@ use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, resign};
 use taskrunner::runner::{Client, Task};
 
-use crate::support::{Server, cluster, rounds};
+use crate::support::{Server, cluster, rounds, run};
 
 const INSTANCES: usize = 3;
 
@@ -93,8 +93,8 @@ fn is_basic() -> bool {
 /// requeue dead letters.
 fn create_users(server: &Server, for_topology: &str) {
     let release = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
-    let git = Command::new("git").arg("show").arg(format!("{release}:src/guide/redis.md")).output();
-    let guide = String::from_utf8(git.expect("git runs").stdout).expect("the guide is text");
+    let git = run(Command::new("git").arg("show").arg(format!("{release}:src/guide/redis.md")));
+    let guide = String::from_utf8(git.stdout).expect("the guide is text");
     let (_, rest) = guide.split_once("ACL SETUSER tasks ").expect("the guide has a runner's ACL");
     let (rules, _) = rest.split_once("```").expect("the code block ends");
     for (user, for_user) in [("tasks", ""), ("operator", "+zcard +zcount +xrevrange")] {
