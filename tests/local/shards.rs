@@ -27,8 +27,8 @@ fn holds(shards: &Shards, count: usize) {
     eventually(CAP, || Some(shards.held()).filter(|held| held.len() != count).map_or(Ok(()), Err));
 }
 
-/// Waits until the membership record shows this many shards as held. Before that, another instance may contend for one of
-/// them, and tries again only after `wait` if it never hears of that term.
+/// Waits until the membership record shows this many shards as held. Before that, another instance may contend for
+/// one of them, and tries again only after `wait` if it never hears of that term.
 #[track_caller]
 fn published(store: &MemoryStore, count: usize) {
     let members = || inspect_shards(store, "feeds").expect("it answers").members;

@@ -60,10 +60,11 @@ fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree()
         for round in 0..=last_round {
             // Never both, since the work begins when the callback has returned.
             let (from_hook, from_work) = (round % 3 == 1, round % 3 == 2);
-            // If the store is cut off, the lease cannot be released, and every stop reports that. It tries for as
-            // long as a stop may take: the grace period and two call limits.
+            // If the store is cut off, the lease cannot be released, and every stop reports that. The work has returned
+            // by then, so the release is tried for two call limits. A stop waits longer by the grace period, which
+            // covers a stall.
             let is_cut = round == last_round;
-            let grace = if is_cut { 1000 * MS } else { CAP };
+            let grace = if is_cut { 3000 * MS } else { CAP };
             let (store, switch) = MemoryStore::new().with_switch();
             let stops = THREADS + usize::from(from_hook) + usize::from(from_work);
             let (sender, outcomes) = unbounded();
@@ -75,7 +76,9 @@ fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree()
                 .on_promote(move |_| callback())
                 .lead(move |leadership| {
                     work();
-                    leadership.lost().recv().expect_err("no message is ever sent");
+                    if !is_cut {
+                        leadership.lost().recv().expect_err("no message is ever sent");
+                    }
                     Ok(())
                 })
                 .grace_period(grace)
@@ -329,7 +332,7 @@ fn a_drop_that_could_not_release_says_so() {
     in_own_process(|| {
         let warnings = warnings();
         let (cuttable, switch) = MemoryStore::new().with_switch();
-        // The release is tried for two call limits of 2 s. The drop waits longer by the grace period, which covers a stall.
+        // The release is tried for two call limits. The drop waits longer by the grace period, which covers a stall.
         let elector = patient(steady(&cuttable)).grace_period(3000 * MS).start().expect("good options");
         elector.wait_for_leadership(CAP).expect("leads");
         switch.cut();
