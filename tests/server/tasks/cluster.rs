@@ -345,9 +345,10 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
             0 => Ok(()),
             left => Err(left),
         });
-        let lost = told.recv_timeout(CAP).expect("it is reported");
-        assert!(lost.0 == ErrorKind::Lost || is_it(&lost), "{lost:?}");
-        told.try_iter().for_each(drop);
+        // Refusals may come before the report of the dead letter.
+        eventually(CAP, || {
+            told.try_iter().find(|(kind, _)| *kind == ErrorKind::Lost).ok_or("no dead letter")
+        });
     }
     for number in noted.try_iter() {
         *times.entry(number).or_default() += 1;
