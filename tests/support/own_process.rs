@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use super::server::reserve_ports;
 use super::{CAP, Process, eventually, test_command};
 
 /// Names the test whose body the new process must run.
@@ -41,8 +42,9 @@ pub(crate) fn run_test(cap: Duration, test: &str, body: impl FnOnce()) {
         None => {}
     }
     // After the limit, the servers that the body started must be killed, too: they are in its process group.
-    let mut process =
-        Process::capture(test_command(test).env(VARIABLE, test).stdin(Stdio::null()).process_group(0));
+    let mut process = Process::capture(
+        reserve_ports(&mut test_command(test)).env(VARIABLE, test).stdin(Stdio::null()).process_group(0),
+    );
     let from = Instant::now();
     let status = eventually(Duration::MAX, || match process.try_wait() {
         None if from.elapsed() < cap => Err("it is still running"),

@@ -21,7 +21,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -267,20 +267,34 @@ fn temp_dir_in(base: impl AsRef<Path>) -> TempDir {
         .expect("a temporary directory can be made")
 }
 
+/// The ports that tests use.
+const FIRST: u32 = 11_000;
+const COUNT: u32 = 10_000;
+/// Test runs at the same time begin at random offsets, so they rarely collide.
+static START: LazyLock<u32> = LazyLock::new(|| RandomState::new().build_hasher().finish() as u32 % COUNT);
+static NEXT: AtomicU32 = AtomicU32::new(0);
+/// Limits a child process to `BLOCK` ports from this offset on.
+const PORT_BLOCK: &str = "TASKRUNNER_TEST_PORT_BLOCK";
+const BLOCK: u32 = 64;
+
+/// Reserves ports for a test in a child process. Otherwise its servers could take a port that another test has left
+/// closed on purpose, and answer that test's clients.
+pub(crate) fn reserve_ports(command: &mut Command) -> &mut Command {
+    command.env(PORT_BLOCK, (*START + NEXT.fetch_add(BLOCK, Ordering::Relaxed)).to_string())
+}
+
 /// A port of 127.0.0.1 on which nobody listens now.
 ///
 /// It lies below the range from which the system takes ports for outgoing connections, and so does the port of a
 /// cluster's bus, 10000 higher. Any outgoing connection could take a port of that range while the server is down, and
 /// a client that connects to the closed port could even be connected to itself.
 pub(crate) fn free_port() -> u16 {
-    const FIRST: u32 = 11_000;
-    const COUNT: u32 = 10_000;
-    static START: OnceLock<u32> = OnceLock::new();
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Test processes that run at the same time begin at random places, so they rarely collide.
-    let start = *START.get_or_init(|| RandomState::new().build_hasher().finish() as u32 % COUNT);
-    for _ in 0..COUNT {
-        let offset = (start + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT) % COUNT;
+    let (first, count) = match env::var(PORT_BLOCK) {
+        Ok(first) => (first.parse().expect("an offset"), BLOCK),
+        Err(_) => (*START, COUNT),
+    };
+    for _ in 0..count {
+        let offset = (first + NEXT.fetch_add(1, Ordering::Relaxed) % count) % COUNT;
         let port = u16::try_from(FIRST + offset).expect("the range ends below 65536");
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
             return port;

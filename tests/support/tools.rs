@@ -11,7 +11,7 @@ use super::run;
 pub(crate) fn promtool() -> Option<PathBuf> {
     let chosen = env::var("PROMTOOL").ok().filter(|path| !path.is_empty());
     let found = find(&[chosen.as_deref().unwrap_or("promtool")], &["--version"]);
-    found.or_else(|| skip("promtool (Debian: prometheus), on the PATH or in PROMTOOL"))
+    found.or_else(|| skip("promtool; `tests/servers.sh --promtool` downloads it"))
 }
 
 /// A Python that has the `redis` package, or `None` if the test must be skipped.
