@@ -50,11 +50,9 @@ impl Fake {
     }
 }
 
-/// An address at which nobody listens.
+/// An address at which nobody listens. The system never gives its port to another test's listener.
 pub(crate) fn nobody() -> SocketAddr {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port")
+    (Ipv4Addr::LOCALHOST, crate::server::free_port()).into()
 }
 
 /// HELLO's reply.
