@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 
 use super::driver::{
-    Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
+    CallbackGuard, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
     SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
 };
 use super::elector::{Elector, ElectorThreads};
@@ -174,7 +174,8 @@ impl Builder {
         self
     }
 
-    /// How long the end of a term waits for leader work. May be any value.
+    /// How long the end of a term waits for leader work, [guards](Leadership::hold_release) and
+    /// [callbacks](Self::wait_for_callbacks). May be any value.
     ///
     /// Defaults to ttl.
     pub fn grace_period(mut self, grace_period: Duration) -> Self {
@@ -219,8 +220,8 @@ impl Builder {
     /// Sets a callback for promotions.
     ///
     /// One thread calls all callbacks, one after the other, in the order of the events. A callback may be slow, block or
-    /// panic (which is reported as an error) without any effect on the election. It may call [`Elector::step_down`] and
-    /// [`Elector::stop`].
+    /// panic (which is reported as an error). That has no effect on the election, unless
+    /// [`wait_for_callbacks`](Self::wait_for_callbacks) is set. It may call [`Elector::step_down`] and [`Elector::stop`].
     ///
     /// Each reported promotion is followed by its demotion. If the callbacks fall more than 256 events behind, they go on
     /// with the present state. Terms that began and ended in between are not reported. If only the end of a term was
@@ -258,9 +259,30 @@ impl Builder {
 
     /// Sets a callback for demotions; see [`on_promote`](Self::on_promote).
     ///
+    /// If it stops a job, set [`wait_for_callbacks`](Self::wait_for_callbacks). Otherwise the next leader can start the
+    /// job while this callback is still stopping it.
+    ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, callback: impl FnMut(Demotion) + Send + 'static) -> Self {
         self.callbacks.on_demote = Some(Box::new(callback));
+        self
+    }
+
+    /// Releases the lease only after [`on_demote`](Self::on_demote) has returned, so that the next leader's `on_promote`
+    /// comes after it.
+    ///
+    /// The callbacks get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at once,
+    /// and the lease is renewed while `on_demote` and any callbacks ahead of it run. One
+    /// [`grace_period`](Self::grace_period) covers them all. After that, an [`Overrun`](super::ErrorKind::Overrun) is
+    /// reported and the lease is left to expire. If that happens before `on_promote` was called, neither callback is
+    /// called for that term.
+    ///
+    /// Called from a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term and
+    /// return. The release follows `on_demote`.
+    ///
+    /// Defaults to `false`: no callback ever delays a release or a stop.
+    pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
+        self.callbacks.guard = waits.then(CallbackGuard::default);
         self
     }
 
@@ -320,7 +342,9 @@ impl Builder {
         let driver = Driver::start(owner, self.store?)?;
         let lookups = driver.lookups().clone();
         let commands = driver.commands(ELECTION);
-        let (mut senders, receivers) = EventSenders::new();
+        let guard = self.callbacks.guard.clone().filter(|_| !self.callbacks.is_empty());
+        let waits_for_callbacks = guard.is_some();
+        let (mut senders, receivers) = EventSenders::new(guard);
         let (mut callbacks_thread, mut promotion) = (None, None);
         if !self.callbacks.is_empty() {
             let (sender, events) = bounded(SUBSCRIPTION_CAPACITY);
@@ -360,6 +384,7 @@ impl Builder {
             timing,
             owner,
             leader_work,
+            waits_for_callbacks,
             threads: Mutex::new(threads),
             lookups,
             is_outcome_reported: AtomicBool::new(false),

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-pub(crate) use callbacks::{ElectionCallbacks, ON_ERROR, PromotionSignal};
+pub(crate) use callbacks::{CallbackGuard, ElectionCallbacks, ON_ERROR, PromotionSignal};
 pub(crate) use commands::{Command, Commands, ElectionId, Subscriber};
 pub(crate) use election::Election;
 pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};

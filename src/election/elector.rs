@@ -57,6 +57,7 @@ pub struct Elector {
     pub(super) timing: Timing,
     pub(super) owner: ElectorId,
     pub(super) leader_work: LeaderWork,
+    pub(super) waits_for_callbacks: bool,
     pub(super) threads: Mutex<ElectorThreads>,
     pub(super) lookups: Lookups,
     /// Whether `stop()` has returned its outcome to a caller.
@@ -214,13 +215,10 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if leader work still runs after its grace period, or did so at the end of
     ///   [`stop`](Self::stop).
     pub fn health(&self) -> Result<(), Error> {
-        let (done, answer) = bounded(1);
         // Only a logger can call this on the elector's own thread, which therefore runs.
-        if self.owner.role_of_caller() != Some(ThreadRole::Engine) {
-            self.commands.send(Command::Ping { done });
-            if answer.recv_timeout(PING_LIMIT).is_err() && self.shared.outcome().is_none() {
-                return Err(Error::hangs(self.group.name()));
-            }
+        let responds = self.owner.role_of_caller() == Some(ThreadRole::Engine) || self.ping();
+        if !responds && self.shared.outcome().is_none() {
+            return Err(Error::hangs(self.group.name()));
         }
         self.shared.check_health()
     }
@@ -234,6 +232,8 @@ impl Elector {
     }
 
     /// Asks the store who leads. Blocks for about one round trip, and for at most two call limits (4 s or less).
+    ///
+    /// While this instance still holds the lease of a term that has ended, the answer names no leader.
     ///
     /// # Errors
     ///
@@ -263,8 +263,9 @@ impl Elector {
     /// Gives up leadership, if this instance leads, and does not contend for `pause`.
     ///
     /// After `Ok(())` this instance does not lead and has released the lease. The call blocks until then: for at most two
-    /// call limits (4 s or less), and before that for the leader work's grace period. If the leader work itself calls it,
-    /// it returns at once, because the lease is released only after the work has returned.
+    /// call limits (4 s or less), and before that for the grace period of leader work, [guards](Leadership::hold_release)
+    /// and [callbacks](Builder::wait_for_callbacks). If the leader work or such a callback calls it, it returns without
+    /// waiting, because the release comes only after they have returned.
     ///
     /// # Errors
     ///
@@ -294,10 +295,12 @@ impl Elector {
     }
 
     fn wait_for_release(&self, answer: &Receiver<Result<(), Error>>) -> Result<(), Error> {
-        if matches!(self.owner.role_of_caller(), Some(ThreadRole::Engine | ThreadRole::LeaderWork)) {
+        if self.would_wait_for_itself() {
             return Ok(());
         }
-        match answer.recv_timeout(self.longest_release() + SLACK) {
+        // The term may get its first guard until the driver has ended it, so the grace period is looked up last.
+        let answered = answer.recv_timeout(self.timing.release_limit() + SLACK);
+        match answered.or_else(|_| answer.recv_timeout(self.grace_period())) {
             Ok(outcome) => outcome,
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
@@ -314,29 +317,33 @@ impl Elector {
     /// Ends the election: this instance gives up leadership, releases its lease and ends its threads. After the call it
     /// sends nothing more to the store.
     ///
-    /// The call blocks for at most two call limits (4 s or less), and before that for the leader work's grace period. In
-    /// this time it also waits for a callback that is running. If the store answers, the call takes about one round trip
-    /// after the work has returned. On a very busy machine it can take 0.6 s longer.
+    /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
+    /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
+    /// callback that is running. If the store answers, the call takes about one round trip after the work has returned.
+    /// On a very busy machine it can take 0.6 s longer.
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
-    /// returns at once, before anything has ended. From a callback it waits for everything except that callback.
+    /// returns at once, before anything has ended. From a callback it waits for everything except that callback; if the
+    /// elector uses guards or waits for its callbacks, it only ends the term.
     ///
     /// # Errors
     ///
     /// - Why the lease could not be released. It expires within ttl.
-    /// - [`Overrun`](ErrorKind::Overrun) if threads still run. The message says how many.
+    /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
     pub fn stop(&self) -> Result<(), Error> {
+        self.shared.refuse_guards();
         self.commands.send(Command::Stop);
-        let role = self.owner.role_of_caller();
-        if matches!(role, Some(ThreadRole::Engine | ThreadRole::LeaderWork)) {
+        if self.would_wait_for_itself() {
             return Ok(());
         }
         // If an earlier call has waited in vain, a drop must not wait as long again.
         let has_waited = self.has_waited_in_vain.load(Ordering::Relaxed);
-        let limit = if has_waited { Duration::ZERO } else { self.longest_release() };
-        let mut running = self.join(Instant::now() + limit, role == Some(ThreadRole::Callback));
+        let limit =
+            if has_waited { Duration::ZERO } else { self.grace_period() + self.timing.release_limit() };
+        let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
+        let mut running = self.join(Instant::now() + limit, is_callback);
         if !running.is_empty() {
             self.has_waited_in_vain.store(true, Ordering::Relaxed);
         }
@@ -413,10 +420,38 @@ impl Elector {
         self.group.lease()
     }
 
-    /// The longest time from the end of a term until its lease is released.
-    fn longest_release(&self) -> Duration {
-        let grace_period = if self.leader_work.is_used() { self.timing.grace_period } else { Duration::ZERO };
-        grace_period + self.timing.release_limit()
+    /// Whether the driver has handled all earlier commands within a second.
+    fn ping(&self) -> bool {
+        let (done, answer) = bounded(1);
+        self.commands.send(Command::Ping { done });
+        answer.recv_timeout(PING_LIMIT).is_ok()
+    }
+
+    fn uses_guards(&self) -> bool {
+        self.waits_for_callbacks || self.shared.uses_guards()
+    }
+
+    /// How long a release can wait for the user's code.
+    fn grace_period(&self) -> Duration {
+        if self.leader_work.is_used() || self.uses_guards() {
+            self.timing.grace_period
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Whether the release may wait for the calling thread, which therefore must not wait for it. For a callback, this
+    /// first waits until the driver has ended the term.
+    fn would_wait_for_itself(&self) -> bool {
+        match self.owner.role_of_caller() {
+            Some(ThreadRole::Engine | ThreadRole::LeaderWork) => true,
+            // `on_demote` may be what drops a guard.
+            Some(ThreadRole::Callback) if self.uses_guards() => {
+                self.ping();
+                true
+            }
+            _ => false,
+        }
     }
 
     fn end_error(&self) -> Error {

@@ -33,7 +33,7 @@ pub enum ErrorKind {
     WrongNode,
     /// An option, the URL, a password, a right or a key's type is wrong. The error stays until somebody changes it.
     Permanent,
-    /// A thread, a callback or the leader work still ran when its time was over.
+    /// A thread, a callback, a release guard or the leader work had not finished when its time was over.
     Overrun,
     /// The caller's timeout is over.
     Timeout,
@@ -201,6 +201,22 @@ impl Error {
         Self { source: Some(error.into()), ..Self::new(ErrorKind::Failed, "the leader work failed") }
     }
 
+    /// An instance's work has repeatedly failed on shards that run well elsewhere.
+    pub(crate) fn keeps_failing(group: &str) -> Self {
+        let message = format!(
+            "the work on this instance keeps failing for shards of group {group:?} that run on other instances, \
+             so it is offered them ever more rarely; the earlier errors of its leader work say why"
+        );
+        Self::new(ErrorKind::Failed, message)
+    }
+
+    /// An instance of a sharded group is not ready in time. `cause` is an error from that time.
+    pub(crate) fn not_ready(group: &str, waited: Duration, cause: Option<Self>) -> Self {
+        let message =
+            format!("this instance has not joined group {group:?} and acquired its shards within {waited:?}");
+        cause.into_iter().fold(Self::new(ErrorKind::Timeout, message), Self::with_source)
+    }
+
     /// The callback for promotions still runs.
     pub(crate) fn callback_blocks_work(since: Duration) -> Self {
         let message = format!(
@@ -221,12 +237,18 @@ impl Error {
         Self::new(ErrorKind::Permanent, message)
     }
 
-    /// The leader work still runs after its grace period.
-    pub(crate) fn overrun(token: u64, since: Duration) -> Self {
-        let message = format!(
-            "the leader work under token {token} still runs {since:?} after its term ended; \
-             this instance does not contend until it returns",
-        );
+    /// The leader work, or else a guard, has outlived its grace period.
+    pub(crate) fn overrun(token: u64, since: Duration, is_guarded: bool) -> Self {
+        let message = match is_guarded {
+            true => format!(
+                "a callback or release guard under token {token} has not finished {since:?} after its term ended; \
+                 this instance does not contend until it does",
+            ),
+            false => format!(
+                "the leader work under token {token} still runs {since:?} after its term ended; \
+                 this instance does not contend until it returns",
+            ),
+        };
         Self::new(ErrorKind::Overrun, message)
     }
 
@@ -251,9 +273,13 @@ impl Error {
         token: Option<u64>,
         expires_in: Duration,
         work_runs: bool,
+        is_guarded: bool,
         error: Option<CallError>,
     ) -> Self {
         let (kind, why) = match &error {
+            _ if work_runs && is_guarded => {
+                (ErrorKind::Overrun, "a callback or release guard has not finished")
+            }
             _ if work_runs => (ErrorKind::Overrun, "its leader work still runs"),
             Some(error) => (error.class().into(), "the release failed"),
             None => (ErrorKind::Transient, "the store did not answer in time"),

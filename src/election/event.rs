@@ -17,7 +17,7 @@ pub enum Event {
     Promoted(Leadership),
     /// This instance no longer leads. [`is_leader`](super::Elector::is_leader) has been false since [`Demotion::at`].
     Demoted(Demotion),
-    /// Another instance is known to hold the lease, or this one, or nobody.
+    /// Another instance is known to hold the lease, or this one leads, or nobody is known to.
     LeaderChanged(Option<Leader>),
     /// A store operation failed and will be tried again, a callback or the leader work panicked, or the leader work
     /// outlived its grace period.

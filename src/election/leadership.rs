@@ -12,6 +12,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::error::{Error, ErrorKind};
+use super::guard::Guards;
 use super::key::Group;
 use super::measurements::Measurements;
 use super::status::{Role, Status};
@@ -165,12 +166,16 @@ impl Leadership {
             lost: bounded(0),
         };
         let leadership = shared.leadership_of(&term);
-        shared.lock().term = Some(term);
+        shared.lock().begin(term);
         leadership
     }
 }
 
 impl Leadership {
+    pub(super) fn shared(&self) -> &SharedState {
+        &self.shared
+    }
+
     pub(crate) fn group(&self) -> Option<&Group> {
         self.shared.group.as_ref()
     }
@@ -178,17 +183,23 @@ impl Leadership {
     /// Notes that the leader work begins to run, or has ended.
     pub(crate) fn set_working(&self, works: bool) {
         let mut state = self.shared.lock();
-        state.working = (works && !state.remaining(self.token).is_zero()).then_some(self.token);
+        state.is_working = works;
         if let Some(term) = state.term.as_mut().filter(|term| term.token == self.token) {
             term.alive_at = works.then(Instant::now);
         }
     }
 
-    /// Whether the term ended before its deadline, and its leader work is still within the grace period.
+    /// Whether the term lasts, or its lease is still kept for a handover.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.is_valid() || self.is_handing_over()
+    }
+
+    /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
     pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
-        state.working == Some(self.token)
-            && state.term.is_none()
+        state.last_token == Some(self.token)
+            && state.has_ended_early
+            && (state.is_working || state.guards.count > 0)
             && state.status.overrun.is_none()
             && state.outcome.is_none()
     }
@@ -214,16 +225,24 @@ pub(crate) struct SharedState {
     changed: Condvar,
     /// The keys that fenced writes check. A term made for a test has none.
     group: Option<Group>,
-    /// Asks the driver to end the term with this token.
+    /// Tells the driver that the user is done with the term with this token: it steps down, or its last guard is gone.
     step_down: Box<dyn Fn(u64) + Send + Sync>,
 }
 
 // The state is behind a lock and `step_down` only sends a message, so a caught panic leaves nothing half done.
 impl RefUnwindSafe for SharedState {}
 
+#[derive(Default)]
 struct ElectorState {
-    /// The token of the term whose leader work is running, unless that term has expired.
-    working: Option<u64>,
+    /// The token of the present term, or of the last one.
+    last_token: Option<u64>,
+    /// Whether that term has ended before its deadline.
+    has_ended_early: bool,
+    /// Whether its leader work is running.
+    is_working: bool,
+    guards: Guards,
+    /// Until when the lease keeps other instances from leading, less the safety margin.
+    lease_until: Option<Instant>,
     term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
     outcome: Option<Result<(), Error>>,
@@ -251,6 +270,18 @@ impl ProvenTerm {
 }
 
 impl ElectorState {
+    fn begin(&mut self, term: ProvenTerm) {
+        (self.last_token, self.has_ended_early) = (Some(term.token), false);
+        self.lease_until = Some(term.deadline);
+        self.term = Some(term);
+    }
+
+    /// Fails while leader work or a guard outlives its grace period.
+    fn check_overrun(&self) -> Result<(), Error> {
+        let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
+        Err(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0))
+    }
+
     fn remaining(&self, token: u64) -> Duration {
         let term = self.term.as_ref().filter(|term| term.token == token);
         term.map_or(Duration::ZERO, ProvenTerm::remaining)
@@ -263,11 +294,8 @@ impl ElectorState {
 
 impl SharedState {
     pub(crate) fn new(step_down: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        let (status, measurements) = (Status::default(), Measurements::default());
-        let state =
-            ElectorState { working: None, term: None, outcome: None, obstacle: None, status, measurements };
         Self {
-            state: Mutex::new(state),
+            state: Mutex::new(ElectorState::default()),
             changed: Condvar::new(),
             group: None,
             step_down: Box::new(step_down),
@@ -312,9 +340,7 @@ impl SharedState {
                 Some(Err(error)) => return Err(error.clone()),
                 None => {}
             }
-            if let Some((token, ended_at)) = state.status.overrun {
-                return Err(Error::overrun(token, ended_at.elapsed()));
-            }
+            state.check_overrun()?;
             if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
                 return Err(error.clone());
             }
@@ -344,7 +370,7 @@ impl SharedState {
         let since = Instant::now();
         let term = ProvenTerm { token, since, deadline, alive_at: None, lost: bounded(0) };
         let leadership = self.leadership_of(&term);
-        state.term = Some(term);
+        state.begin(term);
         self.changed.notify_all();
         Some(leadership)
     }
@@ -355,9 +381,15 @@ impl SharedState {
         let now = Instant::now();
         let Some(term) = state.term.as_mut().filter(|term| now < term.deadline) else { return false };
         term.deadline = deadline;
+        state.lease_until = Some(deadline);
         state.status.counters.renewals += 1;
         state.status.renewed_at = Some(sent_at);
         true
+    }
+
+    /// Notes that the lease was renewed after its term, or with `None` that it no longer protects anything.
+    pub(crate) fn set_lease_until(&self, until: Option<Instant>) {
+        self.lock().lease_until = until;
     }
 
     fn set_alive(&self, token: u64, at: Instant) {
@@ -381,9 +413,7 @@ impl SharedState {
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
     pub(crate) fn end_term(&self) -> Instant {
         let mut state = self.lock();
-        if state.term.is_some() && state.valid_term().is_none() {
-            state.working = None;
-        }
+        state.has_ended_early = state.valid_term().is_some();
         let now = Instant::now();
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;
@@ -399,6 +429,10 @@ impl SharedState {
             self.changed.notify_all();
         }
         state.obstacle = obstacle;
+    }
+
+    pub(crate) fn obstacle(&self) -> Option<Error> {
+        self.lock().obstacle.clone()
     }
 
     pub(crate) fn update_status(&self, update: impl FnOnce(&mut Status)) {
@@ -430,10 +464,7 @@ impl SharedState {
             }
             _ => {}
         }
-        match state.status.overrun {
-            Some((token, ended_at)) => Err(Error::overrun(token, ended_at.elapsed())),
-            None => Ok(()),
-        }
+        state.check_overrun()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -441,13 +472,19 @@ impl SharedState {
         let mut status = state.status.clone();
         // After its grace period leader work keeps this instance from asking anything.
         status.failing_since = status.failing_since.filter(|_| status.overrun.is_none());
+        status.lease_remaining =
+            state.lease_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
         // One reading of the clock decides both the role and the remaining time.
         let term = state.term.as_ref().map(|term| (term.token, term.remaining()));
         if let Some((token, remaining)) = term.filter(|(_, remaining)| !remaining.is_zero()) {
             status.role = Role::Leader;
             status.token = Some(token);
             status.remaining = remaining;
-        } else if state.outcome.is_some() {
+            return status;
+        }
+        // The driver may not have noticed yet that the term is over.
+        status.leader.take_if(|leader| leader.token.is_some() && leader.token == state.last_token);
+        if state.outcome.is_some() {
             status.role = Role::Stopped;
         }
         status
@@ -483,6 +520,50 @@ impl SharedState {
     fn lock(&self) -> MutexGuard<'_, ElectorState> {
         // Nothing panics under this lock, so a poisoned one holds consistent data.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Guards. Each one is either refused, or counted before the machine decides to release the lease.
+impl SharedState {
+    /// Runs a step of the machine while no guard can be added, and returns whether one exists. `step` is given that, too,
+    /// and returns whether the machine still leads. It must not wait.
+    pub(crate) fn decide(&self, step: impl FnOnce(bool) -> bool) -> bool {
+        let guards = &mut self.lock().guards;
+        guards.has_term_ended = !step(guards.count > 0);
+        guards.count > 0
+    }
+
+    pub(super) fn try_add_guard(&self, token: u64) -> bool {
+        let mut state = self.lock();
+        let is_open = !state.guards.has_term_ended && !state.guards.is_stopping;
+        let is_added = is_open && !state.remaining(token).is_zero();
+        if is_added {
+            state.guards.add();
+        }
+        is_added
+    }
+
+    pub(super) fn add_guard(&self) {
+        self.lock().guards.add();
+    }
+
+    pub(super) fn remove_guard(&self, token: u64) {
+        let mut state = self.lock();
+        state.guards.count -= 1;
+        let is_awaited = state.guards.count == 0 && state.guards.has_term_ended && state.outcome.is_none();
+        drop(state);
+        if is_awaited {
+            (self.step_down)(token);
+        }
+    }
+
+    /// Refuses all further guards, so that [`uses_guards`](Self::uses_guards) is final.
+    pub(crate) fn refuse_guards(&self) {
+        self.lock().guards.is_stopping = true;
+    }
+
+    pub(crate) fn uses_guards(&self) -> bool {
+        self.lock().guards.is_used
     }
 }
 

@@ -11,7 +11,7 @@
 //! ─▶ Following │       │ Leading │─────────┴──▶│ Releasing │────────────▶│ Stopped │
 //!  └───────────┘       └─────────┘             └───────────┘             └─────────┘
 //!     ▲     │  won too late, or while stopping    ▲    │
-//!     │     └─────────────────────────────────────┘    │  leader work has returned, and the lease
+//!     │     └─────────────────────────────────────┘    │  leader work and guards have ended, and the lease
 //!     └────────────────────────────────────────────────┘  is released, lost or left to expire
 //! ```
 
@@ -44,6 +44,8 @@ const RELEASE_PAUSE_PART: u32 = 200;
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
 /// Successive terms do not explain a token that is this far ahead of the store's time.
 const FAR_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
+/// A shard that wants a lease asks for it at least this many times per ttl.
+const SHARD_ATTEMPTS_PER_TTL: u32 = 5;
 /// An early renewal is postponed by at most this part of ttl.
 const EARLY_RENEWAL_PART: u32 = 10;
 /// The token of no term. A release with it makes the store say under which token this instance holds the lease.
@@ -143,6 +145,8 @@ pub(crate) enum ElectionActivity {
     Overrunning,
     /// It may not contend for now, after an error or a step-down.
     Paused,
+    /// It may not contend for now, because its leader work has failed or hung.
+    Failed,
 }
 
 /// One election of one instance.
@@ -160,7 +164,7 @@ pub(crate) struct Machine {
     /// The token of this instance's last win. Notifications up to it are outdated.
     last_won_token: u64,
     last_notified_token: u64,
-    /// How many attempts have failed in a row.
+    /// How many attempts have failed in a row. For a shard, that includes those that found the lease held.
     failures: u32,
     /// An acquire was not answered and may have won the lease.
     may_have_won: bool,
@@ -175,9 +179,13 @@ pub(crate) struct Machine {
     cooldown_until: Instant,
     /// This instance does not contend until then, whatever happens.
     pause_until: Instant,
+    /// The end of the pause after its leader work has failed.
+    failed_until: Instant,
     is_candidate: bool,
-    /// Whether it keeps track of the leader while it may not contend.
-    tracks_leader: bool,
+    /// Whether a guard holds the release back.
+    is_guarded: bool,
+    /// A shard gets no release notifications, and does not keep track of the leader while it may not contend.
+    is_shard: bool,
     /// How many looks have found no lease since the leader last changed.
     vacant_looks: u32,
     leader: Option<Leader>,
@@ -222,8 +230,8 @@ struct Leading {
 
 /// A term that has ended here, whose lease this instance may still hold.
 ///
-/// While leader work runs, for its grace period at most, the lease is still renewed: so no other instance begins to work
-/// beside it.
+/// While leader work runs or a guard exists, the lease is still renewed, for at most the grace period. So no other instance
+/// begins to work beside it.
 #[derive(Debug)]
 struct Releasing {
     token: u64,
@@ -238,7 +246,9 @@ struct Releasing {
     releases_vanished: bool,
     /// The latest expiry of the lease.
     expires_at: Instant,
-    /// While leader work runs, and only then: when to report next that it overruns, first at the end of its grace period.
+    has_work: bool,
+    /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
+    /// of the grace period.
     overrun_at: Option<Instant>,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,
@@ -277,8 +287,10 @@ impl Machine {
             restored_in_flight: false,
             cooldown_until: now.at,
             pause_until: now.at,
+            failed_until: now.at,
             is_candidate: true,
-            tracks_leader: true,
+            is_guarded: false,
+            is_shard: false,
             vacant_looks: 0,
             leader: None,
             stop_by: None,
@@ -296,7 +308,7 @@ impl Machine {
     /// The instance may have had an earlier election for this shard, and the store refuses attempt numbers that do not
     /// grow. So they start at the instance's uptime in microseconds.
     pub(crate) fn start_as_shard(&mut self, uptime: Duration) {
-        (self.is_candidate, self.tracks_leader) = (false, false);
+        (self.is_candidate, self.is_shard) = (false, true);
         self.attempt = u64::try_from(uptime.as_micros()).unwrap_or(0);
     }
 
@@ -326,6 +338,10 @@ impl Machine {
             Input::SetCandidate(is_candidate) => self.set_candidate(now, is_candidate, out),
             Input::Stop => self.stop(now, out),
         }
+        // Others forward requests to the leader. An instance that named itself without leading would make them loop.
+        if !self.is_leading() && self.leader.as_ref().is_some_and(|leader| leader.id == self.id.as_str()) {
+            self.set_leader(None, out);
+        }
         self.advance(now, out);
     }
 
@@ -348,6 +364,10 @@ impl Machine {
         self.stop_by.map_or(next, |by| by.min(next))
     }
 
+    pub(crate) fn is_leading(&self) -> bool {
+        matches!(self.phase, Phase::Leading(_))
+    }
+
     /// Whether the last answer stays the same until somebody changes something.
     pub(crate) fn needs_intervention(&self) -> bool {
         self.needs_intervention
@@ -366,6 +386,7 @@ impl Machine {
             Phase::Leading(_) | Phase::Releasing(_) => ElectionActivity::Holding,
             Phase::Stopped => ElectionActivity::Idle,
             Phase::Following { .. } if !self.holds_no_lease() => ElectionActivity::Contending,
+            Phase::Following { .. } if now < self.failed_until => ElectionActivity::Failed,
             Phase::Following { .. } if now < self.resumes_at() => ElectionActivity::Paused,
             Phase::Following { .. } if self.is_candidate => ElectionActivity::Contending,
             Phase::Following { .. } => ElectionActivity::Idle,
@@ -389,6 +410,11 @@ impl Machine {
         }
     }
 
+    /// Says whether a guard holds the release back. Call this before [`handle`](Self::handle).
+    pub(crate) fn set_guarded(&mut self, is_guarded: bool) {
+        self.is_guarded = is_guarded;
+    }
+
     fn work_started(&mut self, now: Moment, token: u64) {
         match &mut self.phase {
             Phase::Leading(term) if term.token == token => {
@@ -397,6 +423,7 @@ impl Machine {
             }
             // The term ended just as the work was started.
             Phase::Releasing(term) if term.token == token => {
+                term.has_work = true;
                 term.overrun_at = Some(term.ended_at + self.timing.grace_period);
             }
             _ => {}
@@ -416,8 +443,7 @@ impl Machine {
         if let Phase::Releasing(term) = &mut self.phase
             && term.token == token
         {
-            term.overrun_at = None;
-            term.next = now.at;
+            term.has_work = false;
         }
     }
 
@@ -432,6 +458,7 @@ impl Machine {
             return;
         }
         if is_candidate {
+            self.failures = 0;
             self.ask_soon(now);
             // The answer to a look in flight must not postpone the first attempt.
             self.notified_in_flight = self.asks_as_follower();
@@ -468,7 +495,8 @@ impl Machine {
             expired_unexplained: reason == Reason::Expired && error.is_none(),
             needs_verifying: term.verify_at != Instant::NEVER,
             lets_expire: reason == Reason::Silent,
-            overrun_at: term.has_work.then_some(now.at + self.timing.grace_period),
+            has_work: term.has_work,
+            overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
         let after_wait = now.at + self.timing.wait;
@@ -476,7 +504,7 @@ impl Machine {
             Reason::Lost | Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {}
             Reason::Expired | Reason::RenewError => self.cooldown_until = after_wait,
             Reason::WorkFailed | Reason::Silent => {
-                self.pause_until = self.pause_until.max(after_wait);
+                (self.pause_until, self.failed_until) = (self.pause_until.max(after_wait), after_wait);
             }
         }
         out.push(Effect::Demoted { token, reason });
@@ -489,6 +517,13 @@ impl Machine {
 /// What is due at a moment.
 impl Machine {
     fn advance(&mut self, now: Moment, out: &mut Vec<Effect>) {
+        if let Phase::Releasing(term) = &mut self.phase
+            && !term.has_work
+            && !self.is_guarded
+            && term.overrun_at.take().is_some()
+        {
+            term.next = now.at;
+        }
         if let Some(by) = self.stop_by
             && !matches!(self.phase, Phase::Stopped)
             && (now.at >= by || self.holds_no_lease() && !self.may_have_won)
@@ -505,7 +540,7 @@ impl Machine {
                     self.attempt += 1;
                     let action = Action::Acquire { attempt: self.attempt, floor: self.highest_token };
                     self.send(now, action, now.at + self.timing.call_limit, out);
-                } else if !self.tracks_leader {
+                } else if self.is_shard {
                     // The end of a pause changes the activity, so it needs a tick.
                     *next = if now.at < resumes_at { resumes_at } else { Instant::NEVER };
                 } else if now.at + SHORT_PAUSE >= contends_from {
@@ -535,10 +570,10 @@ impl Machine {
 
     fn advance_release(&mut self, now: Moment, out: &mut Vec<Effect>) {
         let is_idle = self.in_flight.is_none();
-        if is_idle {
-            self.note_expiry(now, out);
-        }
         let Phase::Releasing(term) = &mut self.phase else { return };
+        if is_idle && now.at >= term.expires_at {
+            term.may_hold_lease = false;
+        }
         let (token, ended_at) = (term.token, term.ended_at);
         if let Some(overrun_at) = term.overrun_at {
             if now.at >= overrun_at {
@@ -565,16 +600,6 @@ impl Machine {
             self.send(now, Action::Release { token }, until, out);
         } else if !can_release {
             self.finish_release(now, out);
-        }
-    }
-
-    /// Once the lease has expired, others can lead.
-    fn note_expiry(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        let Phase::Releasing(term) = &mut self.phase else { return };
-        let has_expired = term.may_hold_lease && now.at >= term.expires_at;
-        term.may_hold_lease &= !has_expired;
-        if has_expired && self.leader.as_ref().is_some_and(|leader| leader.id == self.id.as_str()) {
-            self.set_leader(None, out);
         }
     }
 
@@ -711,8 +736,14 @@ impl Machine {
             }
             Ok(Answer::Held(holding)) => {
                 self.may_have_won = false;
-                self.failures = 0;
-                let next = if may_be_outdated { now.at } else { self.expiry(now, sent_at, &holding) };
+                let mut next = if may_be_outdated { now.at } else { self.expiry(now, sent_at, &holding) };
+                if self.is_shard && !self.needs_intervention {
+                    // A shard contends only for a lease that no member claims. Its holder usually gives it up within
+                    // moments, and nothing announces that.
+                    next = next.min(now.at + self.next_backoff());
+                } else {
+                    self.failures = 0;
+                }
                 self.follow(now, next + self.jitter(now));
                 return self.note_holder(Operation::Acquire, Answer::Held(holding), out);
             }
@@ -795,15 +826,27 @@ impl Machine {
     }
 
     fn back_off(&mut self, now: Moment, error: &CallError) {
+        let backoff = self.next_backoff();
         let pause = match error.class() {
             ErrorClass::Permanent => self.timing.wait,
-            ErrorClass::Transient | ErrorClass::WrongNode => {
-                let doubled = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(30));
-                doubled.min(self.timing.wait).mul_f64(now.dice)
-            }
+            ErrorClass::Transient | ErrorClass::WrongNode => backoff.mul_f64(now.dice),
         };
-        self.failures = self.failures.saturating_add(1);
         self.follow(now, now.at + pause);
+    }
+
+    /// Counts a failed attempt, and returns the backoff after it.
+    fn next_backoff(&mut self) -> Duration {
+        let doubled = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(30));
+        self.failures = self.failures.saturating_add(1);
+        doubled.min(self.longest_pause())
+    }
+
+    /// The longest time between two attempts, unless somebody has to change a setting.
+    fn longest_pause(&self) -> Duration {
+        match self.is_shard && !self.needs_intervention {
+            true => self.timing.wait.min(self.timing.ttl / SHARD_ATTEMPTS_PER_TTL),
+            false => self.timing.wait,
+        }
     }
 
     fn renew_answered(
@@ -932,7 +975,7 @@ impl Machine {
         if holding.remaining.is_none() {
             out.push(Effect::LeaseWithoutExpiry { operation, holder: holding.holder.clone() });
         }
-        if holding.is_parked() {
+        if holding.is_parked() || holding.holder == self.id {
             return self.set_leader(None, out);
         }
         let leader = holding.leader();
@@ -953,7 +996,7 @@ impl Machine {
         let last = self.leader.as_ref().filter(|last| last.id != self.id.as_str());
         let was_missed =
             last.and_then(|last| last.token).is_some_and(|token| token != self.last_notified_token);
-        if was_missed && self.tracks_leader {
+        if was_missed && !self.is_shard {
             out.push(Effect::Resubscribe);
         }
         self.vacant_looks = 0;
@@ -961,13 +1004,13 @@ impl Machine {
         out.push(Effect::LeaderChanged(leader));
     }
 
-    /// When another's lease expires, but no later than `wait` after the question, and not before now.
+    /// When another's lease expires, but no later than the longest pause after the question, and not before now.
     ///
     /// The store counted what remains when the question arrived. Counted from when it was sent, the next question
     /// arrives right at the lease's end, if it takes as long.
     fn expiry(&self, now: Moment, sent_at: Instant, holding: &HeldLease) -> Instant {
         let remaining = holding.remaining.unwrap_or(Duration::MAX).saturating_add(EXPIRY_STEP);
-        (sent_at + remaining.min(self.timing.wait)).max(now.at)
+        (sent_at + remaining.min(self.longest_pause())).max(now.at)
     }
 
     fn deadline(&self, sent_at: Instant) -> Instant {
@@ -1054,7 +1097,7 @@ impl Machine {
 }
 
 impl Leader {
-    fn new(id: &InstanceId, token: Option<u64>) -> Self {
+    pub(crate) fn new(id: &InstanceId, token: Option<u64>) -> Self {
         Self { id: id.as_str().to_owned(), token, metadata: id.metadata().map(str::to_owned) }
     }
 }
@@ -1076,6 +1119,7 @@ impl Releasing {
             may_hold_lease: true,
             releases_vanished: false,
             expires_at,
+            has_work: false,
             overrun_at: None,
             lets_expire: false,
             needs_verifying: false,

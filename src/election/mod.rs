@@ -10,6 +10,7 @@ mod elector;
 mod error;
 mod event;
 mod fence;
+mod guard;
 mod identity;
 mod key;
 mod kind;
@@ -41,6 +42,7 @@ pub use elector::Elector;
 pub use error::{Error, ErrorKind, Operation};
 pub use event::{Demotion, Event, Reason};
 pub use fence::Fence;
+pub use guard::ReleaseGuard;
 #[cfg(feature = "runner")]
 pub(crate) use key::{Group, InstanceId};
 pub use kind::GroupKind;
@@ -54,7 +56,9 @@ pub(crate) use record::GroupKeyList;
 pub use record::{
     GroupStatus, History, RunLog, RunOutcome, RunRecord, TermEnd, TermRecord, group_status, groups, history,
 };
-pub use shards::{ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, inspect_shards};
+pub use shards::{
+    ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,
+};
 pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign};
 #[cfg(feature = "tls")]
 pub use store::Tls;

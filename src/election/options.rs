@@ -138,7 +138,7 @@ pub(crate) struct Timing {
     /// earlier would end a term that a late reply can still save.
     pub(crate) call_limit: Duration,
     pub(crate) renew_error: RenewErrorPolicy,
-    /// How long the end of a term waits for leader work.
+    /// How long the end of a term waits for leader work and guards.
     pub(crate) grace_period: Duration,
     /// How long leader work may go without a sign that it goes on, if it must give any.
     pub(crate) max_silence: Option<Duration>,

@@ -21,7 +21,10 @@ pub struct Status {
     pub token: Option<u64>,
     /// How long this instance leads if no renewal succeeds. Zero if it does not lead.
     pub remaining: Duration,
-    /// The last known holder of the lease, which may be this instance.
+    /// How long no other instance can lead if no renewal succeeds. Unlike [`remaining`](Self::remaining), this outlasts
+    /// the term while the lease is kept for leader work, guards or callbacks.
+    pub lease_remaining: Duration,
+    /// The last known leader. It is this instance only while this instance leads.
     pub leader: Option<Leader>,
     /// The last error, and when it occurred.
     pub last_error: Option<(Error, Instant)>,
@@ -29,7 +32,7 @@ pub struct Status {
     pub renewed_at: Option<Instant>,
     /// Since when the store has answered no request, or refused all. `None` if it has answered the last one.
     pub failing_since: Option<Instant>,
-    /// While leader work runs after its grace period: the token of its term, and when that term ended.
+    /// While leader work, a guard or an awaited callback outlives its grace period: the token of its term, and when that term ended.
     pub overrun: Option<(u64, Instant)>,
     /// What has happened since the elector started.
     pub counters: Counters,
@@ -44,7 +47,7 @@ pub enum Role {
     Follower,
     /// It leads.
     Leader,
-    /// Its term has ended. It waits for its leader work, and releases the lease.
+    /// Its term has ended. It waits for its leader work and guards, and releases the lease.
     Releasing,
     /// The elector has ended.
     Stopped,
@@ -85,7 +88,8 @@ impl Counters {
 pub struct Leader {
     /// The instance id, with its name if it was given one.
     pub id: String,
-    /// The term's token. Instances of the Go version have no token.
+    /// The term's token. Instances of the Go version have none, and [`Shards::holder`](super::Shards::holder) knows only
+    /// its own.
     pub token: Option<u64>,
     /// What the leader published with [`Builder::metadata`](super::Builder::metadata).
     pub metadata: Option<String>,

@@ -49,7 +49,7 @@ fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
         let drain = scope.spawn(|| one.set_candidate(false));
         wait_until(|| !leadership.is_valid());
         // Requests are answered in order, so this comes after a premature release.
-        assert!(one.current_leader().expect("it answers").leader.is_some() && !drain.is_finished());
+        assert!(one.current_leader().expect("it answers").remaining.is_some() && !drain.is_finished());
         drop(finish);
         drain.join().expect("no panic").expect("drained");
     });

@@ -8,6 +8,7 @@ mod callbacks;
 mod command_line;
 mod demo;
 mod following;
+mod handover;
 mod leader_work;
 mod logging;
 mod one_leader;

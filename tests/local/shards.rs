@@ -10,7 +10,7 @@ use taskrunner::election::{ErrorKind, MemoryStore, Shards, ShardsBuilder, inspec
 use crate::support::electors::MS;
 use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process, wait_until};
+use crate::support::{CAP, Gate, eventually, in_own_process, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -25,14 +25,6 @@ fn start(builder: ShardsBuilder) -> Shards {
 #[track_caller]
 fn holds(shards: &Shards, count: usize) {
     eventually(CAP, || Some(shards.held()).filter(|held| held.len() != count).map_or(Ok(()), Err));
-}
-
-/// Waits until the membership record shows this many shards as held. Before that, another instance may contend for
-/// one of them, and tries again only after `wait` if it never hears of that term.
-#[track_caller]
-fn published(store: &MemoryStore, count: usize) {
-    let members = || inspect_shards(store, "feeds").expect("it answers").members;
-    wait_until(|| members().iter().map(|member| member.held).sum::<usize>() == count);
 }
 
 #[track_caller]
@@ -71,7 +63,7 @@ fn a_drain_releases_each_shard_only_after_its_work_and_can_be_undone() {
         Ok(())
     }));
     holds(&one, 2);
-    published(&store, 2);
+
     let (before, two) = (one.held(), start(feeds(&store, 2)));
     std::thread::scope(|scope| {
         let drain = scope.spawn(|| one.set_candidate(false));
@@ -102,15 +94,11 @@ fn a_shard_runs_only_where_its_name_is_known() {
         holds(&one, 1);
         assert_eq!((one.names(), two.held().len()), (vec![name.to_owned()], 0));
         if terms == 3 {
-            published(&store, 1);
             two.add(name).expect("valid");
         }
         assert!(one.remove(name).expect("it runs") && !one.remove(name).expect("it runs"));
         reports(&one, "shards_known", 0);
         reports(&one, "terms_total", terms);
-        if terms < 3 {
-            published(&store, 0);
-        }
     }
     holds(&two, 1);
     one.stop().expect("a clean stop");
@@ -121,18 +109,15 @@ fn a_shard_runs_only_where_its_name_is_known() {
 #[test]
 fn with_one_shard_per_instance_the_others_stand_by() {
     let store = MemoryStore::new();
-    // Each publishes its shard before the next starts. An instance that contends for a lease whose term it never hears of
-    // tries again only after `wait`.
-    let first = start(feeds(&store, 2).max_per_instance(1));
-    reports(&first, "shards_unheld", 1);
-    let running = [first, start(feeds(&store, 2).max_per_instance(1))];
-    reports(&running[0], "shards_unheld", 0);
+    let running = [(); 2].map(|()| start(feeds(&store, 2).max_per_instance(1)));
+    running.iter().for_each(|it| holds(it, 1));
+
     let standby = start(feeds(&store, 2).max_per_instance(1));
     reports(&standby, "shard_members", 3);
     assert!(standby.held().is_empty());
     running[0].stop().expect("a clean stop");
     holds(&standby, 1);
-    reports(&running[1], "terms_total", 1);
+    holds(&running[1], 1);
 }
 
 #[test]
@@ -256,4 +241,151 @@ fn invalid_names_and_limits_are_refused() {
     assert!(running.names().is_empty());
     let error = feeds(&store, 1).max_per_instance(0).start().expect_err("invalid");
     assert!(error.to_string().contains("at least 1"), "{error}");
+}
+
+#[test]
+fn each_shard_is_released_as_soon_as_its_own_on_demote_has_returned() {
+    let endings: [fn(&Shards) -> bool; 3] =
+        [|it| it.stop().is_ok(), |it| it.set_candidate(false).is_ok(), |it| it.set_names([""; 0]).is_ok()];
+    for end in endings {
+        let (store, gate) = (MemoryStore::new(), Gate::new());
+        let blocked = gate.clone();
+        let one = start(feeds(&store, 2).wait_for_callbacks(true).on_demote(move |_, _| _ = blocked.pass()));
+        holds(&one, 2);
+        let two = start(feeds(&store, 2));
+        let leases_of_one = || {
+            let shards = inspect_shards(&store, "feeds").expect("it answers").shards;
+            shards.iter().filter(|it| it.leader.as_ref().is_some_and(|it| it.id == one.id())).count()
+        };
+        std::thread::scope(|scope| {
+            let ending = scope.spawn(|| end(&one));
+            for moved in 0..2 {
+                gate.hold(|| {
+                    holds(&one, 0);
+                    holds(&two, moved);
+                    two.wait_until_ready(CAP).expect("ready");
+                    assert_eq!(leases_of_one(), 2 - moved);
+                });
+            }
+            assert!(ending.join().expect("no panic"));
+        });
+        holds(&two, 2);
+    }
+}
+
+#[test]
+fn guards_let_shards_clean_up_in_parallel_and_a_stop_waits_for_them() {
+    let (store, (sender, guards)) = (MemoryStore::new(), unbounded());
+    let one = start(
+        feeds(&store, 2).on_promote(move |shard, it| _ = sender.send((shard.to_owned(), it.hold_release()))),
+    );
+    let [(first, first_guard), (second, second_guard)] = [(); 2].map(|()| next(&guards));
+    let two = start(feeds(&store, 2));
+    std::thread::scope(|scope| {
+        let stop = scope.spawn(|| one.stop());
+        drop(second_guard.expect("it led"));
+        eventually(CAP, || two.leadership(&second).ok_or(()));
+        assert!(two.leadership(&first).is_none() && one.holder(&first).is_none() && !stop.is_finished());
+        drop(first_guard.expect("it led"));
+        stop.join().expect("no panic").expect("a clean stop");
+    });
+    holds(&two, 2);
+}
+
+#[test]
+fn an_awaited_callback_can_stop_its_instance() {
+    let (store, cell) = (MemoryStore::new(), Arc::<OnceLock<Weak<Shards>>>::default());
+    let ((sender, calls), own) = (unbounded(), Arc::clone(&cell));
+    let demoted = sender.clone();
+    let builder = feeds(&store, 1).wait_for_callbacks(true).on_promote(move |_, leadership| {
+        let stopped = own.wait().upgrade().map(|it| it.stop().is_ok());
+        sender.send(format!("{stopped:?} {}", leadership.is_valid())).ok();
+    });
+    let shards = Arc::new(start(builder.on_demote(move |_, it| _ = demoted.send(it.reason.to_string()))));
+    cell.set(Arc::downgrade(&shards)).expect("set once");
+    assert_eq!([(); 2].map(|()| next(&calls)), ["Some(true) false", "stopped"]);
+    shards.stop().expect("a clean stop");
+}
+
+#[test]
+fn a_term_whose_grace_period_passes_behind_another_callback_is_skipped() {
+    let (gate, (sender, calls)) = (Gate::new(), unbounded());
+    let (blocked, demoted) = (gate.clone(), sender.clone());
+    let builder = feeds(&MemoryStore::new(), 1).wait_for_callbacks(true).grace_period(10 * MS);
+    let builder = builder.on_demote(move |shard, _| _ = demoted.send(format!("demoted {shard}")));
+    let shards = start(builder.on_promote(move |shard, _| {
+        sender.send(format!("promoted {shard}")).ok();
+        blocked.pass().ok();
+    }));
+    gate.hold(|| {
+        shards.add("late").expect("valid");
+        holds(&shards, 2);
+        shards.remove("late").expect("it runs");
+        wait_until(|| shards.health().is_err_and(|error| error.kind() == ErrorKind::Overrun));
+    });
+    reports(&shards, "shards_known", 1);
+    shards.stop().ok();
+    assert_eq!([(); 2].map(|()| next(&calls)), ["promoted 0", "demoted 0"]);
+}
+
+#[test]
+fn every_instance_knows_the_holder_of_every_shard_and_names_itself_only_while_it_leads() {
+    let store = MemoryStore::new();
+    let address = |shards: &Shards| shards.holder("0").map(|holder| (holder.id, holder.metadata));
+    let gateway = start(feeds(&store, 0).candidate(false));
+    assert_eq!(address(&gateway), None);
+    let one = start(feeds(&store, 1).name("web 1").metadata("one:80 ü\nfailing"));
+    one.wait_until_ready(CAP).expect("ready");
+    let two = start(feeds(&store, 1));
+    for shards in [&one, &two, &gateway] {
+        shards.wait_until_ready(CAP).expect("ready");
+        assert_eq!(address(shards), Some((one.id().to_owned(), Some("one:80 ü\nfailing".to_owned()))));
+    }
+    let leadership = one.leadership("0").expect("it leads");
+    assert_eq!(one.holder("0").and_then(|it| it.token), Some(leadership.token()));
+    let guard = leadership.hold_release().expect("it leads");
+    leadership.step_down();
+    holds(&one, 0);
+    assert_eq!(address(&one), None);
+    drop(guard);
+    for shards in [&one, &two, &gateway] {
+        wait_until(|| address(shards) == Some((two.id().to_owned(), None)));
+    }
+    two.stop().expect("a clean stop");
+    assert_eq!(two.holder("0"), None);
+    wait_until(|| address(&gateway).is_none());
+}
+
+#[test]
+fn replacing_the_names_keeps_the_common_shards_running_and_is_all_or_nothing() {
+    let shards = start(feeds(&MemoryStore::new(), 600));
+    shards.wait_until_ready(CAP).expect("ready");
+    let before = shards.held();
+    assert_eq!(before.len(), 600);
+    shards.set_names(["1", "new", ""]).expect_err("invalid");
+    assert_eq!(shards.names().len(), 600);
+    shards.set_names(["new", "1", "1"]).expect("valid");
+    shards.wait_until_ready(CAP).expect("ready");
+    assert_eq!(Vec::from_iter(shards.held().into_keys()), ["1", "new"]);
+    assert!(shards.names() == ["1", "new"] && before["1"].is_valid());
+    let status = shards.status();
+    assert_eq!((status.known, status.held, status.unheld, status.members), (2, 2, 0, 1));
+    shards.stop().expect("a clean stop");
+    assert_eq!(shards.set_names(["1"]).expect_err("stopped").kind(), ErrorKind::Stopped);
+}
+
+#[test]
+fn waiting_for_an_unreachable_store_ends_with_the_cause_or_with_a_stop() {
+    let (store, switch) = MemoryStore::new().with_switch();
+    switch.cut();
+    let shards = start(feeds(&store, 1).ttl(200 * MS));
+    wait_until(|| shards.status().last_error.is_some());
+    let (status, error) = (shards.status(), shards.wait_until_ready(MS).expect_err("it is cut off"));
+    assert!(status.failing_since.is_some() && status.members == 0, "{status:?}");
+    assert!(error.kind() == ErrorKind::Timeout && error.to_string().contains("membership"), "{error}");
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| shards.wait_until_ready(None));
+        shards.stop().ok();
+        assert_eq!(waiter.join().expect("no panic").expect_err("stopped").kind(), ErrorKind::Stopped);
+    });
 }

@@ -7,7 +7,7 @@ use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, Shar
 use crate::following::{RELEASED, login};
 use crate::support::command_line::taskrunner;
 use crate::support::electors::{LONG, MS, key_of, leads, long_lease};
-use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run};
+use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};
 
 /// No periodic heartbeat is due within a test, so every move needs a notification.
 fn feeds(url: &str, count: usize) -> ShardsBuilder {
@@ -142,7 +142,7 @@ fn the_command_shows_who_holds_what_to_a_read_only_user() {
     hold(&[&one], 1);
     let found = eventually(CAP, || {
         let found: Value = serde_json::from_str(&show("--format=json").1).expect("JSON");
-        let members = json!([{"id": one.id(), "candidate": true, "known": 2, "held": 1}]);
+        let members = json!([{"id": one.id(), "candidate": true, "known": 2, "held": 1, "failing": false}]);
         if found["members"] == members { Ok(found) } else { Err(found) }
     });
     let shard =
@@ -167,4 +167,42 @@ fn work_that_passes_on_the_end_of_another_term_has_failed() {
     let builder = feeds(&server.url(), 1).lead(move |_, _| Ok(other.check()?));
     let _shards = start(builder.on_error(move |_, error| _ = errors.send(error.kind())));
     assert_eq!(reported.recv_timeout(CAP), Ok(ErrorKind::Failed));
+}
+
+#[test]
+fn waiting_fails_at_once_with_a_wrong_password_or_a_missing_permission() {
+    let server = Server::start();
+    let url = login(&server, "leases", &format!("{RELEASED} -set"));
+    for (url, operation) in [(url.replace('@', "wrong@"), Operation::Register), (url, Operation::Acquire)] {
+        let shards = start(feeds(&url, 2));
+        let error = shards.wait_until_ready(CAP).expect_err("it is refused");
+        assert_eq!((error.kind(), error.operation()), (ErrorKind::Permanent, Some(operation)), "{error}");
+        assert!(shards.status().last_error.is_some_and(|(error, _)| error.kind() == ErrorKind::Permanent));
+    }
+}
+
+#[test]
+fn an_instance_whose_work_keeps_failing_is_reported_everywhere() {
+    let (server, (errors, reported)) = (Server::start(), unbounded());
+    let builder = || feeds(&server.url(), 8).ttl(500 * MS).wait(200 * MS);
+    let _healthy = start(builder());
+    let broken = builder().name("canary").lead(|_, _| Err("as planned".into()));
+    let broken = start(broken.on_error(move |shard, error| _ = errors.send((shard.is_none(), error))));
+    let of_group = std::iter::from_fn(|| reported.recv_timeout(CAP).ok()).take(1000);
+    let mut failures =
+        of_group.filter(|(is_of_group, error)| *is_of_group && error.kind() == ErrorKind::Failed);
+    assert!(failures.next().expect("a report").1.to_string().contains("keeps failing"));
+    wait_until(|| broken.health().is_err_and(|error| error.kind() == ErrorKind::Failed));
+    wait_until(|| broken.metrics().contains("leader_election_shard_work_failing{name=\"feeds\"} 1"));
+    eventually(CAP, || {
+        let output =
+            run(&mut taskrunner(&["shards", "--redis", &server.url(), "--group", "feeds", "--check"]));
+        let text = String::from_utf8(output.stdout).expect("text");
+        let is_named = text.lines().any(|line| line.starts_with("canary/") && line.contains(" failing "));
+        if is_named && !text.contains("nobody") && output.status.code() == Some(3) {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    });
 }

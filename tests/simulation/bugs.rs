@@ -37,6 +37,8 @@ pub(super) enum Bug {
     WorkForgottenAfterGrace,
     /// The lease is not renewed while the end of a term waits for the leader work.
     NoRenewalBesideWork,
+    /// The lease is released while a guard exists.
+    GuardNotAwaited,
     /// A stop does not end the election.
     StopIgnored,
     /// A stop returns before the lease is released.
@@ -122,6 +124,9 @@ impl Bug {
             }
             (_, input) => input,
         };
+        if self == Self::GuardNotAwaited {
+            machine.set_guarded(false);
+        }
         machine.handle(now, input, out);
         for output in &mut *out {
             match (self, output) {
@@ -318,6 +323,7 @@ fn every_planted_bug_breaks_its_promise() {
         // The leader's work never runs twice at once.
         (WorkNotAwaited, Within, "releases the lease while its work runs"),
         (WorkForgottenAfterGrace, Within, "releases the lease while its work runs"),
+        (GuardNotAwaited, Within, "releases the lease while its work runs"),
         (NoRenewalBesideWork, Calm, "lets its lease expire"),
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),

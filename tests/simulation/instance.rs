@@ -31,6 +31,8 @@ pub(super) struct Instance {
     /// The term that `is_leader()` sees.
     pub(super) proof: Option<Proof>,
     pub(super) last_event: LastEvent,
+    /// Whether its status names this instance as the leader.
+    pub(super) names_itself: bool,
     pub(super) request: Option<Request>,
     /// The strict-mode state of its session.
     pub(super) strict_state: StrictState,
@@ -109,6 +111,7 @@ impl Instance {
             driver_at: 0,
             proof: None,
             last_event: LastEvent::Nothing,
+            names_itself: false,
             request: None,
             strict_state: StrictState::default(),
             concluded: None,

@@ -57,6 +57,8 @@ pub(super) struct Settings {
     /// The time of its clock when the world begins.
     pub(super) origin: Nanos,
     pub(super) works: bool,
+    /// Whether that work is started by callbacks, so that the machine knows only its guard.
+    pub(super) is_guarded: bool,
 }
 
 /// Something that goes wrong, and for how long.
@@ -200,7 +202,8 @@ impl Plan {
                 },
                 ppm: dice.below(20_001) as i64 - 10_000,
                 origin: dice.below(1 << 50),
-                works: dice.below(2) == 0,
+                works: dice.below(3) > 0,
+                is_guarded: dice.below(2) == 0,
             })
             .collect();
         let go = !matches!(conditions, Conditions::Calm | Conditions::Failover) && dice.below(4) == 0;
@@ -291,7 +294,8 @@ impl fmt::Display for Plan {
         let Self { seed, conditions, go, replicas, .. } = self;
         writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
         for (who, it) in self.instances.iter().enumerate() {
-            writeln!(f, "  instance {who}: {:?}, {} ppm, works: {}", it.timing, it.ppm, it.works)?;
+            let Settings { timing, ppm, works, is_guarded, .. } = it;
+            writeln!(f, "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}")?;
         }
         for Fault { at, lasts, kind } in &self.faults {
             writeln!(f, "  {:>9.3} ms for {:.3} ms: {kind:?}", millis(*at), millis(*lasts))?;

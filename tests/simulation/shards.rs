@@ -1,6 +1,8 @@
-//! Sharded groups: the real balancers and machines in virtual time. Every step checks that no shard is held twice.
+//! Sharded groups: the real balancers and machines in virtual time. Every world checks that no shard is held twice,
+//! and that none stays free.
 
 mod fleet;
+mod liveness;
 
 use std::time::Duration;
 
@@ -33,6 +35,38 @@ fn a_joiner_takes_only_the_surplus_and_a_killed_instance_is_replaced_within_the_
         fleet.run(TTL + 50 * MS);
         assert_eq!((fleet.shares(), fleet.terms - terms), (vec![20; 5], lost));
     }
+}
+
+/// `SIMULATED_LEASES` scales the search.
+#[test]
+fn no_shard_stays_free_through_simultaneous_starts_scale_ins_and_changed_names() {
+    let mut random = Seed::new(seed("shard liveness"));
+    let worlds = number("SIMULATED_LEASES").map_or(3, |leases| leases / 30_000);
+    let mut longest = Duration::ZERO;
+    for _ in 0..worlds {
+        let mut fleet = Fleet::new(random.next());
+        fleet.lease_delay = (30 * MS).mul_f64(random.share());
+        let mut live = Vec::new();
+        for _ in 0..5 {
+            live.push(fleet.start(0..100, None));
+            fleet.run((2 * MS).mul_f64(random.share()));
+        }
+        fleet.run(2 * TTL);
+        for _ in 0..12 {
+            let at = random.below(live.len() as u64) as usize;
+            match random.below(5) {
+                0 | 1 if live.len() > 1 => fleet.stop(live.remove(at)),
+                2 => fleet.set_candidate(live[at], random.below(2) == 0),
+                3 => (0..50).for_each(|name| fleet.remove(live[at], name)),
+                _ => live.push(fleet.start(0..100, None)),
+            }
+            // Changes often overlap.
+            fleet.run(TTL.mul_f64(random.share().powi(6)));
+        }
+        fleet.run(TTL);
+        longest = longest.max(fleet.liveness.longest);
+    }
+    println!("shard liveness: {worlds} worlds, free for at most {longest:?}");
 }
 
 #[test]
@@ -96,7 +130,8 @@ fn a_shard_whose_work_always_fails_neither_prevents_rebalancing_nor_keeps_others
         (0..3).for_each(|_| _ = fleet.start(0..22 + seed, None));
         fleet.run(3 * TTL);
         fleet.start(0..22 + seed, None);
-        fleet.run(5 * TTL);
+        // Each retry of the failing shard can move a healthy one, until the shares allow for it.
+        fleet.run(8 * TTL);
         // The failing shard can be one of the five.
         assert!(fleet.shares()[0] >= 4, "{:?}", fleet.shares());
         let terms = fleet.terms;
@@ -124,14 +159,62 @@ fn shards_that_fail_out_of_phase_neither_prevent_rebalancing_nor_keep_others_mov
 }
 
 #[test]
-fn an_instance_whose_work_always_fails_interrupts_only_one_share_per_wait() {
-    for (max, share) in [(None, 16), (Some(2), 2)] {
-        let mut fleet = balanced(5);
-        let terms = fleet.terms;
-        fleet.broken = Some(fleet.start(0..100, max));
-        fleet.run(10 * TTL);
-        assert!((share..=10 * share).contains(&(fleet.terms - terms)), "{max:?}: {}", fleet.terms - terms);
+fn an_instance_whose_work_fails_is_reported_and_offered_shards_ever_more_rarely() {
+    for (max, fails_after, spared) in
+        [(None, MS, 0..0), (Some(2), MS, 0..0), (None, 3 * TTL, 0..0), (None, MS, 19..20)]
+    {
+        let mut fleet = Fleet::new(5);
+        fleet.start(0..20, None);
+        fleet.run(TTL);
+        let broken = fleet.start(0..20, max);
+        (fleet.broken, fleet.spared) = (Some((broken, fails_after)), spared);
+        let mut offers = Vec::new();
+        for ttls in 0..100 {
+            let terms = fleet.terms;
+            fleet.run(TTL);
+            offers.extend((fleet.terms > terms + 1).then_some(ttls));
+        }
+        let pauses: Vec<_> = offers.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert!(
+            (3..=5).contains(&pauses.len()) && pauses.is_sorted_by(|a, b| a < b),
+            "{max:?} {fails_after:?}: {offers:?}"
+        );
+        assert_eq!(fleet.reported(), [broken]);
+
+        fleet.broken = None;
+        fleet.run(70 * TTL);
+        assert_eq!((fleet.held(broken), fleet.reported()), (max.unwrap_or(10), vec![]));
     }
+}
+
+#[test]
+fn a_reported_instance_recovers_as_soon_as_it_runs_a_shard_for_a_ttl() {
+    let mut fleet = Fleet::new(7);
+    let (healthy, broken) = (fleet.start(0..10, None), fleet.start(0..10, None));
+    fleet.broken = Some((broken, MS));
+    fleet.run(25 * TTL);
+    assert_eq!(fleet.reported(), [broken]);
+    fleet.broken = None;
+    fleet.stop(healthy);
+    fleet.run(2 * TTL);
+    assert_eq!((fleet.shares(), fleet.reported()), (vec![10], vec![]));
+}
+
+#[test]
+fn work_that_fails_on_every_instance_reports_none_and_is_shared_again_soon() {
+    let mut fleet = Fleet::new(8);
+    (0..3).for_each(|_| _ = fleet.start(0..6, None));
+    fleet.run(2 * TTL);
+    fleet.failing.extend(["0", "1", "2", "3", "4", "5"].map(|name| (name, 10 * MS)));
+    (0..3).for_each(|who| fleet.set_candidate(who, false));
+    (0..3).for_each(|who| fleet.set_candidate(who, true));
+    for _ in 0..40 {
+        fleet.run(TTL);
+        assert_eq!(fleet.reported(), [0; 0]);
+    }
+    fleet.failing.clear();
+    fleet.run(4 * TTL);
+    assert_eq!(fleet.shares(), [2; 3]);
 }
 
 #[test]
@@ -165,7 +248,7 @@ fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
         for _ in 0..30 {
             let who = random.below(fleet.instances.len() as u64) as usize;
             let until = fleet.now + TTL.mul_f64(2.0 * random.share());
-            let name = random.below(12).to_string().into();
+            let name = random.below(12);
             match random.below(11) {
                 0 => fleet.kill(who),
                 1 => _ = start(&mut fleet, &mut random),
@@ -174,19 +257,18 @@ fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
                 4 => fleet.instances[who].membership_cut_until = until,
                 5 => fleet.instances[who].slow_until = until,
                 6 => fleet.lose_membership(),
-                7 => fleet.command(who, |it| it.set_candidate(false)),
-                8 => fleet.command(who, |it| it.set_candidate(true)),
+                7 => fleet.set_candidate(who, false),
+                8 => fleet.set_candidate(who, true),
                 _ => {
-                    let again = std::sync::Arc::clone(&name);
-                    fleet.command(who, move |it| it.remove(&name));
+                    fleet.remove(who, name);
                     fleet.run(MS * random.below(200) as u32);
-                    fleet.command(who, move |it| it.add(&again));
+                    fleet.add(who, name);
                 }
             }
             fleet.run(TTL.mul_f64(random.share() * random.share()));
         }
         fleet.start(0..12, None);
-        (0..fleet.instances.len()).for_each(|who| fleet.command(who, |it| it.set_candidate(true)));
+        (0..fleet.instances.len()).for_each(|who| fleet.set_candidate(who, true));
         // Long enough for a probation to end.
         fleet.run(20 * TTL);
         let (shares, at_rest) = (fleet.shares(), fleet.terms);

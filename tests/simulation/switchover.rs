@@ -17,8 +17,13 @@ const WORLDS: u64 = 100;
 fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
     let dice = &mut Seed::new(seed);
     let timing = Options::default().check().expect("the defaults are valid");
-    let instance =
-        |_| Settings { timing, ppm: dice.below(20_001) as i64 - 10_000, origin: 1 << 40, works: true };
+    let instance = |_| Settings {
+        timing,
+        ppm: dice.below(20_001) as i64 - 10_000,
+        origin: 1 << 40,
+        works: true,
+        is_guarded: dice.below(2) == 0,
+    };
     let instances = (0..4).map(instance).collect();
     let restart = |who, at, lasts| Fault { at, lasts, kind: FaultKind::Crash(who) };
     let mut faults: Vec<_> = (1..4).map(|who| restart(who, 0, 1000 * MS)).collect();

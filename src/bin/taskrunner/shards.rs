@@ -11,7 +11,7 @@ use crate::output::{CliError, election_error, print};
 use crate::status::whole_ms;
 
 /// The exit status of `--check`.
-const UNHELD: u8 = 3;
+const UNHEALTHY: u8 = 3;
 
 pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
@@ -21,14 +21,15 @@ pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), C
         Format::Text => as_text(group, &found).into_iter().try_for_each(|line| print(out, line))?,
     }
     let is_covered = !found.members.is_empty() && found.shards.iter().all(|shard| shard.leader.is_some());
-    if options.check && !is_covered { Err(CliError::Status(UNHELD)) } else { Ok(()) }
+    let is_healthy = is_covered && !found.members.iter().any(|member| member.is_failing);
+    if options.check && !is_healthy { Err(CliError::Status(UNHEALTHY)) } else { Ok(()) }
 }
 
 fn as_json(group: &str, found: &ShardsInspection) -> String {
     let members = found
         .members
         .iter()
-        .map(|it| json!({"id": it.id, "candidate": it.is_candidate, "known": it.known, "held": it.held}));
+        .map(|it| json!({"id": it.id, "candidate": it.is_candidate, "known": it.known, "held": it.held, "failing": it.is_failing}));
     let shards = found.shards.iter().map(|shard| {
         let leader = shard.leader.as_ref();
         json!({
@@ -51,7 +52,11 @@ fn as_text(group: &str, found: &ShardsInspection) -> Vec<String> {
         return vec![format!("no instance is sharing shards in group {group:?}")];
     }
     let members = found.members.iter().map(|member| {
-        let state = if member.is_candidate { "candidate" } else { "drained" };
+        let state = match (member.is_failing, member.is_candidate) {
+            (true, _) => "failing",
+            (false, true) => "candidate",
+            (false, false) => "drained",
+        };
         [member.id.clone(), state.to_owned(), member.held.to_string(), member.known.to_string()]
     });
     let shards = found.shards.iter().map(|shard| {

@@ -1,5 +1,6 @@
 //! The user's callbacks, which a thread of their own calls.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
@@ -7,6 +8,7 @@ use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use super::{Command, Commands};
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event, Reason};
+use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::election::status::Leader;
 use crate::panics::caught;
@@ -55,6 +57,26 @@ impl PromotionSignal {
     }
 }
 
+/// Holds a term's release back from its promotion until `on_demote` has returned.
+///
+/// The guard cannot travel with the events, because callbacks that fall behind miss some of them.
+#[derive(Clone, Default)]
+pub(crate) struct CallbackGuard(Arc<Mutex<Option<(u64, ReleaseGuard)>>>);
+
+impl CallbackGuard {
+    pub(super) fn hold(&self, leadership: &Leadership) {
+        *self.lock() = Some((leadership.token(), ReleaseGuard::on_promotion(leadership)));
+    }
+
+    fn take(&self, token: u64) -> Option<(u64, ReleaseGuard)> {
+        self.lock().take_if(|(held, _)| *held == token)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(u64, ReleaseGuard)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// The callbacks that the builder was given.
 #[derive(Default)]
 pub(crate) struct ElectionCallbacks {
@@ -62,6 +84,8 @@ pub(crate) struct ElectionCallbacks {
     pub(crate) on_demote: Option<Box<dyn FnMut(Demotion) + Send>>,
     pub(crate) on_error: Option<Box<dyn FnMut(Error) + Send>>,
     pub(crate) on_new_leader: Option<Box<dyn FnMut(Leader) + Send>>,
+    /// Set if the release waits for the callbacks.
+    pub(crate) guard: Option<CallbackGuard>,
 }
 
 impl ElectionCallbacks {
@@ -81,6 +105,9 @@ impl ElectionCallbacks {
         let mut announced: Option<Leader> = None;
         for event in events {
             match event {
+                // The job would start while another instance may already run it.
+                Event::Promoted(leadership)
+                    if self.guard.is_some() && self.on_promote.is_some() && !leadership.is_protected() => {}
                 Event::Promoted(leadership) if promoted != Some(leadership.token()) => {
                     if let Some(token) = promoted.replace(leadership.token()) {
                         // The event of the earlier term's end was missed, and with it the reason.
@@ -93,6 +120,7 @@ impl ElectionCallbacks {
                     promotion.set(token);
                 }
                 Event::Demoted(demotion) => {
+                    let _guard = self.guard.as_ref().and_then(|guard| guard.take(demotion.token));
                     // Without a reported promotion, the whole term was missed.
                     if let Some(token) = promoted.take() {
                         call("on_demote", self.on_demote.as_mut(), Demotion { token, ..demotion }, commands);

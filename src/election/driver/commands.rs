@@ -24,7 +24,7 @@ pub(crate) enum Command {
     StepDown { pause: Duration, done: Sender<Result<(), Error>> },
     /// Switch contention on or off, and report when that has taken effect.
     SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
-    /// Give this term up.
+    /// Give this term up, or release its lease if it has ended and no guard is left.
     EndTerm { token: u64 },
     /// Ask for permission to run leader work for this term on the caller's thread.
     StartWork { token: u64, reply: Sender<Result<(), Error>> },

@@ -41,6 +41,8 @@ pub(crate) struct Election {
     sent_at: Instant,
     /// Whether leader work runs, of this term or an earlier one.
     work_runs: bool,
+    /// Whether a guard existed at the last input.
+    is_guarded: bool,
     /// How the last release ended.
     outcome: Result<(), Error>,
     warnings: Warnings,
@@ -93,6 +95,7 @@ impl Election {
             waiting: Vec::new(),
             sent_at: now.at,
             work_runs: false,
+            is_guarded: false,
             outcome: Ok(()),
             warnings: Warnings::new(timing.wait),
             activity: None,
@@ -131,9 +134,11 @@ impl Election {
         (look(&self.group), Instant::now() + self.timing.look_limit())
     }
 
-    /// Reads the answer to [`look`](Self::look).
+    /// Reads the answer to [`look`](Self::look). This instance names itself only while it leads.
     pub(super) fn inspection(&self, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
-        inspection(&self.group, result)
+        let mut found = inspection(&self.group, result)?;
+        found.leader.take_if(|leader| leader.id == self.id.as_str() && !self.shared.is_leader());
+        Ok(found)
     }
 
     pub(super) fn subscribe_failed(&mut self, error: CallError) {
@@ -179,14 +184,15 @@ impl Election {
                 }
                 Some(Input::SetCandidate(is_candidate))
             }
-            Command::EndTerm { token } => {
-                let is_present = self.term == Some(token);
-                is_present.then_some(Input::StepDown { pause: self.timing.wait })
+            Command::EndTerm { token } if self.term == Some(token) => {
+                Some(Input::StepDown { pause: self.timing.wait })
             }
+            // Its last guard may be gone.
+            Command::EndTerm { .. } => Some(Input::Tick),
             Command::StartWork { token, reply } => self.start_work(token, &reply),
             Command::WorkReturned { token, failure, noted } => {
                 self.work_runs = false;
-                self.shared.update_status(|status| status.overrun = None);
+                self.end_overrun();
                 drop(noted);
                 let has_failed = failure.is_some();
                 if let Some(error) = failure {
@@ -205,6 +211,12 @@ impl Election {
             Command::Stop => Some(Input::Stop),
             // The driver takes it.
             Command::Look { .. } => None,
+        }
+    }
+
+    fn end_overrun(&self) {
+        if !self.work_runs && !self.is_guarded {
+            self.shared.update_status(|status| status.overrun = None);
         }
     }
 
@@ -236,7 +248,14 @@ impl Election {
             // Work that has not begun yet counts as alive, so that the machine checks again.
             self.machine.work_was_alive(self.shared.alive_at().unwrap_or(now.at));
         }
-        self.machine.handle(now, input, &mut effects);
+        let is_guarded = self.shared.decide(|is_guarded| {
+            self.machine.set_guarded(is_guarded);
+            self.machine.handle(now, input, &mut effects);
+            self.machine.is_leading()
+        });
+        if std::mem::replace(&mut self.is_guarded, is_guarded) != is_guarded {
+            self.end_overrun();
+        }
         if is_answer && !self.machine.needs_intervention() {
             self.shared.set_obstacle(None);
         }
@@ -265,10 +284,16 @@ impl Election {
     fn note_answer(&mut self, result: &Result<Answer, CallError>) {
         let (now, sent_at) = (Instant::now(), self.sent_at);
         let error = match result {
-            Ok(_) => {
-                // The lease is still renewed during the grace period of leader work.
-                if self.term.is_none() && matches!(result, Ok(Answer::Renewed { .. })) {
-                    self.shared.update_status(|status| status.renewed_at = Some(sent_at));
+            Ok(answer) => {
+                match answer {
+                    // The lease is still renewed during the grace period.
+                    Answer::Renewed { .. } if self.term.is_none() => {
+                        self.shared.update_status(|status| status.renewed_at = Some(sent_at));
+                        self.shared
+                            .set_lease_until(Some(sent_at + (self.timing.ttl - self.timing.safety_margin)));
+                    }
+                    Answer::Renewed { .. } => {}
+                    _ => self.shared.set_lease_until(None),
                 }
                 self.shared.measure(|it| it.answered(now.saturating_duration_since(sent_at)));
                 return self.shared.update_status(|status| status.failing_since = None);
@@ -296,8 +321,12 @@ impl Election {
                 self.sent_at = Instant::now();
                 let limit = until.saturating_duration_since(self.sent_at);
                 log::trace!("group {group:?}: {action:?} within {limit:?}");
-                if matches!(action, Action::Acquire { .. }) {
-                    self.shared.update_status(|status| status.counters.attempts += 1);
+                match action {
+                    Action::Acquire { .. } => {
+                        self.shared.update_status(|status| status.counters.attempts += 1)
+                    }
+                    Action::Release { .. } => self.shared.set_lease_until(None),
+                    _ => {}
                 }
                 let (group, id, ttl) = (self.group.clone(), self.id.clone(), self.timing.ttl);
                 let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
@@ -364,13 +393,15 @@ impl Election {
             Effect::Resubscribe => orders.push(StoreOrder::Resubscribe),
             Effect::WorkOverran { token, ended_at } => {
                 self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-                self.warn(Error::overrun(token, ended_at.elapsed()));
+                self.warn(Error::overrun(token, ended_at.elapsed(), self.is_guarded));
             }
             Effect::ReleaseFinished { unreleased } => self.release_finished(unreleased),
             Effect::Stopped => {
                 self.has_stopped = true;
                 self.events.send_stopped();
-                self.shared.end_elector(self.outcome.clone());
+                // A guard can outlive a lease that is already gone. `stop()` finds leader work by its thread.
+                let overrun = if self.is_guarded { self.shared.check_health() } else { Ok(()) };
+                self.shared.end_elector(self.outcome.clone().and(overrun));
             }
         }
         None
@@ -423,7 +454,7 @@ impl Election {
         let outcome = unreleased.map_or(Ok(()), |lease| {
             let UnreleasedLease { token, expires_at, work_runs, error } = lease;
             let expires_in = expires_at.saturating_duration_since(Instant::now());
-            Err(Error::unreleased(self.group.name(), token, expires_in, work_runs, error))
+            Err(Error::unreleased(self.group.name(), token, expires_in, work_runs, self.is_guarded, error))
         });
         if let Err(error) = &outcome {
             self.report(error.clone());

@@ -2,6 +2,7 @@
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
+use super::callbacks::CallbackGuard;
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event};
 use crate::election::leadership::Leadership;
@@ -44,7 +45,8 @@ pub(crate) struct EventSenders {
 }
 
 impl EventSenders {
-    pub(crate) fn new() -> (Self, EventReceivers) {
+    /// With a `guard`, each term holds its release back for the callbacks.
+    pub(crate) fn new(guard: Option<CallbackGuard>) -> (Self, EventReceivers) {
         let (promote, demote, error) =
             (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
         let receivers = EventReceivers {
@@ -55,6 +57,7 @@ impl EventSenders {
         let senders = Self::forwarding(move |event| match event {
             // A promotion outdates an unread demotion, and vice versa.
             Event::Promoted(leadership) => {
+                guard.iter().for_each(|guard| guard.hold(leadership));
                 demote.clear();
                 promote.push(leadership.clone());
             }
@@ -244,7 +247,7 @@ mod tests {
     }
 
     fn subscribed() -> (EventSenders, Receiver<Event>) {
-        let (mut senders, _) = EventSenders::new();
+        let (mut senders, _) = EventSenders::new(None);
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         senders.subscribe(sender);
         assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");

@@ -285,3 +285,21 @@ fn no_waiter_misses_the_beginning_of_a_term_or_the_end_of_waiting() {
         |heard| assert_eq!(heard, Err(ErrorKind::Crashed)),
     );
 }
+
+#[test]
+fn a_guard_is_refused_or_seen_by_the_step_that_ends_its_term() {
+    explore("guards", || {
+        pass_time_to(0);
+        let is_woken = Mark::default();
+        let wake = is_woken.clone();
+        let shared = Arc::new(SharedState::new(move |_| wake.set()));
+        let leadership = shared.begin_term(7, at(0), at(10)).expect("it has not ended");
+        let user = thread::spawn(move || leadership.hold_release().ok());
+        let was_guarded = shared.decide(|_| false);
+        shared.end_term();
+        let guard = user.join().expect("no panic");
+        assert_eq!(guard.is_some(), was_guarded);
+        drop(guard);
+        assert_eq!(is_woken.is_set(), was_guarded);
+    });
+}

@@ -221,6 +221,8 @@ fn following(timing: Timing) -> Scene {
 
 mod candidacy;
 mod crowd;
+mod guards;
+mod shard;
 
 mod resigning {
     use super::*;
@@ -230,8 +232,12 @@ mod resigning {
         let mut scene = leading(TIMING);
         let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true });
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, asked, &["renewed until 1450", "demoted 7 resigned", "release 7 by 1010"]);
-        scene.answer(520, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(
+            510,
+            asked,
+            &["renewed until 1450", "demoted 7 resigned", "leader none", "release 7 by 1010"],
+        );
+        scene.answer(520, Ok(Answer::Released), &["done"]);
         scene.looks(545).wakes(1720, &["acquire attempt 2 floor 7 by 2220"]);
     }
 
@@ -240,10 +246,14 @@ mod resigning {
         let mut scene = leading_with_work(Timing { wait: 100 * MS, ..TIMING });
         let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true });
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, asked, &["renewed until 1450", "demoted 7 resigned", "renew 7 by 676"]);
+        scene.answer(
+            510,
+            asked,
+            &["renewed until 1450", "demoted 7 resigned", "leader none", "renew 7 by 676"],
+        );
         scene.answer(520, renewed(), &[]);
         scene.at(700, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 1200"]);
-        scene.answer(710, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(710, Ok(Answer::Released), &["done"]);
         scene.looks(735).wakes(810, &["acquire attempt 2 floor 7 by 1310"]);
     }
 }
@@ -257,10 +267,10 @@ mod heartbeat {
     fn silent_work_ends_the_term_and_the_lease_expires_while_it_hangs() {
         let mut scene = leading_with_work(WATCHED);
         scene.wakes(500, &["renew 7 by 950"]).answer(510, renewed(), &["renewed until 1450"]);
-        scene.wakes(710, &["demoted 7 silent"]);
+        scene.wakes(710, &["demoted 7 silent", "leader none"]);
         // No renewal in the grace period, unlike after any other end.
         scene.wakes(1010, &["overrun 7 since 710"]);
-        scene.wakes(1500, &["leader none"]).wakes(2210, &["overrun 7 since 710"]);
+        scene.wakes(1500, &[]).wakes(2210, &["overrun 7 since 710"]);
         // It contends again once the work has returned.
         scene.at(
             3000,
@@ -273,9 +283,9 @@ mod heartbeat {
     fn work_that_returns_as_its_term_ends_releases_the_lease_at_once() {
         let mut scene = leading_with_work(WATCHED);
         scene.wakes(500, &["renew 7 by 950"]).answer(510, renewed(), &["renewed until 1450"]);
-        scene.wakes(710, &["demoted 7 silent"]);
+        scene.wakes(710, &["demoted 7 silent", "leader none"]);
         scene.at(720, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 1220"]);
-        scene.answer(730, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(730, Ok(Answer::Released), &["done"]);
         scene.looks(755).wakes(1910, &["acquire attempt 2 floor 7 by 2410"]);
     }
 
@@ -394,7 +404,7 @@ mod contending {
         let mut scene = Scene::new(TIMING);
         scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
         scene.answer(949, won(7), &["promoted 7 until 950", "leader me 7", "renew 7 by 950"]);
-        scene.wakes(950, &["demoted 7 expired"]);
+        scene.wakes(950, &["demoted 7 expired", "leader none"]);
     }
 
     #[test]
@@ -630,7 +640,7 @@ mod leading_a_term {
     fn expires_at_its_deadline_with_a_renewal_in_flight() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.wakes(950, &["demoted 7 expired"]);
+        scene.wakes(950, &["demoted 7 expired", "leader none"]);
         // The renewal's error says why; the lease may be held until 1500 and is released.
         scene.answer(951, unknown(), &["failed renew: oh", "release 7 by 1451"]);
     }
@@ -641,7 +651,7 @@ mod leading_a_term {
             let mut scene = leading(TIMING);
             scene.wakes(500, &["renew 7 by 950"]);
             let release = format!("release 7 by {}", late + 500);
-            scene.answer(late, renewed(), &["demoted 7 expired", &release]);
+            scene.answer(late, renewed(), &["demoted 7 expired", "leader none", &release]);
         }
     }
 
@@ -658,13 +668,13 @@ mod leading_a_term {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(949, renewed(), &["renewed until 1450"]);
-        scene.at(950, Input::RenewedTooLate, &["demoted 7 expired", "release 7 by 1450"]);
+        scene.at(950, Input::RenewedTooLate, &["demoted 7 expired", "leader none", "release 7 by 1450"]);
     }
 
     #[test]
     fn a_machine_that_is_called_late_renews_at_once_or_expires() {
         leading(TIMING).at(900, Input::Tick, &["renew 7 by 950"]);
-        leading(TIMING).at(950, Input::Tick, &["demoted 7 expired", "release 7 by 1450"]);
+        leading(TIMING).at(950, Input::Tick, &["demoted 7 expired", "leader none", "release 7 by 1450"]);
         leading(TIMING)
             .at(9000, Input::Tick, &["demoted 7 expired", "leader none", "done"])
             .looks(9025)
@@ -706,7 +716,7 @@ mod leading_a_term {
         scene.wakes(500, &["renew 7 by 950"]);
         let holding = HeldLease { holder: "me".into(), token: None, remaining: Some(500 * MS), strict: None };
         let again = "acquire attempt 2 floor 7 by 1010";
-        scene.answer(510, Ok(Answer::Held(holding)), &["demoted 7 lost", "leader me", "done", again]);
+        scene.answer(510, Ok(Answer::Held(holding)), &["demoted 7 lost", "leader none", "done", again]);
     }
 
     #[test]
@@ -762,7 +772,11 @@ mod leading_a_term {
         scene.at(330, Input::NotificationsLost, &["renew 7 by 496"]);
         scene.answer(340, not_sent(), &[]).wakes(430, &["renew 7 by 596"]);
         scene.answer(440, not_sent(), &[]).wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, not_sent(), &["demoted 7 renew_error", "failed connect: oh", "release 7 by 1010"]);
+        scene.answer(
+            510,
+            not_sent(),
+            &["demoted 7 renew_error", "failed connect: oh", "leader none", "release 7 by 1010"],
+        );
     }
 
     #[test]
@@ -776,7 +790,11 @@ mod leading_a_term {
     fn a_lease_that_protects_work_in_its_grace_period_is_renewed_after_a_reconnect() {
         let mut scene = leading(TIMING);
         scene.at(20, Input::WorkStarted { token: 7 }, &[]);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "renew 7 by 266"]).answer(110, renewed(), &[]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 266"]).answer(
+            110,
+            renewed(),
+            &[],
+        );
         scene.at(120, Input::NotificationsLost, &["renew 7 by 286"]);
         scene.at(125, Input::NotificationsRestored, &[]).answer(130, renewed(), &["renew 7 by 296"]);
         scene.answer(140, renewed(), &[]);
@@ -866,8 +884,8 @@ mod renewal_errors {
         ] {
             let mut scene = leading(TIMING);
             scene.wakes(500, &["renew 7 by 950"]);
-            scene.answer(510, result, &["demoted 7 renew_error", line, "release 7 by 1010"]);
-            scene.answer(520, Ok(Answer::Released), &["leader none", "done"]).looks(545);
+            scene.answer(510, result, &["demoted 7 renew_error", line, "leader none", "release 7 by 1010"]);
+            scene.answer(520, Ok(Answer::Released), &["done"]).looks(545);
             scene.wakes(510 + 1200, &["acquire attempt 2 floor 7 by 2210"]);
         }
     }
@@ -876,7 +894,11 @@ mod renewal_errors {
     fn the_release_is_tried_until_the_lease_has_ended_by_itself() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, refused(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
+        scene.answer(
+            510,
+            refused(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
         let mut at = 510;
         while at + 25 < 1500 {
             scene.answer(at, not_sent(), &[]);
@@ -884,7 +906,7 @@ mod renewal_errors {
             scene.wakes(at, &[&format!("release 7 by {}", at + 500)]);
         }
         // The renewal that failed was sent at 500: what it may have set ends at 1500.
-        scene.answer(at, not_sent(), &[]).wakes(1500, &["leader none", "done"]);
+        scene.answer(at, not_sent(), &[]).wakes(1500, &["done"]);
         scene.looks(1525).wakes(1710, &["acquire attempt 2 floor 7 by 2210"]);
     }
 
@@ -892,9 +914,13 @@ mod renewal_errors {
     fn a_release_in_flight_at_the_leases_end_is_waited_for() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(940, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1440"]);
+        scene.answer(
+            940,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1440"],
+        );
         scene.answer(1430, unknown(), &[]).wakes(1455, &["release 7 by 1955"]).never_wakes();
-        scene.answer(1800, unknown(), &["leader none", "done"]).looks(1825);
+        scene.answer(1800, unknown(), &["done"]).looks(1825);
         scene.wakes(940 + 1200, &["acquire attempt 2 floor 7 by 2640"]);
     }
 
@@ -903,20 +929,24 @@ mod renewal_errors {
         let timing = Timing { wait: 100 * MS, ..TIMING };
         let mut scene = leading(timing);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
         scene.answer(
-            900,
-            Ok(Answer::Released),
-            &["leader none", "done", "acquire attempt 2 floor 7 by 1400"],
+            510,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
+        scene.answer(900, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 1400"]);
     }
 
     #[test]
     fn anothers_release_ends_the_cooldown_and_the_own_release_does_not() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
-        scene.answer(520, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(
+            510,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
+        scene.answer(520, Ok(Answer::Released), &["done"]);
         scene.at(521, Input::ReleaseNotified { token: 7 }, &[]);
         scene.at(600, Input::ReleaseNotified { token: 8 }, &["acquire attempt 2 floor 7 by 1100"]);
     }
@@ -924,13 +954,17 @@ mod renewal_errors {
     #[test]
     fn a_notification_of_a_term_before_the_own_last_one_is_outdated() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(0), &["demoted 7 stepped_down", "release 7 by 600"]);
+        scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
         let again = "acquire attempt 2 floor 7 by 610";
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done", again]);
+        scene.answer(110, Ok(Answer::Released), &["done", again]);
         scene.answer(120, won(8), &["promoted 8 until 1060", "leader me 8"]);
         scene.wakes(610, &["renew 8 by 1060"]);
-        scene.answer(620, unknown(), &["demoted 8 renew_error", "failed renew: oh", "release 8 by 1120"]);
-        scene.answer(630, Ok(Answer::Released), &["leader none", "done"]).looks(655);
+        scene.answer(
+            620,
+            unknown(),
+            &["demoted 8 renew_error", "failed renew: oh", "leader none", "release 8 by 1120"],
+        );
+        scene.answer(630, Ok(Answer::Released), &["done"]).looks(655);
         // The own release of token 7, heard late.
         scene
             .at(660, Input::ReleaseNotified { token: 7 }, &[])
@@ -941,16 +975,24 @@ mod renewal_errors {
     fn anothers_release_during_the_own_one_counts_after_it() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
+        scene.answer(
+            510,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
         scene.at(515, Input::ReleaseNotified { token: 8 }, &[]);
-        scene.answer(520, Ok(Answer::Vacant), &["leader none", "done", "acquire attempt 2 floor 7 by 1020"]);
+        scene.answer(520, Ok(Answer::Vacant), &["done", "acquire attempt 2 floor 7 by 1020"]);
     }
 
     #[test]
     fn a_release_that_finds_another_holder_touches_nothing() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
+        scene.answer(
+            510,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
         scene.answer(520, held("other", 9, 100), &["leader other 9", "done"]).wakes(545, &["look"]);
         scene.answer(546, held("other", 9, 900), &[]).wakes(1446, &["look"]);
         scene.answer(1446, held("other", 9, 900), &[]);
@@ -961,10 +1003,14 @@ mod renewal_errors {
     fn a_release_without_the_right_to_is_not_tried_again() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, unknown(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
+        scene.answer(
+            510,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
         scene.answer(520, misconfigured(), &["unreleased 7 until 1500: oh"]).wakes(545, &["look"]);
         scene.answer(546, held("me", 7, 954), &[]).wakes(1500, &["look"]);
-        scene.answer(1501, Ok(Answer::Vacant), &["leader none"]);
+        scene.answer(1501, Ok(Answer::Vacant), &[]);
         scene.wakes(1710, &["acquire attempt 2 floor 7 by 2210"]);
     }
 
@@ -986,7 +1032,7 @@ mod renewal_errors {
         scene.wakes(600, &["renew 7 by 800"]);
         scene.answer(800, unknown(), &[]).wakes(850, &["renew 7 by 1050"]);
         scene.answer(1050, unknown(), &[]).wakes(1100, &["renew 7 by 1140"]);
-        scene.wakes(1140, &["demoted 7 expired", "failed renew: oh"]);
+        scene.wakes(1140, &["demoted 7 expired", "failed renew: oh", "leader none"]);
         scene.answer(1141, unknown(), &["release 7 by 1641"]);
     }
 
@@ -996,7 +1042,7 @@ mod renewal_errors {
         scene.wakes(600, &["renew 7 by 800"]);
         scene.answer(1050, refused(), &[]).wakes(1100, &["renew 7 by 1140"]);
         scene.answer(1139, not_sent(), &[]);
-        scene.wakes(1140, &["demoted 7 expired", "failed renew: oh", "release 7 by 1640"]);
+        scene.wakes(1140, &["demoted 7 expired", "failed renew: oh", "leader none", "release 7 by 1640"]);
     }
 
     #[test]
@@ -1004,7 +1050,7 @@ mod renewal_errors {
         let mut scene = leading(RETRY);
         scene.wakes(600, &["renew 7 by 800"]);
         scene.answer(1120, not_sent(), &[]);
-        scene.wakes(1140, &["demoted 7 expired", "failed connect: oh", "release 7 by 1640"]);
+        scene.wakes(1140, &["demoted 7 expired", "failed connect: oh", "leader none", "release 7 by 1640"]);
     }
 
     #[test]
@@ -1014,7 +1060,7 @@ mod renewal_errors {
         scene.answer(610, refused(), &[]).wakes(660, &["renew 7 by 860"]);
         scene.answer(670, renewed(), &["renewed until 1800"]);
         scene.wakes(1260, &["renew 7 by 1460"]);
-        scene.wakes(1800, &["demoted 7 expired"]);
+        scene.wakes(1800, &["demoted 7 expired", "leader none"]);
     }
 
     #[test]
@@ -1032,8 +1078,8 @@ mod stepping_down {
     #[test]
     fn releases_and_pauses() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "release 7 by 600"]);
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done"]).wakes(135, &["look"]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+        scene.answer(110, Ok(Answer::Released), &["done"]).wakes(135, &["look"]);
         scene.answer(136, held("other", 9, 1000), &["leader other 9"]);
         scene.wakes(1136, &["look"]).answer(1137, unknown(), &["failed look: oh", "look"]);
         scene.answer(1138, held("other", 9, 5000), &[]);
@@ -1043,8 +1089,8 @@ mod stepping_down {
     #[test]
     fn anothers_release_does_not_shorten_the_pause() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "release 7 by 600"]);
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done"]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+        scene.answer(110, Ok(Answer::Released), &["done"]);
         scene.at(120, Input::ReleaseNotified { token: 9 }, &[]).looks(135).looks(1335);
         scene.wakes(2100, &["acquire attempt 2 floor 7 by 2600"]);
     }
@@ -1053,17 +1099,21 @@ mod stepping_down {
     fn cuts_a_renewal_in_flight_and_releases_after_it() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.at(600, step_down(2000), &["demoted 7 stepped_down", "shorten to 1100"]);
+        scene.at(600, step_down(2000), &["demoted 7 stepped_down", "shorten to 1100", "leader none"]);
         scene.answer(700, renewed(), &["release 7 by 1200"]);
-        scene.answer(710, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(710, Ok(Answer::Released), &["done"]);
     }
 
     #[test]
     fn a_pause_that_is_shorter_than_the_cooldown_still_holds_after_a_notification() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, refused(), &["demoted 7 renew_error", "failed renew: oh", "release 7 by 1010"]);
-        scene.answer(520, Ok(Answer::Released), &["leader none", "done"]).looks(545);
+        scene.answer(
+            510,
+            refused(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
+        );
+        scene.answer(520, Ok(Answer::Released), &["done"]).looks(545);
         scene.at(600, step_down(1000), &[]).at(700, Input::ReleaseNotified { token: 9 }, &[]).looks(725);
         scene.wakes(1600, &["acquire attempt 2 floor 7 by 2100"]);
     }
@@ -1082,16 +1132,16 @@ mod stepping_down {
     #[test]
     fn without_a_pause_it_contends_again_after_the_release() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(0), &["demoted 7 stepped_down", "release 7 by 600"]);
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done", "acquire attempt 2 floor 7 by 610"]);
+        scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+        scene.answer(110, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 610"]);
     }
 
     #[test]
     fn a_second_step_down_only_lengthens_the_pause() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(500), &["demoted 7 stepped_down", "release 7 by 600"]);
+        scene.at(100, step_down(500), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
         scene.at(105, step_down(1000), &["shorten to 605"]);
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(110, Ok(Answer::Released), &["done"]);
         scene.at(120, step_down(10), &[]).looks(135).wakes(1105, &["acquire attempt 2 floor 7 by 1605"]);
     }
 }
@@ -1102,17 +1152,21 @@ mod lead_work {
     #[test]
     fn is_waited_for_before_the_release_while_the_token_is_renewed() {
         let mut scene = leading_with_work(LONGER);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "renew 7 by 300"]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
         scene.at(250, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 750"]);
-        scene.answer(260, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(260, Ok(Answer::Released), &["done"]);
     }
 
     #[test]
     fn errors_of_those_renewals_change_nothing() {
         let mut scene = leading_with_work(LONGER);
         scene.wakes(600, &["renew 7 by 1140"]);
-        scene.answer(610, unknown(), &["demoted 7 renew_error", "failed renew: oh", "renew 7 by 810"]);
+        scene.answer(
+            610,
+            unknown(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "renew 7 by 810"],
+        );
         scene.answer(620, unknown(), &[]).wakes(670, &["renew 7 by 870"]);
         scene.answer(680, misconfigured(), &[]).wakes(730, &["renew 7 by 930"]);
         scene.at(740, Input::WorkReturned { token: 7, has_failed: true }, &[]);
@@ -1122,11 +1176,11 @@ mod lead_work {
     #[test]
     fn no_contending_while_it_runs_and_its_overrun_is_reported_every_wait() {
         let mut scene = leading_with_work(LONGER);
-        scene.at(100, step_down(0), &["demoted 7 stepped_down", "renew 7 by 300"]);
+        scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
         scene.wakes(400, &["overrun 7 since 100"]);
         // It renews no more, so others can lead from here.
-        scene.wakes(1300, &["leader none"]);
+        scene.wakes(1300, &[]);
         scene.wakes(1600, &["overrun 7 since 100"]).wakes(2800, &["overrun 7 since 100"]);
         let again = "acquire attempt 2 floor 7 by 3500";
         scene.at(3000, Input::WorkReturned { token: 7, has_failed: true }, &["done", again]);
@@ -1151,9 +1205,9 @@ mod lead_work {
         scene.at(
             100,
             Input::WorkReturned { token: 7, has_failed: true },
-            &["demoted 7 lead_ended", "release 7 by 600"],
+            &["demoted 7 lead_ended", "leader none", "release 7 by 600"],
         );
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(110, Ok(Answer::Released), &["done"]);
         scene.at(120, Input::ReleaseNotified { token: 9 }, &[]).looks(135);
         scene.wakes(1300, &["acquire attempt 2 floor 7 by 1800"]);
     }
@@ -1162,10 +1216,14 @@ mod lead_work {
     fn that_begins_as_its_term_expires_is_waited_for() {
         let mut scene = leading(LONGER);
         scene.wakes(600, &["renew 7 by 1140"]).answer(610, renewed(), &["renewed until 1740"]);
-        scene.at(1740, Input::WorkStarted { token: 7 }, &["demoted 7 expired", "renew 7 by 1940"]);
+        scene.at(
+            1740,
+            Input::WorkStarted { token: 7 },
+            &["demoted 7 expired", "leader none", "renew 7 by 1940"],
+        );
         scene.answer(1750, renewed(), &[]);
         scene.at(1800, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 2300"]);
-        scene.answer(1810, Ok(Answer::Released), &["leader none", "done"]);
+        scene.answer(1810, Ok(Answer::Released), &["done"]);
         // Whatever begins later is of no term.
         scene.at(1811, Input::WorkStarted { token: 7 }, &[]);
     }
@@ -1181,7 +1239,7 @@ mod lead_work {
     #[test]
     fn a_stop_waits_for_it_and_says_so_if_it_overruns() {
         let mut scene = leading_with_work(LONGER);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "renew 7 by 300"]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
         scene.wakes(400, &["overrun 7 since 100", "unreleased 7 until 1300: overrun", "stopped"]);
         scene.never_wakes();
@@ -1190,10 +1248,10 @@ mod lead_work {
     #[test]
     fn a_stop_releases_once_it_has_returned() {
         let mut scene = leading_with_work(LONGER);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "renew 7 by 300"]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
         scene.at(300, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 800"]);
-        scene.answer(310, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.answer(310, Ok(Answer::Released), &["done", "stopped"]);
     }
 }
 
@@ -1216,16 +1274,16 @@ mod stopping {
     #[test]
     fn a_leader_ends_its_term_and_then_releases() {
         let mut scene = leading(TIMING);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "release 7 by 600"]);
-        scene.answer(110, Ok(Answer::Released), &["leader none", "done", "stopped"]).never_wakes();
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 600"]);
+        scene.answer(110, Ok(Answer::Released), &["done", "stopped"]).never_wakes();
     }
 
     #[test]
     fn twice_is_once() {
         let mut scene = leading(TIMING);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "release 7 by 600"]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 600"]);
         scene.at(400, Input::Stop, &[]).at(401, step_down(0), &["shorten to 901"]);
-        scene.answer(410, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.answer(410, Ok(Answer::Released), &["done", "stopped"]);
         scene.at(500, Input::Stop, &[]).at(501, step_down(0), &[]).at(
             502,
             Input::ReleaseNotified { token: 8 },
@@ -1238,7 +1296,7 @@ mod stopping {
     fn is_over_after_two_call_limits_whatever_the_store_does() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        scene.at(600, Input::Stop, &["demoted 7 stopped", "shorten to 1100"]);
+        scene.at(600, Input::Stop, &["demoted 7 stopped", "shorten to 1100", "leader none"]);
         scene.answer(1100, unknown(), &["release 7 by 1600"]);
         scene.wakes(1600, &["done", "stopped"]).stray(1601, 3, Ok(Answer::Released));
     }
@@ -1246,7 +1304,7 @@ mod stopping {
     #[test]
     fn that_cannot_release_says_which_lease_is_left_and_until_when() {
         let mut scene = leading(TIMING);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "release 7 by 600"]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 600"]);
         let mut at = 100;
         while at < 975 {
             scene.answer(at, not_sent(), &[]);
@@ -1254,12 +1312,12 @@ mod stopping {
             scene.wakes(at, &[&format!("release 7 by {}", (at + 500).min(1100))]);
         }
         // The lease was acquired at 0, so it ends by itself at 1000, before the stop has to.
-        scene.answer(at, not_sent(), &[]).wakes(1000, &["leader none", "done", "stopped"]);
+        scene.answer(at, not_sent(), &[]).wakes(1000, &["done", "stopped"]);
 
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(500, renewed(), &["renewed until 1450"]);
-        scene.at(501, Input::Stop, &["demoted 7 stopped", "release 7 by 1001"]);
+        scene.at(501, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 1001"]);
         scene.answer(1001, unknown(), &[]).wakes(1026, &["release 7 by 1501"]);
         scene.answer(1490, misconfigured(), &["unreleased 7 until 1500: oh", "stopped"]);
     }
@@ -1332,27 +1390,27 @@ mod stopping {
     #[test]
     fn own_id_with_another_token_is_released_only_while_stopping() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "release 7 by 600"]);
-        scene.answer(110, held("me", 9, 400), &["leader me 9", "done"]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+        scene.answer(110, held("me", 9, 400), &["done"]);
 
         let mut scene = leading(TIMING);
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "release 7 by 600"]);
+        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 600"]);
         scene.answer(110, held("me", 9, 400), &["release 9 by 610"]);
-        scene.answer(120, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.answer(120, Ok(Answer::Released), &["done", "stopped"]);
     }
 
     #[test]
     fn on_the_way_out_of_a_term_goes_on_with_the_release() {
         let mut scene = leading(TIMING);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "release 7 by 600"]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
         scene.at(110, Input::Stop, &["shorten to 610"]);
-        scene.answer(120, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.answer(120, Ok(Answer::Released), &["done", "stopped"]);
     }
 
     #[test]
     fn a_leader_past_its_deadline_was_not_stopped_but_expired() {
         let mut scene = leading(TIMING);
-        scene.at(960, Input::Stop, &["demoted 7 expired", "release 7 by 1460"]);
-        scene.answer(970, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.at(960, Input::Stop, &["demoted 7 expired", "leader none", "release 7 by 1460"]);
+        scene.answer(970, Ok(Answer::Released), &["done", "stopped"]);
     }
 }

@@ -173,6 +173,8 @@ mod tests {
                 id: "",
                 capacity: UNLIMITED,
                 is_settled: true,
+                is_failing: false,
+                metadata: None,
                 shards: (0..holders.len()).map(shard).collect(),
             }
         };

@@ -3,18 +3,19 @@
 //! It works in rounds. [`Balancer::request`] publishes this instance's state, and [`Balancer::answered`] derives the
 //! assignment from everybody's. A round starts with each heartbeat, and soon after any change here or elsewhere.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::assignment::{Placement, assign};
 use super::member::{KnownShard, Member, UNLIMITED};
-use super::probation::Probation;
+use super::probation::{LeaseProbation, WorkProbation};
 use crate::clock::Instant;
-use crate::election::key::digest;
+use crate::election::key::{InstanceId, digest};
 use crate::election::machine::ElectionActivity;
 use crate::election::options::Timing;
+use crate::election::status::Leader;
 use crate::election::store::membership::{MemberEntry, MembershipReply, MembershipRequest, Texts};
 
 /// The shortest pause between rounds, so that a burst of changes causes only a few.
@@ -22,6 +23,9 @@ const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// How many shards one round starts to contend for. Thousands of attempts at once would time out in the queue, and
 /// their renewals would all be due together.
 const STARTS_PER_ROUND: usize = 256;
+
+/// The other members that claim shards, by shard.
+pub(crate) type Holders = HashMap<Box<str>, Arc<Leader>>;
 
 /// What to do with a shard's election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,21 +43,35 @@ struct LocalShard {
     is_removed: bool,
     /// Since when no member has held it.
     free_since: Option<Instant>,
+    /// Since when this instance has held it, as of the last request.
+    held_since: Option<Instant>,
+    /// Whether its last holder was another member, and it has not failed there.
+    has_run_elsewhere: bool,
+    /// Whether this instance avoids it because its work has failed here, and only here.
+    has_failed_only_here: bool,
 }
 
 impl LocalShard {
     /// Whether it counts towards `max_per_instance`.
     fn is_active(&self) -> bool {
-        self.is_candidate || !matches!(self.activity, ElectionActivity::Idle | ElectionActivity::Paused)
+        self.is_candidate
+            || !matches!(
+                self.activity,
+                ElectionActivity::Idle | ElectionActivity::Paused | ElectionActivity::Failed
+            )
     }
 
     fn is_impaired(&self) -> bool {
-        matches!(self.activity, ElectionActivity::Paused | ElectionActivity::Overrunning)
+        matches!(
+            self.activity,
+            ElectionActivity::Paused | ElectionActivity::Failed | ElectionActivity::Overrunning
+        )
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Balancer {
+    id: InstanceId,
     timing: Timing,
     max: u32,
     is_candidate: bool,
@@ -65,9 +83,11 @@ pub(crate) struct Balancer {
     /// The record as of the last reply.
     entries: Vec<MemberEntry>,
     texts: Texts,
+    holders: Arc<Holders>,
     /// The first and the latest heartbeat of this instance's unbroken membership.
     registered: Option<(Instant, Instant)>,
-    probation: Probation,
+    lease_probation: LeaseProbation,
+    work_probation: WorkProbation,
     /// Whether it has been a member for a ttl, and is not on probation.
     is_established: bool,
     /// Since when its share has been smaller than failing shards can explain.
@@ -86,19 +106,22 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(crate) fn new(id: &str, timing: Timing, max: Option<usize>, now: Instant) -> Self {
+    pub(crate) fn new(id: &InstanceId, timing: Timing, max: Option<usize>, now: Instant) -> Self {
         Self {
+            id: id.clone(),
             timing,
             max: max.and_then(|max| max.try_into().ok()).unwrap_or(UNLIMITED),
             is_candidate: true,
             shards: BTreeMap::new(),
             orders: Vec::new(),
-            entry: MemberEntry { id: id.to_owned(), digests: Default::default() },
+            entry: MemberEntry { id: id.as_str().to_owned(), digests: Default::default() },
             own_texts: Texts::new(),
             entries: Vec::new(),
             texts: Texts::new(),
             registered: None,
-            probation: Probation::default(),
+            holders: Arc::default(),
+            lease_probation: LeaseProbation::default(),
+            work_probation: WorkProbation::default(),
             is_established: false,
             starved_since: None,
             is_starved: false,
@@ -140,8 +163,10 @@ impl Balancer {
     pub(crate) fn observe(&mut self, name: &str, activity: ElectionActivity) {
         let Some(shard) = self.shards.get_mut(name).filter(|it| it.activity != activity) else { return };
         (shard.activity, self.has_changed) = (activity, true);
+        shard.held_since = None;
+        shard.has_failed_only_here = activity == ElectionActivity::Failed && shard.has_run_elsewhere;
         if activity == ElectionActivity::Holding {
-            self.probation = Probation::default();
+            self.lease_probation = LeaseProbation::default();
         }
     }
 
@@ -157,6 +182,22 @@ impl Balancer {
     /// Whether this instance has no lease, attempt or work left.
     pub(crate) fn is_idle(&self) -> bool {
         !self.shards.values().any(LocalShard::is_active)
+    }
+
+    /// Whether this instance is a member, and has acquired all free shards that are assigned to it.
+    pub(crate) fn is_ready(&self) -> bool {
+        let is_current = self.failures == 0 && !self.has_changed && !self.is_notified;
+        is_current
+            && !self.shards.values().any(|it| it.is_candidate && it.activity != ElectionActivity::Holding)
+    }
+
+    /// Whether this instance's work keeps failing on shards that run well elsewhere.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.work_probation.is_reported()
+    }
+
+    pub(crate) fn holders(&self) -> Arc<Holders> {
+        Arc::clone(&self.holders)
     }
 
     pub(crate) fn members(&self) -> usize {
@@ -179,13 +220,7 @@ impl Balancer {
     pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
         let lifetime = self.lifetime();
         self.registered.take_if(|(_, latest)| now >= *latest + lifetime);
-        // A shard that is open to all and still free says nothing about this instance.
-        let is_open = |it: &LocalShard| it.free_since.is_some_and(|since| now >= since + self.open_after());
-        let is_contending = self
-            .shards
-            .values()
-            .any(|it| it.is_candidate && it.activity == ElectionActivity::Contending && !is_open(it));
-        let is_established = !self.probation.update(now, is_contending, self.timing.ttl)
+        let is_established = !self.update_probations(now)
             && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
         self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
         let is_starved =
@@ -235,6 +270,27 @@ impl Balancer {
         }
     }
 
+    /// Returns whether this instance is on probation.
+    fn update_probations(&mut self, now: Instant) -> bool {
+        let open_after = self.open_after();
+        let (mut is_contending, mut held, mut failed) = (false, 0, 0);
+        for shard in self.shards.values_mut() {
+            // A shard that is open to all and still free says nothing about this instance.
+            let is_open = shard.free_since.is_some_and(|since| now >= since + open_after);
+            is_contending |= shard.is_candidate && shard.activity == ElectionActivity::Contending && !is_open;
+            failed += usize::from(shard.has_failed_only_here);
+            if shard.activity == ElectionActivity::Holding {
+                shard.held_since.get_or_insert(now);
+                held += 1;
+            }
+        }
+        let was_failing = self.is_failing();
+        let term_starts = self.shards.values().filter_map(|shard| shard.held_since);
+        let cannot_work = self.work_probation.update(now, failed > held, term_starts, &self.timing);
+        self.has_changed |= was_failing != self.is_failing();
+        self.lease_probation.update(now, is_contending, self.timing.ttl) || cannot_work
+    }
+
     fn heartbeat_interval(&self) -> Duration {
         self.timing.ttl / 4
     }
@@ -279,6 +335,8 @@ impl Balancer {
             // An instance whose work fails must not be handed one healthy shard after another.
             is_settled: self.is_established
                 && (self.is_starved || !self.shards.values().any(LocalShard::is_impaired)),
+            is_failing: self.is_failing(),
+            metadata: self.id.metadata().map(str::to_owned),
             shards: shards.collect(),
         }
     }
@@ -288,6 +346,7 @@ impl Balancer {
         let members: Vec<_> = self.entries.iter().filter_map(|it| Member::decode(it, &self.texts)).collect();
         let Some(me) = members.iter().position(|member| member.id == self.entry.id) else { return };
         let placements = assign(&members, me);
+        self.holders = Arc::new(holders(&members, me, &placements));
         let assigned = placements.values().filter(|it| it.assignee == Some(me)).count();
         let mut spare = (members[me].capacity as usize).saturating_sub(assigned);
         let active = self.shards.values().filter(|shard| shard.is_active()).count();
@@ -300,6 +359,10 @@ impl Balancer {
         for (name, shard) in &mut self.shards {
             let Some(placement) = placements.get(&**name) else { continue };
             shard.free_since = placement.holder.is_none().then(|| shard.free_since.unwrap_or(now));
+            match placement.holder {
+                Some(holder) => shard.has_run_elsewhere |= holder != me,
+                None => shard.has_run_elsewhere &= !placement.is_avoided,
+            }
             let opens_at = shard.free_since.map_or(Instant::NEVER, |since| since + open_after);
             if now < opens_at {
                 self.reassign_at = self.reassign_at.min(opens_at);
@@ -314,6 +377,16 @@ impl Balancer {
             }
         }
     }
+}
+
+fn holders(members: &[Member<'_>], me: usize, placements: &BTreeMap<&str, Placement>) -> Holders {
+    let leader = |it: &Member<'_>| {
+        Arc::new(Leader { id: it.id.to_owned(), token: None, metadata: it.metadata.clone() })
+    };
+    let leaders: Vec<_> = members.iter().map(leader).collect();
+    let held =
+        placements.iter().filter_map(|(name, it)| Some((*name, it.holder.filter(|holder| *holder != me)?)));
+    held.map(|(name, holder)| (name.into(), Arc::clone(&leaders[holder]))).collect()
 }
 
 /// Whether `me` would be owed surplus even if it held every failing shard.

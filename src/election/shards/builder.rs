@@ -68,9 +68,9 @@ impl ShardsBuilder {
 
     /// Sets a callback for promotions. A shard's leader work starts when it has returned.
     ///
-    /// One thread calls the callbacks of all shards in order. A slow or panicking callback does not affect the leases.
-    /// Each reported promotion is followed by its demotion. If the callbacks fall more than 256 calls behind, terms that
-    /// have already ended are skipped.
+    /// One thread calls the callbacks of all shards in order. A slow or panicking callback does not affect the leases,
+    /// unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Each reported promotion is followed by its
+    /// demotion. If the callbacks fall more than 256 calls behind, terms that have already ended are skipped.
     ///
     /// Defaults to no callback.
     pub fn on_promote(mut self, callback: impl FnMut(&str, Leadership) + Send + 'static) -> Self {
@@ -79,11 +79,23 @@ impl ShardsBuilder {
     }
 
     /// Sets a callback for demotions. The reason is [`SteppedDown`](crate::election::Reason::SteppedDown) when a shard
-    /// is rebalanced, removed or drained. The release of the lease does not wait for this callback.
+    /// is rebalanced, removed or drained. If it stops a job, set [`wait_for_callbacks`](Self::wait_for_callbacks).
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, callback: impl FnMut(&str, Demotion) + Send + 'static) -> Self {
         self.callbacks.on_demote = Some(Box::new(callback));
+        self
+    }
+
+    /// Releases each lease only after its `on_demote` has returned; see
+    /// [`Builder::wait_for_callbacks`](crate::election::Builder::wait_for_callbacks).
+    ///
+    /// One thread calls the callbacks, so all shards that end together must fit into one grace period. If they do not, give
+    /// each job a [guard](Leadership::hold_release) instead, and let the jobs stop in parallel.
+    ///
+    /// Defaults to `false`.
+    pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
+        self.callbacks.are_awaited = waits;
         self
     }
 
@@ -168,7 +180,8 @@ impl ShardsBuilder {
         self
     }
 
-    /// Text published with each held shard; see [`Builder::metadata`](crate::election::Builder::metadata).
+    /// Text published with each held shard, which other instances read with [`Shards::holder`]; see
+    /// [`Builder::metadata`](crate::election::Builder::metadata).
     ///
     /// Defaults to none.
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
@@ -184,16 +197,16 @@ impl ShardsBuilder {
         self
     }
 
-    /// Checks the options and names, and joins the group in the background.
+    /// Checks the options and names, and joins the group in the background. To learn whether that has worked, call
+    /// [`Shards::wait_until_ready`].
     ///
     /// # Errors
     ///
     /// As [`Builder::start`](crate::election::Builder::start).
     pub fn start(self) -> Result<Shards, Error> {
-        let mut timing = self.options.check()?;
-        if self.work.is_none() {
-            timing.grace_period = Duration::ZERO;
-        }
+        let timing = self.options.check()?;
+        let (has_work, waits_for_callbacks) =
+            (self.work.is_some(), self.callbacks.are_awaited && !self.callbacks.is_empty());
         if self.max == Some(0) {
             return Err(Error::options(
                 "max_per_instance must be at least 1; use candidate(false) to hold nothing",
@@ -202,7 +215,7 @@ impl ShardsBuilder {
         self.names.iter().try_for_each(|name| check_name(name))?;
         let (group, id, store) = (Group::new(&self.group)?, self.identity.new_id()?, self.store?);
         let (owner, started_at) = (ElectorId::new(), Instant::now());
-        let mut balancer = Balancer::new(id.as_str(), timing, self.max, started_at);
+        let mut balancer = Balancer::new(&id, timing, self.max, started_at);
         balancer.set_candidate(self.is_candidate);
         self.names.iter().for_each(|name| balancer.add(name));
         let (state, calls) = (SharedShards::default(), Arc::new(CallQueue::default()));
@@ -218,11 +231,13 @@ impl ShardsBuilder {
             state: state.clone(),
             calls: Arc::clone(&calls),
             warnings: Warnings::new(timing.wait),
-            work_waits: self.work.is_some() && self.callbacks.on_promote.is_some(),
+            work_waits: has_work && self.callbacks.on_promote.is_some(),
+            waits_for_callbacks,
             work: self.work,
             reports: unbounded(),
             last_election: 0,
             draining: Vec::new(),
+            waiting: Vec::new(),
             stop_by: Instant::NEVER,
         };
         let callbacks = if self.callbacks.is_empty() {
@@ -241,6 +256,8 @@ impl ShardsBuilder {
             group,
             id,
             timing,
+            has_work,
+            waits_for_callbacks,
             names: Mutex::new(self.names),
             state,
             commands,

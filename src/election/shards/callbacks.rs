@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use crate::election::driver::{ON_ERROR, PromotionSignal};
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event};
+use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::log;
 use crate::panics::caught;
@@ -21,6 +22,8 @@ pub(super) struct ShardCallbacks {
     pub(super) on_promote: Option<Callback<Leadership>>,
     pub(super) on_demote: Option<Callback<Demotion>>,
     pub(super) on_error: Option<ErrorCallback>,
+    /// Whether a release waits for the callbacks.
+    pub(super) are_awaited: bool,
 }
 
 impl ShardCallbacks {
@@ -30,19 +33,28 @@ impl ShardCallbacks {
 
     /// Calls the callbacks until the queue is closed and empty.
     pub(super) fn run(mut self, group: &str, queue: &CallQueue) {
+        let mut guards: BTreeMap<Arc<str>, ReleaseGuard> = BTreeMap::new();
         while let Some(call) = queue.pop() {
             let (callback, result, shard) = match call {
-                Call::Promoted(shard, leadership, signal) => {
+                // The job would start while another instance may already run it.
+                Call::Promoted(_, leadership, _, Some(_))
+                    if self.on_promote.is_some() && !leadership.is_protected() =>
+                {
+                    continue;
+                }
+                Call::Demoted(shard, _) if self.are_awaited && !guards.contains_key(&shard) => continue,
+                Call::Promoted(shard, leadership, signal, guard) => {
+                    guards.extend(guard.map(|guard| (Arc::clone(&shard), guard)));
                     let token = leadership.token();
                     let result = caught(|| self.on_promote.as_mut().map(|it| it(&shard, leadership)));
                     signal.inspect(|signal| signal.set(token));
                     ("on_promote", result, Some(shard))
                 }
-                Call::Demoted(shard, demotion) => (
-                    "on_demote",
-                    caught(|| self.on_demote.as_mut().map(|it| it(&shard, demotion))),
-                    Some(shard),
-                ),
+                Call::Demoted(shard, demotion) => {
+                    let result = caught(|| self.on_demote.as_mut().map(|it| it(&shard, demotion)));
+                    guards.remove(&shard);
+                    ("on_demote", result, Some(shard))
+                }
                 Call::Error(shard, error) => {
                     (ON_ERROR, caught(|| self.on_error.as_mut().map(|it| it(shard.as_deref(), error))), shard)
                 }
@@ -59,7 +71,7 @@ impl ShardCallbacks {
 }
 
 enum Call {
-    Promoted(Arc<str>, Leadership, Option<PromotionSignal>),
+    Promoted(Arc<str>, Leadership, Option<PromotionSignal>, Option<ReleaseGuard>),
     Demoted(Arc<str>, Demotion),
     Error(Option<Arc<str>>, Error),
 }
@@ -85,16 +97,20 @@ impl CallQueue {
         self: Arc<Self>,
         shard: Arc<str>,
         signal: Option<PromotionSignal>,
+        are_awaited: bool,
     ) -> impl FnMut(&Event) + Send {
         let mut promotion = 0;
         move |event| match event {
             Event::Promoted(leadership) => {
-                let call = Call::Promoted(Arc::clone(&shard), leadership.clone(), signal.clone());
+                let guard = are_awaited.then(|| ReleaseGuard::on_promotion(leadership));
+                let call = Call::Promoted(Arc::clone(&shard), leadership.clone(), signal.clone(), guard);
                 promotion = self.push(&mut self.lock(), call);
             }
             Event::Demoted(demotion) => {
                 let mut pending = self.lock();
-                if pending.calls.len() <= BACKLOG || pending.calls.remove(&promotion).is_none() {
+                // A guarded shard starts no further term, so it needs no limit.
+                if are_awaited || pending.calls.len() <= BACKLOG || pending.calls.remove(&promotion).is_none()
+                {
                     self.push(&mut pending, Call::Demoted(Arc::clone(&shard), demotion.clone()));
                 }
             }

@@ -2,6 +2,7 @@
 //!
 //! It has its own connection, so neither a heartbeat nor computing an assignment delays a renewal.
 
+use std::mem;
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender, select};
@@ -14,7 +15,8 @@ use crate::election::driver::{
     Command, Driver, Election, ElectionId, ElectorId, EventSenders, LeaderWork, PromotionSignal, Warnings,
     WorkFunction, WorkResult,
 };
-use crate::election::error::{Error, Operation};
+use crate::election::error::{Error, ErrorKind, Operation};
+use crate::election::event::Event;
 use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::{Leadership, SharedState};
 use crate::election::machine::ElectionActivity;
@@ -26,8 +28,12 @@ pub(super) type ShardWork = Arc<dyn Fn(&str, Leadership) -> WorkResult + Send + 
 
 /// What the user asks for.
 pub(super) enum ShardsCommand {
-    Add(Arc<str>),
-    Remove(Arc<str>),
+    ChangeNames {
+        added: Vec<Arc<str>>,
+        removed: Vec<Arc<str>>,
+    },
+    /// The sender learns when this instance is ready or is refused, unless that is after this time.
+    WaitUntilReady(Instant, Sender<Result<(), Error>>),
     /// The sender gets a message when the change has taken effect.
     SetCandidate(bool, Sender<()>),
     /// Nothing may be sent after this time.
@@ -38,6 +44,8 @@ pub(super) enum ShardsCommand {
 pub(super) enum ShardReport {
     ElectionActivity(Arc<str>, ElectionActivity),
     Notification(Result<(), CallError>),
+    /// A shard has had a permanent error.
+    Refused,
 }
 
 pub(super) struct Coordinator {
@@ -55,11 +63,14 @@ pub(super) struct Coordinator {
     pub(super) work: Option<ShardWork>,
     /// Whether the work has to wait for `on_promote`.
     pub(super) work_waits: bool,
+    pub(super) waits_for_callbacks: bool,
     /// Unbounded, because the driver must never wait. Each round empties it.
     pub(super) reports: (Sender<ShardReport>, Receiver<ShardReport>),
     pub(super) last_election: ElectionId,
     /// The callers of `set_candidate(false)` that are still waiting.
     pub(super) draining: Vec<Sender<()>>,
+    /// The callers of `wait_until_ready`, and until when they wait.
+    pub(super) waiting: Vec<(Instant, Sender<Result<(), Error>>)>,
     pub(super) stop_by: Instant,
 }
 
@@ -89,7 +100,7 @@ impl Coordinator {
             }
         }
         // If this fails, the entry expires.
-        self.exchange(&self.balancer.leave());
+        self.exchange(&self.balancer.leave()).ok();
         let mut state = self.state.lock();
         if self.is_stopping() {
             state.outcome = Some(state.elections.values().filter_map(|it| it.shared.outcome()).collect());
@@ -103,8 +114,15 @@ impl Coordinator {
     fn execute(&mut self, command: ShardsCommand) {
         match command {
             _ if self.is_stopping() => {}
-            ShardsCommand::Add(name) => self.balancer.add(&name),
-            ShardsCommand::Remove(name) => self.balancer.remove(&name),
+            ShardsCommand::ChangeNames { added, removed } => {
+                added.iter().for_each(|name| self.balancer.add(name));
+                removed.iter().for_each(|name| self.balancer.remove(name));
+            }
+            ShardsCommand::WaitUntilReady(until, done) => {
+                self.waiting.retain(|(until, _)| Instant::now() < *until);
+                self.waiting.push((until, done));
+                self.balancer.notify();
+            }
             ShardsCommand::SetCandidate(is_candidate, done) => {
                 self.balancer.set_candidate(is_candidate);
                 self.draining.push(done);
@@ -115,6 +133,7 @@ impl Coordinator {
             // Rounds continue, so that each shard moves as soon as its own work has ended.
             ShardsCommand::Stop(by) => {
                 self.stop_by = by;
+                self.waiting.clear();
                 self.driver.stop_all();
                 self.balancer.set_candidate(false);
             }
@@ -125,6 +144,7 @@ impl Coordinator {
     fn note(&mut self, report: ShardReport) {
         match report {
             ShardReport::ElectionActivity(name, activity) => self.balancer.observe(&name, activity),
+            ShardReport::Refused => self.answer_waiting(None),
             ShardReport::Notification(Ok(())) => self.balancer.notify(),
             ShardReport::Notification(Err(error)) => {
                 self.report(Error::store(Operation::Subscribe, self.group.name(), error));
@@ -142,16 +162,46 @@ impl Coordinator {
         reports.try_iter().take(reports.len()).for_each(|report| self.note(report));
         let request = self.balancer.request(Instant::now());
         let reply = self.exchange(&request);
-        self.balancer.answered(Instant::now(), reply);
+        let refusal = reply.as_ref().err().filter(|error| error.kind() == ErrorKind::Permanent).cloned();
+        self.balancer.answered(Instant::now(), reply.ok());
         self.carry_out_orders();
+        self.publish();
+        self.answer_waiting(refusal);
         if !self.draining.is_empty() && self.balancer.is_idle() {
             self.answer_draining();
         }
-        let mut state = self.state.lock();
-        (state.members, state.unheld) = (self.balancer.members(), self.balancer.unheld());
     }
 
-    fn exchange(&mut self, request: &MembershipRequest) -> Option<MembershipReply> {
+    /// Shows the result of a round to the user's threads.
+    fn publish(&self) {
+        let mut state = self.state.lock();
+        (state.members, state.unheld) = (self.balancer.members(), self.balancer.unheld());
+        state.holders = self.balancer.holders();
+        let was_failing = mem::replace(&mut state.is_failing, self.balancer.is_failing());
+        drop(state);
+        if self.balancer.is_failing() && !was_failing {
+            self.report(Error::keeps_failing(self.group.name()));
+        }
+    }
+
+    /// Answers the callers of `wait_until_ready`, if this instance is ready or the store refuses it.
+    fn answer_waiting(&mut self, refusal: Option<Error>) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let outcome = match refusal {
+            Some(error) => Err(error),
+            None if self.balancer.is_ready() => Ok(()),
+            None => match self.state.lock().elections.values().find_map(|it| it.shared.obstacle()) {
+                Some(error) => Err(error),
+                None => return,
+            },
+        };
+        // A caller may have timed out.
+        self.waiting.drain(..).for_each(|(_, done)| _ = done.try_send(outcome.clone()));
+    }
+
+    fn exchange(&mut self, request: &MembershipRequest) -> Result<MembershipReply, Error> {
         let sent_at = Instant::now();
         let until = self.stop_by.min(sent_at + self.timing.call_limit);
         let result = self.session.exchange(&self.group, request, until);
@@ -164,7 +214,9 @@ impl Coordinator {
             }
         }
         drop(state);
-        result.map_err(|error| self.report(Error::store(Operation::Register, self.group.name(), error))).ok()
+        result
+            .map_err(|error| Error::store(Operation::Register, self.group.name(), error))
+            .inspect_err(|error| self.report(error.clone()))
     }
 
     fn answer_draining(&mut self) {
@@ -202,8 +254,15 @@ impl Coordinator {
         let (number, group) = (self.last_election, self.group.shard(&name));
         let commands = self.driver.commands(number);
         let signal = self.work_waits.then(PromotionSignal::new);
-        let events =
-            EventSenders::forwarding(Arc::clone(&self.calls).forwarder(Arc::clone(&name), signal.clone()));
+        let mut forwarder =
+            Arc::clone(&self.calls).forwarder(Arc::clone(&name), signal.clone(), self.waits_for_callbacks);
+        let refusals = self.reports.0.clone();
+        let events = EventSenders::forwarding(move |event| {
+            forwarder(event);
+            if matches!(event, Event::Error(error) if error.kind() == ErrorKind::Permanent) {
+                _ = refusals.send(ShardReport::Refused);
+            }
+        });
         let work = self.work.clone().map(|work| -> WorkFunction {
             let name = Arc::clone(&name);
             Arc::new(move |leadership| work(&name, leadership))
@@ -235,6 +294,7 @@ impl Coordinator {
     }
 
     fn report(&self, error: Error) {
+        self.state.lock().totals.status.last_error = Some((error.clone(), Instant::now()));
         self.warnings.log(&error);
         self.calls.report(None, error);
     }

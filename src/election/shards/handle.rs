@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 
 use super::builder::ShardsBuilder;
 use super::coordinator::ShardsCommand;
-use super::state::SharedShards;
+use super::state::{ShardsStatus, SharedShards};
 use crate::clock::Instant;
 use crate::election::driver::{DriverHandle, ElectorId, Thread, ThreadRole};
 use crate::election::elector::{PING_LIMIT, SLACK, THREAD_END_LIMIT};
@@ -19,6 +19,7 @@ use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::Leadership;
 use crate::election::names::warn_if_odd;
 use crate::election::options::Timing;
+use crate::election::status::Leader;
 use crate::election::store::{IntoLeaseStore, Lookups};
 use crate::log;
 
@@ -44,6 +45,7 @@ const LONGEST_NAME: usize = 256;
 ///         }
 ///     })
 ///     .start()?;
+/// shards.wait_until_ready(Duration::from_secs(10))?;
 /// shards.add("initech")?;
 /// shards.stop()?;
 /// # Ok::<(), taskrunner::election::Error>(())
@@ -52,8 +54,9 @@ pub struct Shards {
     pub(super) owner: ElectorId,
     pub(super) group: Group,
     pub(super) id: InstanceId,
-    /// Its grace period is zero if there is no leader work.
     pub(super) timing: Timing,
+    pub(super) has_work: bool,
+    pub(super) waits_for_callbacks: bool,
     pub(super) names: Mutex<BTreeSet<Arc<str>>>,
     pub(super) state: SharedShards,
     pub(super) commands: Sender<ShardsCommand>,
@@ -96,6 +99,56 @@ impl Shards {
         self.state.lock().elections.get(shard)?.shared.leadership()
     }
 
+    /// Who holds a shard, with its [metadata](ShardsBuilder::metadata). Does no I/O, so call it for each request.
+    ///
+    /// It covers every shard of the group, also those that this instance does not know. The answer is this instance exactly
+    /// while it leads the shard, and only then has a token. Another holder is a hint from the last heartbeat: it follows a
+    /// move within milliseconds and a crash within one ttl, and it stays while the store is unreachable.
+    #[must_use]
+    pub fn holder(&self, shard: &str) -> Option<Leader> {
+        match self.leadership(shard) {
+            Some(leadership) => Some(Leader::new(&self.id, Some(leadership.token()))),
+            None => self.state.lock().holders.get(shard).map(|holder| Leader::clone(holder)),
+        }
+    }
+
+    /// The present state of this instance. Does no I/O.
+    #[must_use]
+    pub fn status(&self) -> ShardsStatus {
+        let known = self.lock_names().len();
+        self.state.lock().status(known)
+    }
+
+    /// Waits until this instance has joined the group and has acquired the free shards that are assigned to it. That can be
+    /// none: it gets the others' surplus only after one ttl.
+    ///
+    /// # Errors
+    ///
+    /// - [`Permanent`](ErrorKind::Permanent) as soon as the store refuses this instance, for example because the password
+    ///   is wrong. The instance keeps trying, in case somebody fixes that.
+    /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If an error occurred meanwhile, it is the source.
+    /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
+    pub fn wait_until_ready(&self, timeout: impl Into<Option<Duration>>) -> Result<(), Error> {
+        let (from, (done, answer)) = (Instant::now(), bounded(1));
+        // Only a logger can call this on the thread that would have to answer.
+        let is_engine = self.owner.role_of_caller() == Some(ThreadRole::Engine);
+        let timeout = if is_engine { Duration::ZERO } else { timeout.into().unwrap_or(Duration::MAX) };
+        self.send(ShardsCommand::WaitUntilReady(from + timeout, done))?;
+        select! {
+            recv(answer) -> outcome => if let Ok(outcome) = outcome {
+                return outcome;
+            },
+            recv(self.coordinator_ended) -> _ => {}
+            default(timeout) => {}
+        }
+        self.check_running()?;
+        let status = self.status();
+        let cause = status
+            .last_error
+            .filter(|(_, at)| *at >= status.failing_since.map_or(from, |since| since.min(from)));
+        Err(Error::not_ready(self.group.name(), timeout, cause.map(|(error, _)| error)))
+    }
+
     /// The names that this instance knows, sorted.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
@@ -116,7 +169,7 @@ impl Shards {
         let (mut names, name) = (self.lock_names(), Arc::<str>::from(shard));
         self.check_running()?;
         if !names.contains(shard) {
-            self.send(ShardsCommand::Add(Arc::clone(&name)))?;
+            self.send(ShardsCommand::ChangeNames { added: vec![Arc::clone(&name)], removed: Vec::new() })?;
         }
         Ok(names.insert(name))
     }
@@ -130,15 +183,33 @@ impl Shards {
     /// [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn remove(&self, shard: &str) -> Result<bool, Error> {
         let mut names = self.lock_names();
-        self.send(ShardsCommand::Remove(shard.into()))?;
+        self.send(ShardsCommand::ChangeNames { added: Vec::new(), removed: vec![shard.into()] })?;
         Ok(names.remove(shard))
+    }
+
+    /// Replaces the names that this instance knows, in one step. Shards in both lists are not interrupted. Does not wait.
+    ///
+    /// # Errors
+    ///
+    /// As [`add`](Self::add). If any name is invalid, nothing changes.
+    pub fn set_names(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Error> {
+        let new: BTreeSet<Arc<str>> = names.into_iter().map(|name| name.as_ref().into()).collect();
+        // Checking can log a warning, which must neither repeat with every reload nor happen under the lock.
+        let unchecked: Vec<_> = new.difference(&self.lock_names()).cloned().collect();
+        unchecked.iter().try_for_each(|name| check_name(name))?;
+        let mut names = self.lock_names();
+        let (added, removed) =
+            (new.difference(&names).cloned().collect(), names.difference(&new).cloned().collect());
+        self.send(ShardsCommand::ChangeNames { added, removed })?;
+        *names = new;
+        Ok(())
     }
 
     /// Drains this instance, or makes it a candidate again.
     ///
-    /// With `false`, the call blocks until all leader work has returned and all leases are released or have expired, or
-    /// until another call passes `true`. It waits for at most the grace period plus three call limits. With `true`, or
-    /// from leader work, it returns at once.
+    /// With `false`, the call blocks until all leader work and guards have ended and all leases are released or have
+    /// expired, or until another call passes `true`. It waits for at most the grace period plus three call limits. With
+    /// `true`, from leader work, or from a callback that a release may wait for, it does not wait.
     ///
     /// If the store refuses a release permanently, the error goes to `on_error` and the log, and the call does not wait
     /// for that lease to expire.
@@ -153,7 +224,9 @@ impl Shards {
         if is_candidate || self.would_wait_for_itself() {
             return Ok(());
         }
-        answer.recv_timeout(self.longest_release() + self.timing.call_limit + SLACK).or_else(|_| {
+        // A term may get the first guard until the driver has ended it, so the grace period is looked up last.
+        let answered = answer.recv_timeout(self.timing.release_limit() + self.timing.call_limit + SLACK);
+        answered.or_else(|_| answer.recv_timeout(self.grace_period())).or_else(|_| {
             self.check_running()?;
             let message = format!(
                 "this instance has not handed over all shards of group {:?} in time; \
@@ -169,6 +242,8 @@ impl Shards {
     /// # Errors
     ///
     /// As [`Elector::health`](crate::election::Elector::health), for any shard. An unreachable store is not a failure.
+    ///
+    /// [`Failed`](ErrorKind::Failed) while the work keeps failing here on shards that run on other instances.
     pub fn health(&self) -> Result<(), Error> {
         let responds =
             self.owner.role_of_caller() == Some(ThreadRole::Engine) || self.driver.ping(PING_LIMIT);
@@ -181,8 +256,10 @@ impl Shards {
         }
         match &state.outcome {
             Some(Err(error)) if error.kind() == ErrorKind::Crashed => Err(error.clone()),
-            _ if responds || self.stop_by.get().is_some() => Ok(()),
-            _ => Err(Error::hangs(self.group.name())),
+            _ if self.stop_by.get().is_some() => Ok(()),
+            _ if !responds => Err(Error::hangs(self.group.name())),
+            _ if state.is_failing => Err(Error::keeps_failing(self.group.name())),
+            _ => Ok(()),
         }
     }
 
@@ -201,7 +278,10 @@ impl Shards {
     ///
     /// As [`Elector::stop`](crate::election::Elector::stop). If several leases were not released, it names the first.
     pub fn stop(&self) -> Result<(), Error> {
-        let until = *self.stop_by.get_or_init(|| Instant::now() + self.longest_release());
+        let until = *self.stop_by.get_or_init(|| {
+            self.state.lock().elections.values().for_each(|it| it.shared.refuse_guards());
+            Instant::now() + self.grace_period() + self.timing.release_limit()
+        });
         // This fails if the coordinator has ended already.
         self.commands.send(ShardsCommand::Stop(until)).ok();
         // The coordinator does this too, but it may be waiting for the store.
@@ -270,12 +350,27 @@ impl Shards {
         running
     }
 
-    fn longest_release(&self) -> Duration {
-        self.timing.grace_period + self.timing.release_limit()
+    fn uses_guards(&self) -> bool {
+        self.waits_for_callbacks || self.state.lock().elections.values().any(|it| it.shared.uses_guards())
     }
 
+    /// How long a release can wait for the user's code.
+    fn grace_period(&self) -> Duration {
+        if self.has_work || self.uses_guards() { self.timing.grace_period } else { Duration::ZERO }
+    }
+
+    /// Whether a release may wait for the calling thread, which therefore must not wait for it. For a callback, this
+    /// first waits until the driver has handled a stop.
     fn would_wait_for_itself(&self) -> bool {
-        matches!(self.owner.role_of_caller(), Some(ThreadRole::Engine | ThreadRole::LeaderWork))
+        match self.owner.role_of_caller() {
+            Some(ThreadRole::Engine | ThreadRole::LeaderWork) => true,
+            // `on_demote` may be what drops a guard.
+            Some(ThreadRole::Callback) if self.uses_guards() => {
+                self.driver.ping(PING_LIMIT);
+                true
+            }
+            _ => false,
+        }
     }
 
     fn check_running(&self) -> Result<(), Error> {

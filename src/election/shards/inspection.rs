@@ -32,6 +32,8 @@ pub struct ShardMember {
     pub id: String,
     /// False while it is drained or stopping, or while overrunning work fills its `max_per_instance`.
     pub is_candidate: bool,
+    /// Whether its work keeps failing on shards that run on other instances.
+    pub is_failing: bool,
     /// How many shard names it knows.
     pub known: usize,
     /// How many shards it holds.
@@ -97,6 +99,7 @@ pub fn inspect_shards(store: &impl LeaseStore, group: &str) -> Result<ShardsInsp
     let members = members.iter().map(|member| ShardMember {
         id: member.id.to_owned(),
         is_candidate: member.capacity > 0,
+        is_failing: member.is_failing,
         known: member.shards.len(),
         held: member.shards.iter().filter(|shard| shard.is_held).count(),
     });

@@ -1,9 +1,15 @@
 //! What an instance publishes in the membership record, and its encoding.
 
+use base32::Alphabet::{self, Rfc4648};
+
 use crate::election::store::membership::{MemberEntry, Texts};
 
 /// The capacity of an instance without `max_per_instance`.
 pub(super) const UNLIMITED: u32 = u32::MAX;
+
+const FAILING: &str = "failing";
+const METADATA: &str = "metadata=";
+const BASE32: Alphabet = Rfc4648 { padding: false };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Member<'a> {
@@ -12,6 +18,9 @@ pub(super) struct Member<'a> {
     pub(super) capacity: u32,
     /// Whether it has been healthy for long enough to take shards from others.
     pub(super) is_settled: bool,
+    /// Whether its work keeps failing on shards that run well elsewhere.
+    pub(super) is_failing: bool,
+    pub(super) metadata: Option<String>,
     /// Sorted by name.
     pub(super) shards: Vec<KnownShard<'a>>,
 }
@@ -25,7 +34,8 @@ pub(super) struct KnownShard<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS`, with one flag per name.
+    /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`, with one flag
+    /// per name.
     pub(super) fn encode(&self) -> [String; 2] {
         let names: Vec<_> = self.shards.iter().map(|shard| shard.name).collect();
         let mut state = format!("{} {} ", self.capacity, u8::from(self.is_settled));
@@ -35,22 +45,38 @@ impl<'a> Member<'a> {
             (false, true) => '.',
             (false, false) => 'x',
         }));
+        if self.is_failing {
+            state.extend([" ", FAILING]);
+        }
+        if let Some(metadata) = &self.metadata {
+            state.extend([" ", METADATA, &base32::encode(BASE32, metadata.as_bytes())]);
+        }
         // The store takes an empty text for an omitted one.
         [names.join("\n") + "\n", state]
     }
 
-    /// `None` if a text is missing or malformed. Further words in the state are ignored, so that it can be extended.
+    /// `None` if a text is missing or malformed. Unknown words in the state are ignored, so that it can be extended.
     pub(super) fn decode(entry: &'a MemberEntry, texts: &'a Texts) -> Option<Self> {
         let [names, state] = &entry.digests;
         let mut words = texts.get(state)?.split(' ');
         let (capacity, is_settled) = (words.next()?.parse().ok()?, words.next()? == "1");
         let flags = words.next()?;
+        let is_failing = words.clone().any(|word| word == FAILING);
+        let metadata = words
+            .find_map(|word| String::from_utf8(base32::decode(BASE32, word.strip_prefix(METADATA)?)?).ok());
         let shards = texts.get(names)?.lines().zip(flags.bytes()).map(|(name, flag)| KnownShard {
             name,
             is_held: matches!(flag, b'h' | b'r'),
             is_eligible: matches!(flag, b'h' | b'.'),
         });
         let shards: Vec<_> = shards.collect();
-        (shards.len() == flags.len()).then_some(Self { id: &entry.id, capacity, is_settled, shards })
+        (shards.len() == flags.len()).then_some(Self {
+            id: &entry.id,
+            capacity,
+            is_settled,
+            is_failing,
+            metadata,
+            shards,
+        })
     }
 }

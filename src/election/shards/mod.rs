@@ -20,3 +20,4 @@ mod state;
 pub use builder::ShardsBuilder;
 pub use handle::Shards;
 pub use inspection::{ShardInspection, ShardMember, ShardsInspection, inspect_shards};
+pub use state::ShardsStatus;

@@ -1,23 +1,26 @@
-//! Keeps surplus away from an instance that sends heartbeats but cannot acquire leases, such as a misconfigured canary.
+//! Keeps surplus away from an instance that cannot run it, such as a misconfigured canary.
 //!
-//! Otherwise the others would take over its free shards only to release them for it again.
+//! Otherwise the others would take its shards over only to release them for it again.
 
 use std::time::Duration;
 
 use crate::clock::Instant;
+use crate::election::options::Timing;
 
 /// A probation lasts 2 ttls, and doubles with each repetition up to 2 to this power.
 const MOST_DOUBLINGS: u32 = 7;
+/// Failures that come more than this many ttls after a probation are no repetition.
+const TRIAL_TTLS: u32 = 12;
 
-/// Reset it when the instance wins a lease.
+/// For an instance that sends heartbeats but cannot acquire leases. Reset it when the instance wins one.
 #[derive(Debug, Default)]
-pub(super) struct Probation {
+pub(super) struct LeaseProbation {
     contending_since: Option<Instant>,
     until: Option<Instant>,
     count: u32,
 }
 
-impl Probation {
+impl LeaseProbation {
     /// Returns whether the instance is on probation. That starts before its shards open to the others.
     pub(super) fn update(&mut self, now: Instant, is_contending: bool, ttl: Duration) -> bool {
         self.contending_since = is_contending.then(|| self.contending_since.unwrap_or(now));
@@ -27,5 +30,52 @@ impl Probation {
             self.until = Some(now + ttl * (1 << self.count));
         }
         self.until.is_some()
+    }
+}
+
+/// For an instance whose work fails on shards that ran well elsewhere.
+#[derive(Debug, Default)]
+pub(super) struct WorkProbation {
+    /// The start and the end of the last probation.
+    last: Option<(Instant, Instant)>,
+    count: u32,
+    is_reported: bool,
+}
+
+impl WorkProbation {
+    /// Returns whether the instance is on probation. `term_starts` has the start of each term that it has now.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        has_failed: bool,
+        mut term_starts: impl Iterator<Item = Instant>,
+        timing: &Timing,
+    ) -> bool {
+        if let Some((from, until)) = &mut self.last {
+            let has_recovered = term_starts.any(|start| start > *from && now >= start + timing.ttl);
+            if has_recovered {
+                *until = now.min(*until);
+            }
+            // The report lasts through the next trial, so that it does not flap.
+            self.is_reported &= !has_recovered && now < *until + 2 * timing.ttl;
+            if now < *until {
+                return true;
+            }
+            if now >= *until + TRIAL_TTLS * timing.ttl {
+                *self = Self::default();
+            }
+        }
+        if has_failed {
+            self.count = MOST_DOUBLINGS.min(self.count + 1);
+            // The instance avoids the failed shards for one `wait` anyway.
+            self.last = Some((now, now + timing.wait + timing.ttl * (1 << self.count)));
+            self.is_reported = self.count > 1;
+        }
+        has_failed
+    }
+
+    /// Whether the work has failed repeatedly, which a passing fault does not explain.
+    pub(super) fn is_reported(&self) -> bool {
+        self.is_reported
     }
 }

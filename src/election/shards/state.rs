@@ -1,13 +1,33 @@
-//! What the coordinator and the user's threads share.
+//! The state of an instance, which the coordinator and the user's threads share.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::balancer::Holders;
+use crate::clock::Instant;
 use crate::election::driver::{Commands, LeaderWork};
 use crate::election::error::Error;
 use crate::election::leadership::SharedState;
 use crate::election::measurements::Measurements;
 use crate::election::status::Status;
+
+/// The state of one instance of a sharded group.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ShardsStatus {
+    /// How many shards this instance knows.
+    pub known: usize,
+    /// How many of them it leads.
+    pub held: usize,
+    /// How many of them no instance held at its last successful heartbeat.
+    pub unheld: usize,
+    /// How many instances were in the group then, including this one. Zero until it has joined.
+    pub members: usize,
+    /// The last error of any shard or of the group, and when it occurred.
+    pub last_error: Option<(Error, Instant)>,
+    /// Since when its heartbeats have been failing. `None` if the store has answered the last one.
+    pub failing_since: Option<Instant>,
+}
 
 #[derive(Clone, Default)]
 pub(super) struct SharedShards(Arc<Mutex<ShardsState>>);
@@ -25,6 +45,9 @@ pub(super) struct ShardsState {
     pub(super) totals: Totals,
     pub(super) members: usize,
     pub(super) unheld: usize,
+    pub(super) holders: Arc<Holders>,
+    /// Whether the work keeps failing here on shards that run well elsewhere.
+    pub(super) is_failing: bool,
     /// Set when the coordinator ends.
     pub(super) outcome: Option<Result<(), Error>>,
 }
@@ -43,7 +66,9 @@ pub(super) struct Totals {
 
 impl Totals {
     pub(super) fn add(&mut self, election: &SharedState) {
-        let counters = election.status().counters;
+        let Status { counters, last_error, .. } = election.status();
+        self.status.last_error =
+            [self.status.last_error.take(), last_error].into_iter().flatten().max_by_key(|(_, at)| *at);
         self.status.counters.promotions += counters.promotions;
         self.status.counters.renewals += counters.renewals;
         election.measure(|it| self.measurements.add(it));
@@ -51,10 +76,14 @@ impl Totals {
 }
 
 impl ShardsState {
+    pub(super) fn status(&self, known: usize) -> ShardsStatus {
+        let Status { last_error, failing_since, .. } = self.sum().status;
+        let held = self.held();
+        ShardsStatus { known, held, unheld: self.unheld, members: self.members, last_error, failing_since }
+    }
+
     pub(super) fn metrics(&self, group: &str) -> String {
-        let mut totals = self.totals.clone();
-        self.elections.values().for_each(|election| totals.add(&election.shared));
-        let held = self.elections.values().filter(|election| election.shared.is_leader()).count();
+        let (totals, held) = (self.sum(), self.held());
         let gauges = [
             ("leader_election_shards_known", "Shards that this instance knows.", self.elections.len()),
             ("leader_election_shards_held", "Shards that this instance leads.", held),
@@ -64,7 +93,22 @@ impl ShardsState {
                 "Instances in the group, including drained ones.",
                 self.members,
             ),
+            (
+                "leader_election_shard_work_failing",
+                "1 while work keeps failing here on shards that run elsewhere.",
+                usize::from(self.is_failing),
+            ),
         ];
         totals.measurements.render_with(group, &totals.status, &gauges)
+    }
+
+    fn held(&self) -> usize {
+        self.elections.values().filter(|election| election.shared.is_leader()).count()
+    }
+
+    fn sum(&self) -> Totals {
+        let mut totals = self.totals.clone();
+        self.elections.values().for_each(|election| totals.add(&election.shared));
+        totals
     }
 }

@@ -1,6 +1,7 @@
 //! The programs of the README and the guide run, and the docs show them verbatim.
 
 mod bulk;
+mod callbacks;
 mod election;
 mod fenced_writes;
 mod inspecting;
@@ -20,6 +21,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
+use crate::support::electors::{expect_listeners, key_of};
 use crate::support::{CAP, Process, Server, eventually, test_command};
 
 /// Names the program that a process of this binary must run.
@@ -53,6 +55,7 @@ pub(crate) fn run_until(name: &str, url: &str, texts: &[&str]) -> String {
 fn run_one() -> Result<(), Box<dyn Error>> {
     match env::var(VARIABLE).as_deref() {
         Ok("bulk") => bulk::main(),
+        Ok("callbacks") => callbacks::main(),
         Ok("election") => election::main(),
         Ok("fenced_writes") => fenced_writes::main(),
         Ok("inspecting") => inspecting::main(),
@@ -119,6 +122,21 @@ fn of_three_election_programs_one_leads_and_another_follows_a_killed_and_a_termi
     let last = next_leader();
     last.signal(Signal::INT);
     output_of(last);
+}
+
+#[test]
+fn two_callback_programs_never_run_their_jobs_at_once_in_a_deploy() {
+    let server = Server::start();
+    let mut old = start("callbacks", &server.url());
+    old.prints("job started");
+    for _ in 0..2 {
+        let new = start("callbacks", &server.url());
+        expect_listeners(&mut server.admin(), &key_of("invoices"), 2);
+        old.signal(Signal::TERM);
+        new.prints("job started");
+        assert!(old.printed().contains("job stopped"), "the old job still runs");
+        output_of(std::mem::replace(&mut old, new));
+    }
 }
 
 #[test]

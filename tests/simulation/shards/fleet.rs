@@ -1,17 +1,19 @@
 //! The instances, network and server of a sharded group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::chance::Seed;
+use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::clock::Instant;
+use crate::election::event::Reason;
 use crate::election::key::InstanceId;
-use crate::election::machine::{Effect, Input, Machine, Moment};
+use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment};
 use crate::election::options::{Options, RenewErrorPolicy, Timing};
 use crate::election::shards::balancer::{Balancer, ShardOrder};
-use crate::election::store::membership::{MembershipRecord, MembershipReply};
+use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
 use crate::election::store::strict::{DataSetId, ScriptCall};
 use crate::election::store::{Action, CallError, ErrorClass, GroupKeys, Outcome, ServerState};
 
@@ -29,8 +31,15 @@ pub(super) struct Fleet {
     pub(super) failing: BTreeMap<&'static str, Duration>,
     /// The shard whose lease commands never arrive.
     pub(super) unacquirable: Option<&'static str>,
-    /// The instance on which all work fails.
-    pub(super) broken: Option<usize>,
+    /// The instance on which work fails, and after how long.
+    pub(super) broken: Option<(usize, Duration)>,
+    /// The shards whose work runs even there.
+    pub(super) spared: Range<u64>,
+    /// Whether the work is started by callbacks, so that the machines know only its guard.
+    is_guarded: bool,
+    /// The longest time for which a lease command waits to be sent, as behind a long pipeline.
+    pub(super) lease_delay: Duration,
+    pub(super) liveness: Liveness,
     pub(super) terms: usize,
     pub(super) lease_commands: usize,
     pub(super) heartbeats: usize,
@@ -52,6 +61,9 @@ pub(super) struct ShardedInstance {
     pub(super) leases_cut_until: Duration,
     pub(super) membership_cut_until: Duration,
     is_dead: bool,
+    is_stopping: bool,
+    is_candidate: bool,
+    names: BTreeSet<Arc<str>>,
     id: InstanceId,
     max: Option<usize>,
     balancer: Balancer,
@@ -68,6 +80,7 @@ struct SimulatedElection {
     alarm: Instant,
     /// The last term's deadline. Until then no other instance may start, unless the work has returned.
     deadline: Instant,
+    token: u64,
     leads: bool,
     works: bool,
 }
@@ -76,12 +89,16 @@ impl Fleet {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = Seed::new(seed);
         let renew_error = *random.pick(&[RenewErrorPolicy::Demote, RenewErrorPolicy::Retry]);
-        Self {
+        let mut fleet = Self {
             now: Duration::ZERO,
             instances: Vec::new(),
             failing: BTreeMap::new(),
             unacquirable: None,
             broken: None,
+            spared: 0..0,
+            is_guarded: random.below(2) == 0,
+            lease_delay: Duration::ZERO,
+            liveness: Liveness::default(),
             terms: 0,
             lease_commands: 0,
             heartbeats: 0,
@@ -93,7 +110,9 @@ impl Fleet {
             leases: BTreeMap::new(),
             tokens: BTreeMap::new(),
             record: MembershipRecord::default(),
-        }
+        };
+        fleet.check_liveness();
+        fleet
     }
 
     pub(super) fn start(&mut self, names: Range<u64>, max: Option<usize>) -> usize {
@@ -106,7 +125,10 @@ impl Fleet {
             leases_cut_until: Duration::ZERO,
             membership_cut_until: Duration::ZERO,
             is_dead: false,
-            balancer: Balancer::new(id.as_str(), self.timing, max, START + self.now),
+            is_stopping: false,
+            is_candidate: true,
+            names: BTreeSet::new(),
+            balancer: Balancer::new(&id, self.timing, max, START + self.now),
             id,
             max,
             elections: BTreeMap::new(),
@@ -114,26 +136,56 @@ impl Fleet {
             changes: Vec::new(),
             alarm: Instant::NEVER,
         });
-        self.command(who, |it| names.for_each(|name| it.add(&name.to_string().into())));
+        names.for_each(|name| self.add(who, name));
         who
     }
 
+    pub(super) fn add(&mut self, who: usize, name: u64) {
+        let name: Arc<str> = name.to_string().into();
+        self.instances[who].names.insert(Arc::clone(&name));
+        self.command(who, move |it| it.add(&name));
+    }
+
+    pub(super) fn remove(&mut self, who: usize, name: u64) {
+        let name: Arc<str> = name.to_string().into();
+        self.instances[who].names.remove(&name);
+        self.command(who, move |it| it.remove(&name));
+    }
+
+    pub(super) fn set_candidate(&mut self, who: usize, is_candidate: bool) {
+        self.instances[who].is_candidate = is_candidate;
+        self.command(who, move |it| it.set_candidate(is_candidate));
+    }
+
+    /// Hands all shards over, and then leaves the group.
+    pub(super) fn stop(&mut self, who: usize) {
+        self.set_candidate(who, false);
+        self.instances[who].is_stopping = true;
+    }
+
     pub(super) fn kill(&mut self, who: usize) {
+        self.liveness.note_fault(self.now);
         self.instances[who].is_dead = true;
         self.instances[who].elections.clear();
     }
 
     pub(super) fn lose_membership(&mut self) {
+        self.liveness.note_fault(self.now);
         self.record = MembershipRecord::default();
     }
 
-    pub(super) fn command(&mut self, who: usize, change: impl FnOnce(&mut Balancer) + 'static) {
+    fn command(&mut self, who: usize, change: impl FnOnce(&mut Balancer) + 'static) {
         self.instances[who].changes.push(Box::new(change));
         self.after(Duration::ZERO, Some(who), |_| {});
     }
 
     pub(super) fn held(&self, who: usize) -> usize {
         self.instances[who].elections.values().filter(|it| it.leads && START + self.now < it.deadline).count()
+    }
+
+    /// The instances that report that their work keeps failing.
+    pub(super) fn reported(&self) -> Vec<usize> {
+        (0..self.instances.len()).filter(|who| self.instances[*who].balancer.is_failing()).collect()
     }
 
     /// Of the live instances, sorted.
@@ -162,6 +214,36 @@ impl Fleet {
             }
         }
         self.now = end;
+    }
+
+    fn check_liveness(&mut self) {
+        let now = START + self.now;
+        let live = || self.instances.iter().filter(|it| !it.is_dead);
+        let is_faulty = |it: &ShardedInstance| {
+            self.now
+                < it.frozen_until.max(it.slow_until).max(it.leases_cut_until).max(it.membership_cut_until)
+        };
+        let is_running = |name: &Arc<str>| {
+            live().filter_map(|it| it.elections.get(name)).any(|it| it.works && now < it.deadline)
+        };
+        let mut waiting = BTreeSet::new();
+        for instance in live().filter(|it| it.is_candidate && !is_faulty(it)) {
+            let has_room = instance
+                .max
+                .is_none_or(|max| instance.elections.values().filter(|it| it.works).count() < max);
+            let is_willing = |name: &Arc<str>| {
+                let activity = instance.elections.get(name).map(|it| it.machine.activity(now));
+                matches!(activity, None | Some(ElectionActivity::Idle | ElectionActivity::Contending))
+            };
+            let can_run = |name: &str| self.unacquirable != Some(name) && !self.failing.contains_key(name);
+            let free = instance.names.iter().filter(|name| has_room && can_run(name) && !is_running(name));
+            waiting.extend(free.filter(|name| is_willing(name)).cloned());
+        }
+        if live().any(is_faulty) {
+            self.liveness.note_fault(self.now);
+        }
+        self.liveness.check(self.now, waiting);
+        self.after(CHECK_INTERVAL, None, Self::check_liveness);
     }
 
     fn number(&mut self) -> u64 {
@@ -200,7 +282,13 @@ impl Fleet {
                 break;
             }
         }
-        let due = self.instances[who].balancer.next_round();
+        let instance = &mut self.instances[who];
+        if instance.is_stopping && instance.balancer.is_idle() {
+            instance.is_dead = true;
+            let request = instance.balancer.leave();
+            return self.transmit(who, None, move |fleet| _ = fleet.exchange(&request));
+        }
+        let due = instance.balancer.next_round();
         if due <= START + self.now {
             self.start_round(who);
         } else if std::mem::replace(&mut self.instances[who].alarm, due) != due {
@@ -222,6 +310,7 @@ impl Fleet {
                         machine,
                         alarm,
                         deadline: START,
+                        token: 0,
                         leads: false,
                         works: false,
                     };
@@ -261,16 +350,21 @@ impl Fleet {
             return;
         }
         self.transmit(who, None, move |fleet| {
-            let (reply, has_changed) = fleet.record.exchange(&request, fleet.now);
+            let reply = fleet.exchange(&request);
             fleet.heartbeats += 1;
             if let MembershipReply::Members(_, texts) = &reply {
                 fleet.texts += request.texts.len() + texts.len();
             }
             fleet.transmit(who, Some(who), move |fleet| answer(fleet, Some(reply)));
-            for other in (0..fleet.instances.len()).filter(|_| has_changed) {
-                fleet.transmit(other, Some(other), move |fleet| fleet.command(other, Balancer::notify));
-            }
         });
+    }
+
+    fn exchange(&mut self, request: &MembershipRequest) -> MembershipReply {
+        let (reply, has_changed) = self.record.exchange(request, self.now);
+        for other in (0..self.instances.len()).filter(|_| has_changed) {
+            self.transmit(other, Some(other), move |fleet| fleet.command(other, Balancer::notify));
+        }
+        reply
     }
 
     fn election(&mut self, (who, name, number): &Address) -> Option<&mut SimulatedElection> {
@@ -283,9 +377,17 @@ impl Fleet {
     }
 
     fn handle(&mut self, address: &Address, input: Input) {
-        let (now, mut effects) = (self.moment(), Vec::new());
+        let (now, is_guarded, mut effects) = (self.moment(), self.is_guarded, Vec::new());
         let Some(election) = self.election(address) else { return };
-        election.works &= !matches!(input, Input::WorkReturned { .. });
+        election.works &= !matches!(input, Input::WorkReturned { token, .. } if token == election.token);
+        election.machine.set_guarded(is_guarded && election.works);
+        // Only leader work can fail.
+        let input = match input {
+            Input::WorkStarted { .. } | Input::WorkReturned { has_failed: false, .. } if is_guarded => {
+                Input::Tick
+            }
+            input => input,
+        };
         election.machine.handle(now, input, &mut effects);
         let (alarm, activity) = (election.machine.wake_at(), election.machine.activity(now.at));
         if std::mem::replace(&mut election.alarm, alarm) != alarm && alarm != Instant::NEVER {
@@ -294,14 +396,19 @@ impl Fleet {
         let name = Arc::clone(&address.1);
         self.instances[address.0].changes.push(Box::new(move |it| it.observe(&name, activity)));
         for effect in effects {
-            let fails_after =
-                self.failing.get(&*address.1).copied().or((self.broken == Some(address.0)).then_some(MS));
+            let is_spared = address.1.parse().is_ok_and(|name| self.spared.contains(&name));
+            let broken = self.broken.filter(|(who, _)| *who == address.0 && !is_spared);
+            let fails_after = self.failing.get(&*address.1).copied().or(broken.map(|(_, after)| after));
             let election = self.election(address).expect("it has just run");
             match effect {
-                Effect::Send { op, action, until } => self.send(address.clone(), op, action, until),
+                Effect::Send { op, action, until } => {
+                    let (address, delay) = (address.clone(), self.lease_delay.mul_f64(self.random.share()));
+                    self.after(delay, Some(address.0), move |fleet| fleet.send(address, op, action, until));
+                }
                 Effect::Promoted { token, deadline, .. } => {
                     assert!(!election.works, "{address:?} runs its work twice");
-                    (election.deadline, election.leads, election.works) = (deadline, true, true);
+                    (election.token, election.deadline) = (token, deadline);
+                    (election.leads, election.works) = (true, true);
                     self.check_promotion(address, token);
                     self.handle(address, Input::WorkStarted { token });
                     match fails_after {
@@ -314,11 +421,11 @@ impl Fleet {
                     }
                 }
                 Effect::Renewed { deadline, .. } => election.deadline = deadline,
-                Effect::Demoted { token, .. } => {
+                Effect::Demoted { token, reason } => {
                     election.leads = false;
                     let is_slow = self.now < self.instances[address.0].slow_until;
                     let ends_in = if is_slow { 2 * TTL } else { 100 * MS }.mul_f64(now.dice);
-                    if fails_after.is_none() {
+                    if reason != Reason::WorkFailed {
                         self.input_at(
                             now.at + ends_in,
                             address,

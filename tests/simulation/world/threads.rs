@@ -43,7 +43,7 @@ impl<C: Chance> World<'_, C> {
         self.end_proof(who);
         let it = &mut self.instances[who];
         it.life += 1;
-        (it.machine, it.work, it.stopping) = (None, None, None);
+        (it.machine, it.work, it.stopping, it.names_itself) = (None, None, None, false);
     }
 
     pub(super) fn turn(&mut self, who: usize, input: Input) {
@@ -64,6 +64,10 @@ impl<C: Chance> World<'_, C> {
         self.see(who, &input);
         self.apply(who, moment, out);
         self.check_no(who, &input);
+        let it = &self.instances[who];
+        self.checker.holds(now, !it.names_itself || it.proof.is_some(), || {
+            format!("instance {who} names itself without leading")
+        });
         if let Some(extra_fault) = self.chance.extra_fault(who) {
             self.extra_fault(who, extra_fault);
         }
@@ -74,6 +78,7 @@ impl<C: Chance> World<'_, C> {
     fn handle(&mut self, who: usize, moment: Moment, input: Input) -> Option<Vec<Effect>> {
         let (it, mut out) = (&mut self.instances[who], Vec::new());
         let machine = it.machine.as_mut()?;
+        machine.set_guarded(it.settings.is_guarded && it.work.is_some());
         match self.plan.bug {
             Some(bug) => bug.handle(it, moment, input, &mut out),
             None => machine.handle(moment, input, &mut out),
@@ -192,8 +197,11 @@ impl<C: Chance> World<'_, C> {
                     self.checker.holds(now, !calm || excused, || format!("{who} leaves its lease behind"));
                     self.instances[who].leaves_lease = unreleased.is_some();
                 }
-                Effect::LeaderChanged(_)
-                | Effect::Failed { .. }
+                Effect::LeaderChanged(leader) => {
+                    let it = &mut self.instances[who];
+                    it.names_itself = leader.is_some_and(|leader| leader.id == it.id.as_str());
+                }
+                Effect::Failed { .. }
                 | Effect::LeaseWithoutExpiry { .. }
                 | Effect::StrictMismatch { .. }
                 | Effect::TokenFarAhead { .. } => {}
@@ -262,7 +270,7 @@ impl<C: Chance> World<'_, C> {
             self.check_works(who);
         }
         self.check_proof(who);
-        begins.then_some(Input::WorkStarted { token })
+        (begins && !self.instances[who].settings.is_guarded).then_some(Input::WorkStarted { token })
     }
 
     /// Promise 5 across instances: the work of another instance may still run only if it has outlived its grace period, or if
@@ -382,7 +390,12 @@ impl<C: Chance> World<'_, C> {
             return self.push_at(at, Event::Returned { who, life, token });
         }
         (it.work, it.free_at) = (None, self.now);
+        let input = if it.settings.is_guarded {
+            Input::Tick
+        } else {
+            Input::WorkReturned { token, has_failed: true }
+        };
         let lag = self.chance.lag(who, self.instances[who].turns);
-        self.push(lag, Event::Turn { who, life, input: Input::WorkReturned { token, has_failed: true } });
+        self.push(lag, Event::Turn { who, life, input });
     }
 }

@@ -80,8 +80,8 @@ impl<'a> Candidate<'a> {
             select! {
                 recv(self.terms) -> term => {
                     let (leadership, work) = term.map_err(|_| crashed())?;
-                    let lease_length = self.options.lease.ttl - self.options.safety_margin();
-                    return Ok(Term { leadership, elector: &self.elector, lease_length, work });
+
+                    return Ok(Term { leadership, elector: &self.elector, work });
                 }
                 recv(events) -> event => if let Event::Error(new) = event.map_err(|_| crashed())? {
                     error = Some(new);

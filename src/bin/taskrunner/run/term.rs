@@ -14,8 +14,7 @@ const DEMOTION_LIMIT: Duration = Duration::from_secs(1);
 pub(super) struct Term<'a> {
     pub(super) leadership: Leadership,
     pub(super) elector: &'a Elector,
-    /// The time from a renewal to its deadline.
-    pub(super) lease_length: Duration,
+
     /// Dropping this lets the leader work return.
     pub(super) work: Sender<()>,
 }
@@ -23,12 +22,7 @@ pub(super) struct Term<'a> {
 impl Term<'_> {
     /// How long no other instance can lead. This outlasts a demotion, since renewals go on during the grace period.
     pub(super) fn lease_remaining(&self) -> Duration {
-        let status = self.elector.status();
-        let is_held = status.leader.is_some_and(|leader| leader.token == Some(self.leadership.token()));
-        match status.renewed_at {
-            Some(renewed_at) if is_held => self.lease_length.saturating_sub(renewed_at.elapsed()),
-            _ => self.leadership.remaining(),
-        }
+        self.elector.status().lease_remaining
     }
 
     /// Why the term has ended. Call it once.

@@ -282,13 +282,13 @@ fn retry_goes_on_until_the_deadline_whatever_the_error_and_tells_the_last_one() 
             scene.wakes(at, &[&format!("renew 7 by {}", (at + 200).min(1140))]);
         }
         scene.answer(at, result.clone(), &[]);
-        scene.wakes(1140, &["demoted 7 expired", line, "release 7 by 1640"]);
+        scene.wakes(1140, &["demoted 7 expired", line, "leader none", "release 7 by 1640"]);
 
         // A stop between two tries releases as any other does.
         let mut scene = leading(RETRY);
         scene.wakes(600, &["renew 7 by 800"]).answer(610, result, &[]);
-        scene.at(630, Input::Stop, &["demoted 7 stopped", "release 7 by 1130"]);
-        scene.answer(640, Ok(Answer::Released), &["leader none", "done", "stopped"]);
+        scene.at(630, Input::Stop, &["demoted 7 stopped", "leader none", "release 7 by 1130"]);
+        scene.answer(640, Ok(Answer::Released), &["done", "stopped"]);
     }
 }
 

@@ -1,0 +1,81 @@
+//! Holds the release of a lease back while the user's code cleans up.
+
+use super::error::Error;
+use super::leadership::Leadership;
+
+/// Holds the release of a term's lease back until it is dropped. Made by [`Leadership::hold_release`].
+///
+/// It can move to another thread.
+#[derive(Debug)]
+#[must_use = "dropping the guard lets the release go ahead"]
+pub struct ReleaseGuard(Leadership);
+
+impl Leadership {
+    /// Protects work that does not run in [`lead`](super::Builder::lead): no other instance can lead until the guard is
+    /// dropped. Does no I/O.
+    ///
+    /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
+    /// until all guards are dropped, as it does for leader work. After the
+    /// [`grace_period`](super::Builder::grace_period) it reports an [`Overrun`](super::ErrorKind::Overrun) and lets the
+    /// lease expire. This instance does not contend while a guard of an earlier term exists.
+    ///
+    /// `stop()`, `step_down()` and `set_candidate(false)` wait for the guard, so a thread must drop its guard before it
+    /// calls them. [`Leadership::step_down`] does not wait.
+    ///
+    /// # Errors
+    ///
+    /// [`NotLeading`](super::ErrorKind::NotLeading) once the term has ended. Do not start the work then.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let leadership = elector.wait_for_leadership(None)?;
+    /// for invoice in 1..=3 {
+    ///     let _guard = leadership.hold_release()?;
+    ///     println!("sending invoice {invoice}");
+    /// }
+    /// elector.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
+        match self.shared().try_add_guard(self.token()) {
+            true => Ok(ReleaseGuard(self.clone())),
+            false => Err(Error::not_leading(self.token())),
+        }
+    }
+}
+
+impl ReleaseGuard {
+    /// A guard for a term that is just beginning. Only the driver may call this, before the machine's next input.
+    pub(super) fn on_promotion(leadership: &Leadership) -> Self {
+        leadership.shared().add_guard();
+        Self(leadership.clone())
+    }
+}
+
+impl Drop for ReleaseGuard {
+    fn drop(&mut self) {
+        self.0.shared().remove_guard(self.0.token());
+    }
+}
+
+/// The guards of one election. They all belong to its latest term, because no term begins while one exists.
+#[derive(Debug, Default)]
+pub(super) struct Guards {
+    pub(super) count: usize,
+    /// Whether there has ever been one.
+    pub(super) is_used: bool,
+    /// The machine has ended the term, and may have released its lease.
+    pub(super) has_term_ended: bool,
+    /// `stop()` has fixed how long it waits.
+    pub(super) is_stopping: bool,
+}
+
+impl Guards {
+    pub(super) fn add(&mut self) {
+        (self.count, self.is_used) = (self.count + 1, true);
+    }
+}

@@ -1,0 +1,32 @@
+//! Guards hold a release back as leader work does.
+
+use super::*;
+
+fn guarded() -> Scene {
+    let mut scene = leading(TIMING);
+    scene.machine.set_guarded(true);
+    scene
+}
+
+#[test]
+fn the_lease_is_renewed_until_both_the_guard_and_the_work_have_ended() {
+    for is_guard_last in [true, false] {
+        let mut scene = guarded();
+        scene.at(20, Input::WorkStarted { token: 7 }, &[]);
+        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
+        scene.answer(110, renewed(), &[]).machine.set_guarded(is_guard_last);
+        let returned = Input::WorkReturned { token: 7, has_failed: false };
+        let [first, last] = if is_guard_last { [returned, Input::Tick] } else { [Input::Tick, returned] };
+        scene.at(120, first, &[]).machine.set_guarded(false);
+        scene.at(130, last, &["release 7 by 630"]);
+    }
+}
+
+#[test]
+fn a_stop_waits_one_grace_period_for_a_guard_and_leaves_the_lease_to_expire() {
+    let mut scene = guarded();
+    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 266"]);
+    scene
+        .answer(110, renewed(), &[])
+        .wakes(400, &["overrun 7 since 100", "unreleased 7 until 1100: overrun", "stopped"]);
+}

@@ -1,0 +1,298 @@
+//! A release waits for `on_demote` if the program asks for that, and for guards.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
+
+use crossbeam_channel::{Receiver, unbounded};
+use taskrunner::election::{
+    Builder, Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role, inspect, resign,
+};
+
+use crate::support::electors::{LONG, MS, SAFE_TTL, follows, leads, next, side_by_side};
+use crate::support::{CAP, Gate, eventually, rounds, wait_until};
+
+type Ending = fn(&Elector) -> Result<(), Error>;
+
+/// The calls that end a term and wait for its release.
+const ENDINGS: [Ending; 3] = [Elector::stop, |it| it.step_down(LONG), |it| it.set_candidate(false)];
+
+fn job(store: &MemoryStore) -> Builder {
+    Elector::builder(store.clone(), "job").ttl(LONG).wait(LONG)
+}
+
+fn start(builder: Builder) -> Elector {
+    builder.start().expect("valid options")
+}
+
+/// An elector whose release waits for `on_demote`, which waits for the gate.
+fn gated(builder: Builder, gate: &Gate) -> Builder {
+    let gate = gate.clone();
+    builder.wait_for_callbacks(true).on_demote(move |_| gate.pass().expect("the test lets it go on"))
+}
+
+fn holder(store: &MemoryStore) -> Option<String> {
+    inspect(store, "job").expect("it answers").leader.map(|leader| leader.id)
+}
+
+/// Checks that the elector's term has ended, and that it has renewed the lease instead of releasing it.
+#[track_caller]
+fn keeps_lease(elector: &Elector, store: &MemoryStore) {
+    wait_until(|| elector.status().role == Role::Releasing);
+    // Requests are answered in order, so this comes after a premature release.
+    assert!(elector.current_leader().expect("it answers").remaining.is_some());
+    assert_eq!(holder(store).as_deref(), Some(elector.id()));
+    assert!(!elector.is_leader() && !elector.status().lease_remaining.is_zero());
+}
+
+#[track_caller]
+fn reported(events: &Receiver<Event>, kind: ErrorKind) -> String {
+    next(events, "with the error", |event| match event {
+        Event::Error(error) if error.kind() == kind => Some(error.to_string()),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_stop_a_step_down_and_a_drain_release_the_lease_only_after_on_demote() {
+    side_by_side(ENDINGS, |end| {
+        let (store, gate) = (MemoryStore::new(), Gate::new());
+        let one = start(gated(job(&store), &gate));
+        leads(&one);
+        let two = start(job(&store));
+        thread::scope(|scope| {
+            let ending = scope.spawn(|| end(&one));
+            gate.hold(|| {
+                keeps_lease(&one, &store);
+                assert!(!ending.is_finished());
+            });
+            ending.join().expect("no panic").expect("released");
+        });
+        leads(&two);
+        assert!(one.status().lease_remaining.is_zero());
+    });
+}
+
+#[test]
+fn a_resignation_releases_the_lease_only_after_on_demote() {
+    let (store, gate) = (MemoryStore::new(), Gate::new());
+    let one = start(gated(job(&store).ttl(SAFE_TTL).grace_period(CAP), &gate));
+    leads(&one);
+    let two = start(job(&store));
+    resign(&store, "job").expect("it answers");
+    gate.hold(|| keeps_lease(&one, &store));
+    leads(&two);
+}
+
+#[test]
+fn a_stop_outlasts_its_call_limits_and_the_ttl_for_a_callback_or_a_guard() {
+    side_by_side([true, false], |is_callback| {
+        let (store, gate) = (MemoryStore::new(), Gate::new());
+        let builder = job(&store).ttl(SAFE_TTL / 2).grace_period(CAP);
+        let one = start(if is_callback { gated(builder, &gate) } else { builder });
+        let guard = (!is_callback).then(|| leads(&one).hold_release().expect("it leads"));
+        leads(&one);
+        let outlast = || {
+            thread::sleep(SAFE_TTL / 2 + 700 * MS);
+            keeps_lease(&one, &store);
+        };
+        thread::scope(|scope| {
+            let stop = scope.spawn(|| one.stop());
+            if is_callback {
+                gate.hold(outlast)
+            } else {
+                outlast()
+            }
+            drop(guard);
+            stop.join().expect("no panic").expect("a clean stop");
+        });
+        assert_eq!(holder(&store), None);
+    });
+}
+
+#[test]
+fn a_callback_that_ends_its_term_returns_and_the_release_follows_on_demote() {
+    side_by_side(ENDINGS, |end| {
+        let (store, gate, (sender, outcome)) = (MemoryStore::new(), Gate::new(), unbounded());
+        let cell: Arc<OnceLock<Weak<Elector>>> = Arc::default();
+        let own = Arc::clone(&cell);
+        let one = Arc::new(start(gated(job(&store), &gate).on_promote(move |leadership| {
+            let elector = own.wait().upgrade().expect("the test keeps it");
+            sender.send((end(&elector).is_ok(), leadership.is_valid())).expect("the test listens");
+        })));
+        cell.set(Arc::downgrade(&one)).expect("set once");
+        assert_eq!(outcome.recv_timeout(CAP), Ok((true, false)));
+        gate.hold(|| keeps_lease(&one, &store));
+        wait_until(|| holder(&store).is_none());
+    });
+}
+
+#[test]
+fn a_panic_in_on_demote_releases_the_lease() {
+    let store = MemoryStore::new();
+    let one = start(job(&store).wait_for_callbacks(true).on_demote(|_| panic!("as planned")));
+    leads(&one);
+    one.step_down(LONG).expect("released");
+    assert_eq!(holder(&store), None);
+}
+
+#[test]
+fn callbacks_that_have_missed_events_still_release_the_lease() {
+    let (store, gate) = (MemoryStore::new(), Gate::new());
+    let (blocked, (sender, demotions)) = (gate.clone(), unbounded());
+    let other = start(job(&store));
+    leads(&other);
+    let mut is_first = true;
+    let builder = job(&store).candidate(false).wait(10 * MS).wait_for_callbacks(true);
+    let one = start(builder.on_demote(move |it| _ = sender.send(it.token)).on_new_leader(move |_| {
+        if std::mem::take(&mut is_first) {
+            blocked.pass().expect("the test lets it go on");
+        }
+    }));
+    gate.hold(|| {
+        for _ in 0..300 {
+            other.step_down(0 * MS).expect("released");
+            let token = leads(&other).token();
+            wait_until(|| one.status().leader.is_some_and(|it| it.token == Some(token)));
+        }
+        other.stop().expect("a clean stop");
+        one.set_candidate(true).expect("it runs");
+        leads(&one).step_down();
+        keeps_lease(&one, &store);
+    });
+    one.set_candidate(false).expect("released");
+    assert!(holder(&store).is_none() && demotions.len() <= 1);
+}
+
+#[test]
+fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_released() {
+    let (store, gate) = (MemoryStore::new(), Gate::new());
+    let one = start(gated(job(&store).grace_period(10 * MS).wait(10 * MS), &gate));
+    let (events, first) = (one.events(), leads(&one));
+    first.step_down();
+    gate.hold(|| {
+        assert!(reported(&events, ErrorKind::Overrun).contains("a callback or release guard"));
+        assert_eq!(one.health().expect_err("it overruns").kind(), ErrorKind::Overrun);
+        keeps_lease(&one, &store);
+    });
+    wait_until(|| one.leadership().is_some_and(|it| it.token() > first.token()));
+    one.health().expect("the callback has returned");
+    thread::scope(|scope| {
+        let stop = scope.spawn(|| one.stop());
+        gate.hold(|| wait_until(|| one.status().role == Role::Stopped));
+        assert_eq!(stop.join().expect("no panic").expect_err("it overran").kind(), ErrorKind::Overrun);
+    });
+    assert_eq!(holder(&store).as_deref(), Some(one.id()));
+}
+
+#[test]
+fn on_promote_is_not_called_for_a_term_whose_grace_period_is_over() {
+    let (store, gate, (sender, calls)) = (MemoryStore::new(), Gate::new(), unbounded());
+    let (other, blocked, demoted) = (start(job(&store)), gate.clone(), sender.clone());
+    leads(&other);
+    let id = other.id().to_owned();
+    let one = start(
+        job(&store)
+            .grace_period(10 * MS)
+            .wait_for_callbacks(true)
+            .on_new_leader(move |leader| _ = (leader.id == id).then(|| blocked.pass()))
+            .on_promote(move |_| _ = sender.send("promoted"))
+            .on_demote(move |_| _ = demoted.send("demoted")),
+    );
+    let events = one.events();
+    gate.hold(|| {
+        other.stop().expect("a clean stop");
+        leads(&one).step_down();
+        reported(&events, ErrorKind::Overrun);
+    });
+    wait_until(|| holder(&store).is_none());
+    assert_eq!(Vec::from_iter(calls.try_iter()), [""; 0]);
+}
+
+#[test]
+fn a_release_waits_for_the_last_guard_and_for_leader_work() {
+    side_by_side(ENDINGS.into_iter().flat_map(|end| [(end, true), (end, false)]), |(end, is_work_last)| {
+        let (store, gate) = (MemoryStore::new(), Gate::new());
+        let work = gate.clone();
+        let one = start(job(&store).lead(move |_| work.pass()));
+        let leadership = leads(&one);
+        let [first, second] = [(); 2].map(|()| leadership.hold_release().expect("it leads"));
+        let mut second = Some(second);
+        thread::scope(|scope| {
+            let ending = scope.spawn(|| end(&one));
+            gate.hold(|| {
+                keeps_lease(&one, &store);
+                assert_eq!(
+                    leadership.hold_release().expect_err("it has ended").kind(),
+                    ErrorKind::NotLeading
+                );
+                drop((first, second.take_if(|_| is_work_last)));
+                one.health().expect("it runs");
+                keeps_lease(&one, &store);
+            });
+            if let Some(second) = second {
+                thread::sleep(20 * MS);
+                keeps_lease(&one, &store);
+                drop(second);
+            }
+            ending.join().expect("no panic").expect("released");
+        });
+        assert_eq!(holder(&store), None);
+    });
+}
+
+#[test]
+fn a_guard_that_races_a_step_down_is_refused_or_keeps_the_lease() {
+    let store = MemoryStore::new();
+    let one = start(job(&store).jitter(0 * MS));
+    for _ in 0..rounds(2000, 100) {
+        let leadership = leads(&one);
+        thread::scope(|scope| {
+            scope.spawn(|| one.step_down(0 * MS).expect("released"));
+            while let Ok(_guard) = leadership.hold_release() {
+                let leader = inspect(&store, "job").expect("it answers").leader;
+                assert_eq!(leader.and_then(|it| it.token), Some(leadership.token()));
+            }
+        });
+    }
+}
+
+#[test]
+fn a_guard_that_outlives_its_lease_fails_the_stop() {
+    let store = MemoryStore::new();
+    let one = start(job(&store).ttl(200 * MS).wait(20 * MS).grace_period(10 * MS));
+    let (leadership, _guard) = eventually(CAP, || {
+        let leadership = leads(&one);
+        leadership.hold_release().map(|guard| (leadership, guard))
+    });
+    leadership.step_down();
+    wait_until(|| holder(&store).is_none());
+    assert_eq!(one.stop().expect_err("the guard exists").kind(), ErrorKind::Overrun);
+}
+
+#[test]
+fn an_instance_does_not_name_itself_during_a_handover() {
+    let store = MemoryStore::new();
+    let one = start(job(&store).metadata("one:80"));
+    let (events, leadership) = (one.events(), leads(&one));
+    let guard = leadership.hold_release().expect("it leads");
+    let two = start(job(&store));
+    assert_eq!(follows(&two), one.id());
+    leadership.step_down();
+    next(&events, "with the demotion", |it| {
+        matches!(it, Event::Demoted(it) if it.reason == Reason::SteppedDown).then_some(())
+    });
+    assert_eq!((one.status().leader, one.current_leader().expect("it answers").leader), (None, None));
+    assert!(matches!(events.recv_timeout(CAP), Ok(Event::LeaderChanged(None))));
+    drop(guard);
+    assert_eq!(follows(&one), two.id());
+}
+
+#[test]
+fn an_instance_does_not_name_itself_during_an_outage() {
+    let (store, switch) = MemoryStore::new().with_switch();
+    let one = start(job(&store).ttl(400 * MS).wait(20 * MS));
+    leads(&one);
+    switch.cut();
+    let status = eventually(CAP, || Some(one.status()).filter(|it| it.role != Role::Leader).ok_or(()));
+    assert_eq!(status.leader, None);
+}
