@@ -18,13 +18,13 @@ basic_release=4f39bc6
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
-timing       5  deadlines, takeovers, handovers and stops, measured
+timing       8  deadlines, takeovers, handovers and stops, measured
 failover    11  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos        2  ten candidates, one server, and random faults of all kinds
-shards       3  shards while processes join, stop, freeze, die and are cut off
+shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 fenced       1  fenced writes that are held back until another instance leads

@@ -91,7 +91,33 @@ fn no_shard_is_held_twice_through_kills_stops_freezes_and_cuts() {
     fleet.judge();
 }
 
-/// Runs until the input closes. Work that `lingers` writes once more after its term, within the grace period.
+#[test]
+fn no_shard_stays_free_through_simultaneous_starts_and_scale_ins() {
+    let stalls = Stalls::watch();
+    let (mut starts, mut scale_ins) = (Vec::new(), Vec::new());
+    for _ in 0..rounds(100, 2) {
+        let mut fleet = Fleet::start(false);
+        fleet.balanced();
+        starts.push(fleet.longest_gap(fleet.started_at, &stalls));
+        let from = now_us();
+        let (mut leaving, _proxy) = fleet.instances.remove(rand::random_range(0..5));
+        leaving.close_stdin();
+        leaving.wait();
+        assert_eq!(fleet.balanced(), [25; 4]);
+        scale_ins.push(fleet.longest_gap(from, &stalls));
+    }
+    for (what, mut gaps) in [("starts", starts), ("scale-ins", scale_ins)] {
+        gaps.sort_unstable();
+        let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+        println!(
+            "{} {what}: the longest gap of a shard was {median:?} in the median, and {longest:?} at most",
+            gaps.len()
+        );
+        assert!(longest <= TTL / 4 + 250 * MS, "{what}: {gaps:?}");
+    }
+}
+
+/// Starts after a line of input, and runs until the input closes. Work that `lingers` writes once more after its term, within the grace period.
 fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
     let ledger = File::options().append(true).open(ledger).expect("the ledger exists");
     let builder = Shards::builder(url, "feeds", (0..SHARDS).map(|it| it.to_string())).ttl(TTL).wait(TTL / 4);
@@ -112,6 +138,7 @@ fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
         }
         Ok(())
     });
+    io::stdin().read_line(&mut String::new()).expect("the input is readable");
     let shards = builder.start().expect("valid options");
     io::copy(&mut io::stdin(), &mut io::sink()).expect("the input is readable");
     process::exit(shards.stop().is_err().into())
@@ -120,6 +147,8 @@ fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
 struct Fleet {
     instances: Vec<(Process, Proxy)>,
     server: Server,
+    /// When the first five instances were told to start.
+    started_at: u64,
     ledger: BufReader<NamedTempFile>,
     /// A line that is still being written.
     line: String,
@@ -135,19 +164,28 @@ struct Work {
 }
 
 impl Fleet {
-    /// Starts five instances. Each runs the calling test, up to this call.
+    /// Starts five instances at the same moment. Each runs the calling test, up to this call.
     fn start(lingers: bool) -> Self {
         if let Some((url, ledger)) = env::var(INSTANCE).unwrap_or_default().split_once(' ') {
             run_instance(url, ledger, lingers);
         }
         let ledger = BufReader::new(NamedTempFile::new().expect("a temporary file"));
         let (instances, line, terms) = Default::default();
-        let mut fleet = Self { instances, server: Server::start(), ledger, line, terms };
-        fleet.instances = (0..5).map(|_| fleet.instance()).collect();
+        let mut fleet = Self { instances, server: Server::start(), started_at: 0, ledger, line, terms };
+        fleet.instances = (0..5).map(|_| fleet.spawn()).collect();
+        thread::sleep(100 * MS);
+        fleet.started_at = now_us();
+        fleet.instances.iter().for_each(|(process, _)| writeln!(process.stdin()).expect("it reads"));
         fleet
     }
 
     fn instance(&self) -> (Process, Proxy) {
+        let instance = self.spawn();
+        writeln!(instance.0.stdin()).expect("it reads");
+        instance
+    }
+
+    fn spawn(&self) -> (Process, Proxy) {
         let proxy = Proxy::to(&self.server);
         let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
         command.env(INSTANCE, format!("{} {}", proxy.url(), self.ledger.get_ref().path().display()));
@@ -185,6 +223,16 @@ impl Fleet {
     fn moves_since(&self, from: u64) -> (usize, u64) {
         let starts = self.terms.values().map(|it| it.first).filter(|first| *first >= from);
         (starts.clone().count(), starts.max().unwrap_or(from))
+    }
+
+    /// The longest time since `from` in which a shard had no work, without the machine's stalls.
+    fn longest_gap(&self, from: u64, stalls: &Stalls) -> Duration {
+        let mut ends = BTreeMap::new();
+        let gaps = self.terms.iter().filter_map(|((shard, _), work)| {
+            let free_since = ends.insert(shard, work.last).unwrap_or(0).max(from);
+            (work.first > free_since).then(|| stalls.time_without(free_since, work.first))
+        });
+        gaps.max().expect("a term has begun")
     }
 
     fn judge(mut self) {

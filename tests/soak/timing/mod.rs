@@ -1,6 +1,7 @@
 //! Tests that measure time. Each runs alone.
 
 mod busy;
+mod callbacks;
 mod commands;
 mod faults;
 mod handover;

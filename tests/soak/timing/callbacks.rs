@@ -1,0 +1,149 @@
+//! Handovers between processes that start and stop a job with callbacks alone, judged from what the jobs wrote.
+
+#![allow(clippy::print_stdout, reason = "the figures are part of the result")]
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{self, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, thread};
+
+use crossbeam_channel::unbounded;
+use taskrunner::election::{Elector, RedisStore, inspect, resign};
+use tempfile::NamedTempFile;
+
+use crate::support::electors::MS;
+use crate::support::stalls::now_us;
+use crate::support::{CAP, Process, Server, Stalls, eventually, rounds, test_command};
+
+const TTL: Duration = Duration::from_millis(800);
+/// Longer than the ttl, so that the lease must be renewed during a long clean-up.
+const GRACE: Duration = Duration::from_secs(1);
+/// Makes a test act as one instance: the URL, `callback` or `guard`, and the ledger's path.
+const INSTANCE: &str = "TASKRUNNER_TEST_CALLBACKS";
+
+#[test]
+fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
+    if let [url, protection, ledger] =
+        env::var(INSTANCE).unwrap_or_default().splitn(3, ' ').collect::<Vec<_>>()[..]
+    {
+        run_instance(url, protection == "guard", ledger);
+    }
+    let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
+    let store = RedisStore::open(&server.url()).expect("a good url");
+    let instance = |protection: &'static str| {
+        let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
+        command.env(INSTANCE, format!("{} {protection} {}", server.url(), ledger.path().display()));
+        (Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null())), protection)
+    };
+    let mut instances = ["callback", "callback", "guard"].map(instance);
+    let (stalls, from, handovers) = (Stalls::watch(), now_us(), rounds(200, 8));
+    let mut last_token = 0;
+    for handover in 0..=handovers {
+        let job = eventually(CAP, || {
+            let leader = inspect(&store, "job").expect("it answers").leader.and_then(|it| it.token);
+            let job = jobs(ledger.path()).pop().filter(|job| job.token > last_token);
+            job.filter(|job| Some(job.token) == leader).ok_or("no new job")
+        });
+        last_token = job.token;
+        let leader = instances.iter_mut().find(|(it, _)| it.pid() == job.pid).expect("one of them leads");
+        match handover % 4 {
+            _ if handover == handovers => {}
+            0 => {
+                leader.0.close_stdin();
+                leader.0.finish();
+                *leader = instance(leader.1);
+            }
+            1 => writeln!(leader.0.stdin(), "step down").expect("it reads"),
+            2 => _ = resign(&store, "job").expect("it answers"),
+            _ => writeln!(leader.0.stdin(), "drain").expect("it reads"),
+        }
+    }
+    let jobs = jobs(ledger.path());
+    let mut gaps = Vec::new();
+    for (earlier, later) in jobs.iter().zip(&jobs[1..]) {
+        // A machine that stalls for long loses leases.
+        let has_stalled = stalls.within(earlier.started, later.started) > 200_000;
+        let stopped = earlier.stopped.filter(|stopped| *stopped <= later.started);
+        assert!(stopped.is_some() || has_stalled, "{earlier:?} overlaps {later:?}");
+        gaps.extend(stopped.map(|stopped| later.started - stopped));
+    }
+    gaps.sort_unstable();
+    let (median, stalled) = (gaps[gaps.len() / 2], stalls.since(from));
+    println!(
+        "{} of {} handovers without overlap; median gap {median} µs; stalled for {stalled:?}",
+        gaps.len(),
+        jobs.len() - 1
+    );
+}
+
+#[derive(Debug)]
+struct Job {
+    token: u64,
+    pid: u32,
+    started: u64,
+    stopped: Option<u64>,
+}
+
+/// The jobs in the order of their starts. Each writes one line when it starts, and another when it stops.
+fn jobs(ledger: &Path) -> Vec<Job> {
+    let mut jobs: Vec<Job> = Vec::new();
+    let text = fs::read_to_string(ledger).expect("readable");
+    for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+        let numbers = line.split_whitespace().map(|word| word.parse().expect("a number"));
+        let [token, pid, at] = Vec::<u64>::from_iter(numbers).try_into().expect("three numbers");
+        match jobs.iter_mut().find(|job| job.token == token) {
+            Some(job) => job.stopped = Some(at),
+            None => jobs.push(Job { token, pid: pid as u32, started: at, stopped: None }),
+        }
+    }
+    jobs
+}
+
+/// Follows the orders on its input, and stops when that closes.
+fn run_instance(url: &str, uses_guard: bool, ledger: &str) -> ! {
+    let ledger = Arc::new(File::options().append(true).open(ledger).expect("the ledger exists"));
+    let (started, running) = unbounded();
+    let builder = Elector::builder(url, "job").ttl(TTL).wait(TTL / 4).grace_period(GRACE);
+    let builder = builder.wait_for_callbacks(!uses_guard).on_promote(move |leadership| {
+        let Ok(guard) = uses_guard.then(|| leadership.hold_release()).transpose() else { return };
+        let (ledger, (stop, stopped)) = (Arc::clone(&ledger), unbounded::<()>());
+        let job = thread::spawn(move || {
+            let write = || {
+                (&*ledger)
+                    .write_all(format!("{} {} {}\n", leadership.token(), process::id(), now_us()).as_bytes())
+            };
+            write().expect("writable");
+            stopped.recv().ok();
+            // Half of the clean-ups take all of the grace period but the time for waking threads.
+            thread::sleep((GRACE - 50 * MS).mul_f64((2.0 * rand::random::<f64>()).min(1.0)));
+            write().expect("writable");
+            drop(guard);
+        });
+        started.send((stop, job)).expect("on_demote listens");
+    });
+    let builder = builder.on_demote(move |_| {
+        for (stop, job) in running.try_iter() {
+            drop(stop);
+            if !uses_guard {
+                job.join().expect("no panic");
+            }
+        }
+    });
+    let elector = builder.start().expect("valid options");
+    // After a stall these calls can report an overrun. Only the ledger counts.
+    for order in io::stdin().lines() {
+        match &*order.expect("text") {
+            "step down" => elector.step_down(TTL / 4).ok(),
+            _ => elector
+                .set_candidate(false)
+                .and_then(|()| Ok(thread::sleep(100 * MS)))
+                .and(elector.set_candidate(true))
+                .ok(),
+        };
+    }
+    elector.stop().ok();
+    process::exit(0)
+}
