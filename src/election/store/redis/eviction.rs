@@ -4,9 +4,12 @@ use std::sync::{Mutex, PoisonError};
 
 use redis::{Arg, Cmd, FromRedisValue, Value};
 
+use crate::election::store::lua::lua;
 use crate::election::store::strict::ScriptCall;
 use crate::log;
 use crate::redis::{Reply, shortened};
+
+pub(super) const READ_POLICY: &str = lua!(include_str!("scripts/eviction.lua"));
 
 /// Reads the policy within a session's first acquire, so that it costs no round trip.
 #[derive(Debug, Default)]
@@ -27,7 +30,7 @@ impl EvictionCheck {
         for (index, argument) in command.args_iter().enumerate() {
             let Arg::Simple(argument) = argument else { continue };
             if index == 1 {
-                let check = include_bytes!("scripts/eviction.lua");
+                let check = READ_POLICY.as_bytes();
                 extended.arg([b"local reply = (function() ", argument, b"\nend)()\n", check].concat());
             } else {
                 extended.arg(argument);
