@@ -503,7 +503,8 @@ impl Machine {
             Phase::Following { next } if self.in_flight.is_none() && now.at >= *next => {
                 if now.at >= contends_from {
                     self.attempt += 1;
-                    let action = Action::Acquire { attempt: self.attempt, floor: self.highest_token };
+                    let (floor, wait) = (self.highest_token, self.timing.wait);
+                    let action = Action::Acquire { attempt: self.attempt, floor, wait };
                     self.send(now, action, now.at + self.timing.call_limit, out);
                 } else if !self.tracks_leader {
                     // The end of a pause changes the activity, so it needs a tick.

@@ -1,5 +1,6 @@
 //! What an election counts and measures, and how Prometheus reads it.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::time::Duration;
 
@@ -107,6 +108,20 @@ pub(crate) fn render_gauges<'a>(
     for (name, help, value) in gauges {
         text.family(name, "gauge", help);
         text.sample(name, "", value);
+    }
+    text.text
+}
+
+/// Renders a group's standbys from their number for each name and metadata.
+pub(crate) fn render_standbys(group: &str, counts: &BTreeMap<(String, String), usize>) -> String {
+    let mut text = MetricsText { text: String::new(), group: escaped(group) };
+    let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
+    text.family("taskrunner_group_standbys", "gauge", help);
+    text.sample("taskrunner_group_standbys", "", counts.values().sum::<usize>());
+    text.family("taskrunner_group_standby_instances", "gauge", "Standbys by name and metadata.");
+    for ((name, metadata), count) in counts {
+        let labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(name), escaped(metadata));
+        text.sample("taskrunner_group_standby_instances", &labels, count);
     }
     text.text
 }

@@ -52,7 +52,8 @@ pub use periodic::{PastRun, PeriodicRun, once_per};
 #[cfg(feature = "runner")]
 pub(crate) use record::GroupKeyList;
 pub use record::{
-    GroupStatus, History, RunLog, RunOutcome, RunRecord, TermEnd, TermRecord, group_status, groups, history,
+    GroupStatus, History, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermRecord, group_status, groups,
+    history,
 };
 pub use shards::{ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, inspect_shards};
 pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign};

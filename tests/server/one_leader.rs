@@ -327,7 +327,8 @@ fn attempts_that_lose_leave_the_term_and_the_lease_as_they_were() {
     let mut admin = server.admin();
     let mut data = || {
         let term = admin.command(&["HGETALL", &term_of(leader.key())]);
-        let mut term: Vec<_> = term.list().chunks(2).map(|field| format!("{field:?}")).collect();
+        let fields = term.list().chunks(2).filter(|field| !field[0].text().starts_with("standby:"));
+        let mut term: Vec<_> = fields.map(|field| format!("{field:?}")).collect();
         term.sort();
         (term, admin.command(&["GET", leader.key()]), lease_end_us(&mut admin, leader.key()))
     };

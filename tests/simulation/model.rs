@@ -292,7 +292,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     if dice.below(16) == 0 {
                         (ttl, strict, replicas) = (SHORT, true, 1);
                     }
-                    Action::Acquire { attempt, floor }
+                    Action::Acquire { attempt, floor, wait: TTL }
                 }
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.

@@ -104,7 +104,7 @@ fn shown(output: &Effect) -> String {
     let until = |instant: &Instant| millis(*instant).map_or_else(|| "never".into(), |at| at.to_string());
     match output {
         Effect::Send { action, until: by, .. } => match action {
-            Action::Acquire { attempt, floor } => {
+            Action::Acquire { attempt, floor, .. } => {
                 format!("acquire attempt {attempt} floor {floor} by {}", until(by))
             }
             Action::Renew { token } => format!("renew {token} by {}", until(by)),

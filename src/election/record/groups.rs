@@ -9,8 +9,8 @@ use crate::election::store::record::RawRecord;
 use crate::election::store::{CallError, LeaseStore, lend_records};
 use crate::log;
 
-/// Reads a group's leader, last run, last success and next due time. It writes nothing, and each of its at most two
-/// requests times out after 2 s.
+/// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
+/// most two requests times out after 2 s.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! What has happened in a group: its terms and runs.
+//! What has happened in a group: its terms, runs and standbys.
 //!
 //! This folder reaches a store only through `store::record`, and takes no part in an election.
 
@@ -6,6 +6,7 @@ mod entries;
 mod groups;
 mod run_log;
 mod snapshot;
+mod standby;
 
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
 #[cfg(feature = "runner")]
@@ -13,3 +14,4 @@ pub(crate) use groups::GroupKeyList;
 pub use groups::{group_status, groups, history};
 pub use run_log::RunLog;
 pub use snapshot::{GroupStatus, History};
+pub use standby::Standby;

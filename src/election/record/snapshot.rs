@@ -3,10 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
+use super::standby::{Standby, live_standbys, standby_metrics};
 use crate::election::kind::GroupKind;
 use crate::election::measurements::render_gauges;
 use crate::election::status::{Inspection, Leader};
 use crate::election::store::record::{KEPT, RawRecord, ring_field};
+use crate::election::store::standbys::slot_fields;
 use crate::election::store::strict::PARKED_PREFIX;
 use crate::election::term::parse_token;
 use crate::redis::shortened;
@@ -15,11 +17,11 @@ use crate::redis::shortened;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// The group's name. In a [list](super::groups), it is `None` if only Go instances or older versions have led.
+    /// The group's name. In a [list](super::groups), it is `None` if only Go instances or older versions took part.
     pub name: Option<String>,
-    /// What the group is used for, if a leader has recorded that.
+    /// What the group is used for, if an instance has recorded that.
     pub kind: Option<GroupKind>,
-    /// Whether the store has a lease or an earlier term of this group, or instances that share its shards.
+    /// Whether the store has a lease or a record of this group, or instances that share its shards.
     pub exists: bool,
     /// When this status was read. It is the local time if the Redis user may not call `TIME`.
     pub now: SystemTime,
@@ -37,6 +39,9 @@ pub struct GroupStatus {
     pub next_due: Option<SystemTime>,
     /// Why the group could not be read, in which case only its lease key is known. Only a `Monitor` lists such groups.
     pub error: Option<String>,
+    /// The live candidates that do not lead, sorted by id; at most [`Standby::MAX_LISTED`]. Go instances and older
+    /// releases are not listed. One that has stopped or crashed disappears within two ttls.
+    pub standbys: Vec<Standby>,
 }
 
 impl GroupStatus {
@@ -46,7 +51,7 @@ impl GroupStatus {
         self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
     }
 
-    /// The last success and the next due time, in the text format of Prometheus.
+    /// The last success, the next due time and the standbys, in the text format of Prometheus.
     #[must_use]
     pub fn metrics(&self) -> String {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
@@ -58,7 +63,19 @@ impl GroupStatus {
         let due = self.next_due.map(|due| {
             ("taskrunner_job_next_due_timestamp_seconds", "When the next run is due.", seconds(due))
         });
-        render_gauges(self.name.as_ref().unwrap_or(&self.lease.key), [success].into_iter().chain(due))
+        render_gauges(self.label(), [success].into_iter().chain(due)) + &self.standby_metrics()
+    }
+
+    /// Empty for a sharded or unreadable group, where a count of zero would be wrong.
+    pub(crate) fn standby_metrics(&self) -> String {
+        if self.error.is_some() || self.kind == Some(GroupKind::Shards) {
+            return String::new();
+        }
+        standby_metrics(self.label(), &self.standbys)
+    }
+
+    fn label(&self) -> &str {
+        self.name.as_ref().unwrap_or(&self.lease.key)
     }
 }
 
@@ -78,7 +95,7 @@ pub struct History {
 pub(super) fn status_fields() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by \
         run run_by run_seen runs last_run last_success last_due next_due revision";
-    names.split(' ').map(str::to_owned).collect()
+    names.split(' ').map(str::to_owned).chain(slot_fields()).collect()
 }
 
 /// The fields that [`RawRecord::history`] needs.
@@ -111,6 +128,7 @@ impl RawRecord {
             last_due: self.time_in("last_due"),
             next_due: self.time_in("next_due"),
             error: None,
+            standbys: live_standbys(self, self.now()),
         }
     }
 

@@ -228,6 +228,7 @@ impl MemoryState {
         let reply = keys.execute(&operation.id, operation.ttl, call, server);
         if let Ok(reply) = &reply {
             self.records.note(operation, &reply.answer, time_us);
+            self.records.note_standby(operation, &reply.answer, time_us / 1000);
         }
         if let ScriptCall::Release { token, notify: true } = call
             && reply.as_ref().is_ok_and(|reply| reply.answer == Answer::Released)

@@ -10,6 +10,7 @@ mod memory;
 pub(crate) mod record;
 mod redis;
 mod source;
+pub(crate) mod standbys;
 pub(crate) mod strict;
 #[cfg(test)]
 mod tests;
@@ -164,12 +165,14 @@ pub struct LeaseOperation {
 /// What a [`LeaseOperation`] does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Win the lease if nobody holds it, or if this instance's id holds it.
+    /// Win the lease if nobody holds it, or if this instance's id holds it. Otherwise record it as a standby.
     Acquire {
         /// The number of this attempt. Each attempt of an instance has a larger one.
         attempt: u64,
         /// The highest token that this instance has seen. The new token is larger.
         floor: u64,
+        /// The longest time until this instance's next attempt, without the jitter.
+        wait: Duration,
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },

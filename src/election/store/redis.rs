@@ -453,9 +453,9 @@ macro_rules! script {
     };
 }
 
-const ACQUIRE: &str = script!(["local metadata\n"] "term_began.lua", "acquire.lua");
+const ACQUIRE: &str = script!(["local metadata\n"] "term_began.lua", "standbys.lua", "acquire.lua");
 const ACQUIRE_WITH_METADATA: &str =
-    script!(["local metadata = table.remove(ARGV, 1)\n"] "term_began.lua", "acquire.lua");
+    script!(["local metadata = table.remove(ARGV, 1)\n"] "term_began.lua", "standbys.lua", "acquire.lua");
 const RENEW: &str = script!("renew.lua");
 const RELEASE: &str = script!("term_ended.lua", "release.lua");
 const LOOK: &str = script!("look.lua");
@@ -493,13 +493,13 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     command.arg(script).arg(2).arg(operation.group.lease()).arg(operation.group.term());
     let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
     match call {
-        ScriptCall::Acquire { attempt, floor, strict } => {
+        ScriptCall::Acquire { attempt, floor, wait, strict } => {
             // `None` adds no argument.
             command.arg(operation.id.metadata()).arg(id).arg(ttl).arg(floor).arg(attempt);
             if let Some(strict) = strict {
                 command.arg(millis(strict.longest)).arg(strict.replicas);
             }
-            command.arg(operation.group.name()).arg(operation.group.kind().as_str());
+            command.arg(millis(*wait)).arg(operation.group.name()).arg(operation.group.kind().as_str());
         }
         ScriptCall::Renew { token, strict } => {
             command.arg(id).arg(token).arg(ttl);

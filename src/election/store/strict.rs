@@ -78,7 +78,7 @@ impl fmt::Debug for DataSetId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ScriptCall {
     /// Win the lease, or park it.
-    Acquire { attempt: u64, floor: u64, strict: Option<Strictness> },
+    Acquire { attempt: u64, floor: u64, wait: Duration, strict: Option<Strictness> },
     /// Set the lease's expiry again.
     Renew { token: u64, strict: Option<StrictRenewal> },
     /// Delete the lease, and notify the followers if `notify` is set.
@@ -179,8 +179,8 @@ impl StrictState {
     /// The script call for an operation.
     pub(crate) fn script_call(&self, operation: &LeaseOperation, now: Instant) -> ScriptCall {
         match operation.action {
-            Action::Acquire { attempt, floor } => {
-                ScriptCall::Acquire { attempt, floor, strict: operation.strict }
+            Action::Acquire { attempt, floor, wait } => {
+                ScriptCall::Acquire { attempt, floor, wait, strict: operation.strict }
             }
             Action::Renew { token } => {
                 // When the first of these renewals reached the data set, another instance may have held a lease in an
@@ -300,7 +300,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);
-    const ACQUIRE: Action = Action::Acquire { attempt: 1, floor: 0 };
+    const ACQUIRE: Action = Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO };
     const RENEW: Action = Action::Renew { token: 7 };
 
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {

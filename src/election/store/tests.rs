@@ -81,7 +81,7 @@ impl TestInstance {
 
     fn acquire_above(&mut self, floor: u64) -> Result {
         self.attempt += 1;
-        self.act(Action::Acquire { attempt: self.attempt, floor })
+        self.act(Action::Acquire { attempt: self.attempt, floor, wait: TTL })
     }
 
     #[track_caller]
@@ -294,17 +294,17 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     let token = a.win();
     for attempt in [9, 10] {
         // Attempts are compared as numbers. As text, 9 is larger than 10.
-        expect_answer(a.act(Action::Acquire { attempt, floor: 0 }), Answer::Outdated);
+        expect_answer(a.act(Action::Acquire { attempt, floor: 0, wait: TTL }), Answer::Outdated);
     }
     assert_eq!(expect_held(a.look()).token, Some(token));
     expect_answer(a.release(token), Answer::Released);
-    expect_answer(a.act(Action::Acquire { attempt: 10, floor: 0 }), Answer::Outdated);
+    expect_answer(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL }), Answer::Outdated);
     expect_answer(a.look(), Answer::Vacant);
     // The number counts only for the instance that won last.
     let token = b.win();
-    assert_eq!(expect_held(a.act(Action::Acquire { attempt: 10, floor: 0 })).holder.as_str(), "b");
+    assert_eq!(expect_held(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL })).holder.as_str(), "b");
     expect_answer(b.release(token), Answer::Released);
-    assert!(matches!(a.act(Action::Acquire { attempt: 10, floor: 0 }), Ok(Answer::Won { .. })));
+    assert!(matches!(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL }), Ok(Answer::Won { .. })));
 }
 
 fn tokens_grow_up_to_the_largest_one(store: &TestStore<'_>) {
@@ -369,7 +369,7 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
         b.operation(Action::Renew { token: mine }),
         b.operation(Action::Release { token: other }),
         b.operation(Action::Look),
-        a.operation(Action::Acquire { attempt: a.attempt, floor: 0 }),
+        a.operation(Action::Acquire { attempt: a.attempt, floor: 0, wait: TTL }),
         a.operation(Action::Release { token: mine }),
     ];
     let results = execute(&mut *a.session, &batch);
@@ -533,7 +533,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
         Action::Renew { token },
         Action::Release { token },
         Action::Look,
-        Action::Acquire { attempt: 2, floor: 0 },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL },
     ] {
         let error = a.act(action).expect_err("the connection is cut");
         assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Transient), "{error}");
@@ -721,7 +721,7 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
     let server = Server::start();
     let (mut a, bad) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
     server.command(&["SET", bad.group.term(), "no hash"]);
-    let acquire = Action::Acquire { attempt: 1, floor: 0 };
+    let acquire = Action::Acquire { attempt: 1, floor: 0, wait: TTL };
     let batch =
         [bad.operation(acquire), a.operation(acquire), bad.operation(acquire), a.operation(Action::Look)];
     let results = execute(&mut *a.session, &batch);
@@ -767,9 +767,11 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
     server.command(&["DEL", a.group.lease()]);
     server.command(&["REPLICAOF", "127.0.0.1", "1"]);
     // The first operation uses the old connection, the others use new ones.
-    for action in
-        [Action::Renew { token }, Action::Release { token }, Action::Acquire { attempt: 2, floor: 0 }]
-    {
+    for action in [
+        Action::Renew { token },
+        Action::Release { token },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL },
+    ] {
         let error = a.act(action).expect_err("a replica does not answer");
         assert_eq!(error.class(), ErrorClass::WrongNode, "{action:?}: {error}");
         assert_ne!(error.outcome(), Outcome::Unknown, "{action:?}: {error}");
@@ -783,9 +785,11 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn the_scripts_refuse_to_run_on_a_replica() {
     let server = Server::start();
-    for action in
-        [Action::Renew { token: 1 }, Action::Release { token: 1 }, Action::Acquire { attempt: 5, floor: 0 }]
-    {
+    for action in [
+        Action::Renew { token: 1 },
+        Action::Release { token: 1 },
+        Action::Acquire { attempt: 5, floor: 0, wait: TTL },
+    ] {
         let mut a = instance(&server.url(), "a");
         a.win();
         server.command(&["DEL", a.group.lease()]);
@@ -950,4 +954,17 @@ fn a_refused_login_is_a_permanent_error() {
     admin.command(&["AUTH", "secret"]);
     admin.command(&["SELECT", "3"]);
     assert_eq!(admin.command(&["EXISTS", a.group.lease()]), Reply::Int(1));
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_shard_records_no_standby() {
+    let server = Server::start();
+    let shard = group().shard("a");
+    let [mut a, mut b] =
+        ["a", "b"].map(|id| TestInstance { group: shard.clone(), ..instance(&server.url(), id) });
+    a.win();
+    let before = server.command(&["HLEN", shard.term()]).int();
+    expect_held(b.acquire_above(0));
+    assert_eq!(server.command(&["HLEN", shard.term()]).int(), before);
 }

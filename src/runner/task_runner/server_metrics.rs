@@ -41,8 +41,9 @@ impl Monitor {
                 Ok(()) => scrape.is_up = true,
                 Err(error) => log::warn!("the metrics of group {name:?} are incomplete: {error}"),
             }
-            let job = (group.kind == Some(GroupKind::Job)).then(|| group.metrics());
-            job.unwrap_or_default() + &render(name, scrape)
+            let is_job = group.kind == Some(GroupKind::Job);
+            let recorded = if is_job { group.metrics() } else { group.standby_metrics() };
+            recorded + &render(name, scrape)
         };
         Ok(join_metrics(groups.iter().map(page)))
     }

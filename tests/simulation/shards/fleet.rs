@@ -348,7 +348,9 @@ impl Fleet {
         self.input_at(until, &address, Input::Answer { op, result: Err(timeout) });
         let who = address.0;
         let call = match action {
-            Action::Acquire { attempt, floor } => ScriptCall::Acquire { attempt, floor, strict: None },
+            Action::Acquire { attempt, floor, wait } => {
+                ScriptCall::Acquire { attempt, floor, wait, strict: None }
+            }
             Action::Renew { token } => ScriptCall::Renew { token, strict: None },
             Action::Release { token } => ScriptCall::Release { token, notify: false },
             other => panic!("a shard has sent {other:?}"),

@@ -68,7 +68,7 @@ impl GroupKeys {
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         match call {
-            ScriptCall::Acquire { attempt, floor, strict } => {
+            ScriptCall::Acquire { attempt, floor, strict, .. } => {
                 return self.acquire(id, ttl, *attempt, *floor, *strict, server);
             }
             ScriptCall::Renew { token, strict } if self.is_held(id, *token) => {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use super::{MemoryConnection, MemoryState, MemoryStore};
 use crate::election::key::Group;
 use crate::election::store::record::{RawRecord, RecordSession, UNUSED, ring_field};
-use crate::election::store::{Answer, LeaseOperation};
+use crate::election::store::standbys::{new_entry, update_slots};
+use crate::election::store::{Action, Answer, LeaseOperation};
 use crate::redis::CallError;
 
 /// The fields of each group's record, by lease key.
@@ -35,6 +36,23 @@ impl MemoryRecords {
         } else if let Some(term) = fields.get_mut(&ring_field("term", count)) {
             *term = term.replacen("- open", &format!("{time_us} {}", reason.unwrap_or(UNUSED)), 1);
         }
+    }
+
+    /// Does what `standbys.lua` does.
+    pub(super) fn note_standby(&mut self, operation: &LeaseOperation, answer: &Answer, now_ms: u64) {
+        let LeaseOperation { group, id, action: Action::Acquire { wait, .. }, .. } = operation else {
+            return;
+        };
+        let own = match answer {
+            _ if group.is_shard() => return,
+            Answer::Held(lease) => Some(new_entry(operation, *wait, lease.remaining, now_ms)),
+            Answer::Won { .. } => None,
+            _ => return,
+        };
+        let fields = self.0.entry(group.lease().to_owned()).or_default();
+        fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
+        fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
+        update_slots(fields, id.as_str(), own, now_ms);
     }
 }
 

@@ -1,5 +1,5 @@
 -- Wins the lease if nobody holds it, or if it is an old lease of this instance. In strict mode it may park the lease
--- instead.
+-- instead. A caller that does not win is recorded as a standby.
 -- KEYS: lease, term. ARGV: id, ttl (ms), floor, attempt; in strict mode also the longest ttl (ms) and the number of
 -- replicas. The caller declares the local `metadata`, which may be nil.
 
@@ -15,6 +15,12 @@ local function shorten(holder)
   if term[4] then redis.call('HSET', KEYS[2], 'until', text(time_in(limit))) end
 end
 
+-- Records the caller as a standby, and says who holds the lease. A failure to record it must not stop the election.
+local function stand_by(id, ttl, holder)
+  pcall(update_standbys, id, ttl, redis.call('PTTL', KEYS[1]))
+  return held(holder)
+end
+
 local refused = check_write()
 if refused then return refused end
 
@@ -23,7 +29,7 @@ local strict, parked_id = longest ~= nil, 'hold/' .. id
 local holder = redis.call('GET', KEYS[1])
 if holder then shorten(holder) end
 local is_parked_by_us = strict and holder == parked_id
-if holder and holder ~= id and not is_parked_by_us then return held(holder) end
+if holder and holder ~= id and not is_parked_by_us then return stand_by(id, ttl, holder) end
 
 local term = redis.call(
   'HMGET', KEYS[2], 'token', 'holder', 'attempt', 'lineage', 'until', 'replicas', 'longest')
@@ -51,7 +57,7 @@ if strict then
   data_set = read_data_set(replicas)
   if type(data_set) == 'table' then return data_set end
   local is_known = term[4] == data_set
-  if is_parked_by_us and is_known then return held(holder) end
+  if is_parked_by_us and is_known then return stand_by(id, ttl, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
   longest = math.max(tonumber(longest), tonumber(term[7]) or 0)
   if is_parked_by_us then
@@ -80,10 +86,13 @@ if parked_for > 0 then
   redis.call('HSET', KEYS[2], 'holder', parked_id, 'attempt', attempt, 'until', text(now_ms + parked_for),
     'replicas', replicas, 'longest', text(longest))
   redis.call('SET', KEYS[1], parked_id, 'PX', text(parked_for))
+  -- Its confirmation can extend the parked lease to the longest ttl.
+  pcall(update_standbys, id, ttl, longest)
   return {'parked', parked_id, parked_for, term[4] ~= data_set and data_set or nil}
 end
 -- A damaged record must not stop the election.
 pcall(record_term, text(token), text(now_us), id)
+pcall(update_standbys, id, ttl)
 redis.call(
   'HSET', KEYS[2], 'token', text(token), 'holder', id, 'since', text(now_us), 'ttl', ttl, 'attempt', attempt)
 if strict then

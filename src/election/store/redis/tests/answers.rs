@@ -113,7 +113,7 @@ const FLOOR: u64 = 41;
 fn action() -> impl Strategy<Value = Action> {
     select(
         &[
-            Action::Acquire { attempt: 7, floor: FLOOR },
+            Action::Acquire { attempt: 7, floor: FLOOR, wait: Duration::ZERO },
             Action::Renew { token: 42 },
             Action::Release { token: 42 },
             Action::Look,

@@ -4,7 +4,8 @@ use super::*;
 use crate::election::store::Action;
 use crate::election::term::LONGEST_TOKEN;
 
-const ACQUIRES: Action = Action::Acquire { attempt: 7, floor: 41 };
+const WAIT: Duration = Duration::from_secs(6);
+const ACQUIRES: Action = Action::Acquire { attempt: 7, floor: 41, wait: WAIT };
 const RENEWS: Action = Action::Renew { token: 42 };
 const RELEASES: Action = Action::Release { token: 42 };
 
@@ -43,11 +44,15 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
     let strictness = strict(ACQUIRES).strict.expect("it is strict");
     let confirm = ScriptCall::ConfirmParked { data_set: "abc".into(), strict: strictness };
     for ((call, operation), script, arguments) in [
-        (call(operation(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "example", "election"][..]),
+        (call(operation(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "6000", "example", "election"][..]),
         (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
         (call(operation(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
         (call(operation(Action::Look)), LOOK, &[]),
-        (call(strict(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "7000", "3", "example", "election"]),
+        (
+            call(strict(ACQUIRES)),
+            ACQUIRE,
+            &["me", "5000", "41", "7", "7000", "3", "6000", "example", "election"],
+        ),
         (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
         (call(strict(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
         ((renew_acknowledged, strict(RENEWS)), RENEW, &["me", "42", "5000", "3", "abc"]),
@@ -261,7 +266,7 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 #[test]
 fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
     let calls = [
-        (ACQUIRES, ScriptCall::Acquire { attempt: 7, floor: 41, strict: None }, 7908),
+        (ACQUIRES, ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, strict: None }, 7908),
         (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
         (RELEASES, ScriptCall::Release { token: 42, notify: true }, 3866),
         (Action::Look, ScriptCall::Look, 2987),
@@ -269,7 +274,7 @@ fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
     for (action, call, released) in calls {
         let mut bytes = command(&operation(action), &call).get_packed_command().len();
         if action == ACQUIRES {
-            bytes += include_str!("../scripts/eviction.lua").len();
+            bytes += eviction::READ_POLICY.len();
         }
         assert!(bytes <= released, "{action:?} sends {bytes} bytes");
     }

@@ -1,0 +1,79 @@
+//! The live standbys of a group, and their metrics. No I/O.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::election::measurements::render_standbys;
+use crate::election::store::record::RawRecord;
+use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
+
+/// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
+///
+/// [The guide](crate::guide::monitoring#standbys) says which instances are listed, and for how long.
+///
+/// # Examples
+///
+/// ```
+/// use taskrunner::election::{Elector, MemoryStore, group_status};
+///
+/// let store = MemoryStore::new();
+/// let leader = Elector::builder(store.clone(), "api").name("web-1").start()?;
+/// leader.wait_for_leadership(None)?;
+/// let standby = Elector::builder(store.clone(), "api").name("web-2").metadata("10.0.0.2:80").start()?;
+/// # while standby.status().leader.is_none() { std::thread::sleep(std::time::Duration::from_millis(1)) }
+///
+/// for standby in group_status(&store, "api")?.standbys {
+///     println!("{:?} at {:?}", standby.name(), standby.metadata);
+/// }
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Standby {
+    /// The instance id, with its name if it was given one.
+    pub id: String,
+    /// What the instance published with [`Builder::metadata`](crate::election::Builder::metadata).
+    pub metadata: Option<String>,
+    /// When it last tried to win the lease, by the store's clock.
+    pub last_seen: SystemTime,
+}
+
+impl Standby {
+    /// The most standbys that a group lists: 32.
+    pub const MAX_LISTED: usize = SLOTS;
+
+    /// The name that the instance was given: the part of its id before the last slash.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.id.rsplit_once('/').map(|(name, _)| name)
+    }
+}
+
+/// The live standbys in a record, sorted by id.
+pub(super) fn live_standbys(record: &RawRecord, now: SystemTime) -> Vec<Standby> {
+    let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now_ms = u64::try_from(now_ms).unwrap_or(u64::MAX);
+    let entries =
+        slot_fields().filter_map(|name| StandbyEntry::parse_live(record.fields.get(&name)?, now_ms));
+    let standbys = entries.map(|entry| Standby {
+        id: entry.id.to_owned(),
+        metadata: entry.metadata.map(str::to_owned),
+        last_seen: UNIX_EPOCH + Duration::from_millis(entry.seen_ms),
+    });
+    let mut standbys: Vec<Standby> = standbys.collect();
+    standbys.sort_by(|a, b| a.id.cmp(&b.id));
+    standbys
+}
+
+/// Ids are not labels, because each restart would begin a new series.
+pub(super) fn standby_metrics(group: &str, standbys: &[Standby]) -> String {
+    // The text format can escape no control character but the newline.
+    let label = |text: Option<&str>| {
+        text.unwrap_or_default().replace(|it: char| it.is_control() && it != '\n', "\u{fffd}")
+    };
+    let mut counts: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for standby in standbys {
+        *counts.entry((label(standby.name()), label(standby.metadata.as_deref()))).or_default() += 1;
+    }
+    render_standbys(group, &counts)
+}
