@@ -35,6 +35,7 @@ fn terms_runs_and_shards_are_shown_and_only_the_confirmed_leader_resigns() {
     browser.click("Ask").shows(&["no longer leads", "Stopped"]);
 
     let third = join("third");
+    browser.reload_until(&["Standbys 1", &marked("third")]);
     browser.click("Resign").click("Ask").shows(&[&format!("Asked {} to resign", marked("second"))]);
     leads(&third);
     browser.reload_until(&["Asked to resign", &format!("Leader {}", marked("third"))]);

@@ -89,7 +89,7 @@ fn status_says_who_holds_the_lease_and_for_how_long() {
     );
     let text = status(&server, "example", "text");
     assert!(text.contains("remaining  without expiry\n") && !text.contains('\u{1b}'), "{text:?}");
-    assert_eq!(text.lines().count(), 5, "{text:?}");
+    assert_eq!(text.lines().count(), 6, "{text:?}");
 }
 
 #[test]

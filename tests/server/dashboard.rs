@@ -3,6 +3,7 @@
 mod guards;
 mod problems;
 mod process;
+mod standbys;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

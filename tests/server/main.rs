@@ -22,6 +22,7 @@ mod recovery;
 mod resign;
 mod run_command;
 mod shards;
+mod standbys;
 mod stopping;
 mod switchover;
 mod takeover;

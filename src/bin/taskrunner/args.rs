@@ -73,7 +73,7 @@ pub(crate) enum CliCommand {
     #[command(hide = true)]
     Exec(ExecOptions),
 
-    /// Show a group's leader, last run and next due time
+    /// Show a group's leader, standbys, last run and next due time
     #[command(after_long_help = status::NOTES)]
     Status(StatusOptions),
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord};
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby};
 
 use crate::lines::{JsonObject, UtcTime, one_line, unix_us};
 
@@ -10,6 +10,7 @@ pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunne
 
 pub(crate) fn status_json(status: &GroupStatus) -> String {
     let leader = status.lease.leader.as_ref();
+    let standbys: Vec<String> = status.standbys.iter().map(standby_json).collect();
     JsonObject::new("group", status.name.as_deref())
         .field("key", status.lease.key.as_str())
         .field("holder", leader.map(|leader| leader.id.as_str()))
@@ -23,7 +24,25 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("last_success_us", status.last_success.map(unix_us))
         .field("last_due_us", status.last_due.map(unix_us))
         .field("next_due_us", status.next_due.map(unix_us))
+        .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
+        .json("standbys", Some(&format!("[{}]", standbys.join(","))))
         .end()
+}
+
+fn standby_json(standby: &Standby) -> String {
+    JsonObject::new("id", standby.id.as_str())
+        .field("name", standby.name())
+        .field("metadata", standby.metadata.as_deref())
+        .field("last_seen_us", unix_us(standby.last_seen))
+        .end()
+}
+
+/// The number of standbys. A full list may leave some out.
+pub(crate) fn standby_count(status: &GroupStatus) -> String {
+    match status.standbys.len() {
+        count @ Standby::MAX_LISTED => format!("{count} or more"),
+        count => count.to_string(),
+    }
 }
 
 pub(crate) fn run_json(run: &RunRecord) -> String {

@@ -1,16 +1,19 @@
-//! `taskrunner status`: a group's leader and last run.
+//! `taskrunner status`: a group's leader, standbys and last run.
 
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, group_status};
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status};
 
 use crate::args::StatusOptions;
 use crate::lines::{Format, one_line};
 use crate::output::{CliError, election_error, print_all, report};
-use crate::record::{NO_SUCH_GROUP, instance_name, outcome, span, status_json, timestamp, until_due};
+use crate::record::{
+    NO_SUCH_GROUP, instance_name, outcome, span, standby_count, status_json, timestamp, until_due,
+};
 
 const CHECK_FAILED: u8 = 3;
+const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
@@ -20,17 +23,32 @@ pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), C
         Format::Text => text(group, &status),
     };
     print_all(out, &lines)?;
-    match options.max_age {
+    if options.check && !passes_check(options, &status) {
+        Err(CliError::Status(CHECK_FAILED))
+    } else {
+        Ok(())
+    }
+}
+
+/// Reports each failure that the status does not show by itself.
+fn passes_check(options: &StatusOptions, status: &GroupStatus) -> bool {
+    let group = options.target.group.as_str();
+    let is_working = match options.max_age {
         Some(max_age) if !status.has_succeeded_within(max_age) => {
             report(&format!(
                 "no run of group {group:?} has succeeded within {}",
                 humantime::format_duration(max_age)
             ));
-            Err(CliError::Status(CHECK_FAILED))
+            false
         }
-        None if options.check && status.lease.leader.is_none() => Err(CliError::Status(CHECK_FAILED)),
-        _ => Ok(()),
+        Some(_) => true,
+        None => status.lease.leader.is_some(),
+    };
+    let (found, required) = (status.standbys.len(), options.min_standbys.unwrap_or(0));
+    if found < required {
+        report(&format!("group {group:?} has too few standbys: {found} of {required}; {UNCOUNTED}"));
     }
+    is_working && found >= required
 }
 
 fn text(group: &str, status: &GroupStatus) -> Vec<String> {
@@ -50,6 +68,7 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
         ]),
     }
     fields.extend(status.leader_since.map(|since| ("since", past(since))));
+    fields.extend(lease.leader.as_ref().and_then(|leader| Some(("metadata", leader.metadata.clone()?))));
     if let Some(run) = &status.last_run {
         let took = match run.ended_at {
             Some(end) => format!(" after {}", span(run.started_at, end)),
@@ -65,12 +84,21 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     fields.extend(
         status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
     );
+    if status.exists && status.kind != Some(GroupKind::Shards) {
+        fields.push(("standbys", format!("{} ({UNCOUNTED})", standby_count(status))));
+        fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
+    }
     if status.kind == Some(GroupKind::Shards) {
         fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));
     } else if !status.exists {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
     fields.into_iter().map(|(name, value)| one_line(&format!("{name:<9}  {value}"))).collect()
+}
+
+fn standby_text(standby: &Standby, now: SystemTime) -> String {
+    let metadata = standby.metadata.as_ref().map(|metadata| format!(": {metadata}")).unwrap_or_default();
+    format!("{} (seen {} ago){metadata}", standby.id, span(standby.last_seen, now))
 }
 
 /// Rounds down, so that no lease is shown longer than it is.

@@ -199,7 +199,7 @@ fn a_stop_leaves_the_queues_of_healthy_nodes_while_another_node_hangs() {
 }
 
 #[track_caller]
-pub(super) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
+pub(crate) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
     let Some(program) = tools::promtool() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).expect("it is written"));

@@ -16,7 +16,7 @@ mod inspect;
 mod leader;
 mod lifecycle;
 mod limits;
-mod metrics;
+pub(crate) mod metrics;
 mod middleware;
 mod migration;
 mod model;

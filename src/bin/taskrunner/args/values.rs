@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use humantime::DurationError;
+use taskrunner::election::Standby;
 
 use crate::secrets::{MASK, is_pem, is_secret, may_be_secret};
 
@@ -50,6 +51,14 @@ pub(super) fn sample_period(text: &str) -> Result<Duration, String> {
 
 pub(super) fn replica_count(text: &str) -> Result<u32, &'static str> {
     text.trim().parse().map_err(|_| "expected the number of replicas, such as 2, or 0 for a single server")
+}
+
+pub(super) fn standby_count(text: &str) -> Result<usize, String> {
+    let most = Standby::MAX_LISTED;
+    let count = text.trim().parse().ok().filter(|count| *count <= most);
+    count.ok_or_else(|| {
+        format!("expected a number from 0 to {most}, because at most {most} standbys are listed")
+    })
 }
 
 /// The name is stored in Redis and shown on other people's terminals, so it may hold neither secrets nor control

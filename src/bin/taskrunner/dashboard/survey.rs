@@ -10,7 +10,7 @@ use super::link::Link;
 use super::problems::{self, Problem, Tone};
 use super::source::{OpenQueue, Source};
 use super::text;
-use crate::record::{instance_name, until_due};
+use crate::record::{instance_name, standby_count, until_due};
 
 /// Each group takes a few round trips, so several are read at once. The monitor keeps enough connections for this.
 const READERS: usize = 4;
@@ -36,6 +36,8 @@ pub(crate) struct GroupRow {
     pub(crate) badge: Badge,
     /// The leader, or how the shards are held.
     pub(crate) holder: Option<String>,
+    /// The number of standbys, unless the group is sharded or unreadable.
+    pub(crate) standbys: Option<String>,
     pub(crate) next_due: Option<String>,
     pub(crate) status: GroupStatus,
 }
@@ -159,6 +161,7 @@ impl GroupRow {
                 .with_some("group", status.name.as_ref()),
             badge: if is_sharded || leader.is_some() { (Tone::Good, "OK") } else { (Tone::Neutral, "Idle") },
             holder: leader.map(|leader| instance_name(&leader.id).to_owned()),
+            standbys: (!is_sharded && status.error.is_none()).then(|| standby_count(status)),
             next_due: status.next_due.map(|due| until_due(due, status)),
             status: status.clone(),
         }

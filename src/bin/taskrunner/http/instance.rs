@@ -32,7 +32,7 @@ impl BoundAddress {
         })
     }
 
-    /// Adds the job's last success and next due time to `/metrics`.
+    /// Adds the job's last success, next due time and standbys to `/metrics`.
     pub(crate) fn with_runs(self, runs: RunLog) -> Self {
         Self { runs: Some(runs), ..self }
     }

@@ -1,4 +1,4 @@
-//! One election: its leader, terms and runs.
+//! One election: its leader, standbys, terms and runs.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

@@ -1,0 +1,22 @@
+//! Standbys on the dashboard's pages.
+
+use super::process::Dashboard;
+use crate::standbys::ODD;
+use crate::support::Server;
+use crate::support::electors::{leads, long_lease};
+
+#[test]
+fn standbys_are_counted_on_the_overview_and_listed_as_text_on_the_election_page() {
+    let server = Server::start();
+    let dashboard = Dashboard::start(&server.url(), None, &[]);
+    let leader = long_lease(&server.url(), "api").start().expect("good options");
+    leads(&leader);
+    dashboard.shows("/election?group=api", &["No standby is known.", "older releases cannot be counted"]);
+
+    let _standby =
+        long_lease(&server.url(), "api").name("<b>web").metadata(ODD).start().expect("good options");
+    let page = dashboard.shows("/election?group=api", &[">&#60;b&#62;web<", "1 2 &#60;script&#62;"]);
+    assert!(!page.text.contains("<b>web") && !page.text.contains("2 <script>"), "{}", page.text);
+    dashboard.shows("/", &["data-label=\"Standbys\">1<"]);
+    dashboard.shows("/metrics", &["taskrunner_group_standbys{name=\"api\"} 1"]);
+}
