@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 
 use super::driver::{
-    Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
+    Command, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
     SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
 };
 use super::elector::{Elector, ElectorThreads};
@@ -336,8 +336,9 @@ impl Builder {
         }
         let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
         let shared = {
-            let commands = commands.clone();
-            Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
+            let (commands, looks) = (commands.clone(), commands.clone());
+            let shared = SharedState::new(move |token| commands.end_term(token)).in_group(group.clone());
+            Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
         };
         let election = Election::new(
             ELECTION,

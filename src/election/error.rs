@@ -175,14 +175,48 @@ impl Error {
         causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
     }
 
+    pub(crate) fn fence_rejected(token: u64, cause: &str) -> Self {
+        let message = format!("the term with token {token} has ended: {cause}; {}", TermEnded(token));
+        Self { message: message.into(), ..Self::not_leading(token) }
+    }
+
+    /// The elector renews its lease, but the server of a fenced write has an outdated copy.
+    pub(crate) fn fenced_on_old_primary() -> Self {
+        let message = "the fenced write did not run, because its server has missed the lease's renewals, \
+             as the old primary does after a failover; reconnect to the current primary";
+        Self::new(ErrorKind::Transient, message)
+    }
+
+    /// The elector holds its lease, but the database of a fenced write has no trace of the group.
+    pub(crate) fn fenced_elsewhere() -> Self {
+        let message = "the fenced write did not run, because the lease is on another server or in another database; \
+             after a failover, reconnect to the current primary; for data that is kept elsewhere, use Fence::by_key";
+        Self::new(ErrorKind::Transient, message)
+    }
+
     pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
+        // Redis 6.2 gives every error inside a script the code ERR, and has the real code in the text.
+        let wrapped = error.detail().filter(|detail| detail.starts_with("Error running script"));
+        let code = wrapped.and_then(|detail| detail.split_once(": -")?.1.split(' ').next()).or(error.code());
         let is_permanent = error.kind() == redis::ErrorKind::Parse
             || !error.is_io_error()
-                && !matches!(error.code(), Some("READONLY" | "OOM" | "BUSY" | "NOREPLICAS"))
+                && !matches!(code, Some("READONLY" | "OOM" | "BUSY" | "NOREPLICAS"))
                 && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
-        let message = match error.code() {
+        let message = match code {
             Some("CROSSSLOT") => {
                 "the fenced write spans several slots; use Fence::by_key, and give all keys one hash tag"
+            }
+            Some("READONLY" | "MASTERDOWN") => {
+                "the fenced write reached a replica; after a failover, reconnect to the current primary"
+            }
+            Some("NOREPLICAS") => {
+                "the fenced write reached a server with too few replicas; after a failover, reconnect to the current primary"
+            }
+            Some("MOVED") => {
+                "the fenced write reached the wrong node; after a failover or resharding, reconnect to the slot's primary"
+            }
+            _ if error.is_connection_dropped() => {
+                "the fenced write lost its connection; after a failover or restart, reconnect to the current primary"
             }
             _ => "the fenced write failed",
         };

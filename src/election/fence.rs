@@ -1,10 +1,13 @@
 //! Runs the user's Redis commands only while a term is current.
 
+use std::time::Duration;
+
 use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::error::Error;
 use super::leadership::Leadership;
 use super::store::lua::lua;
+use crate::clock::Instant;
 use crate::log;
 
 const SCRIPT: &str = lua!(include_str!("store/redis/scripts/fenced_write.lua"));
@@ -42,8 +45,9 @@ impl Fence {
 
     /// Checks the fence and runs the commands in one script. Returns their replies as [`Pipeline::query`] does.
     ///
-    /// `keys` lists the keys that the commands use, as for any Redis script. The call takes one round trip, and only
-    /// the connection's own timeouts limit it.
+    /// `keys` lists the keys that the commands use, as for any Redis script. The call normally takes one round trip,
+    /// and only the connection's own timeouts limit it. If the server lacks the lease, the call also asks the elector,
+    /// which takes at most 6 s.
     ///
     /// Leader work can still write during its grace period, so that it can save a last checkpoint. A loop must therefore
     /// call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
@@ -52,8 +56,9 @@ impl Fence {
     ///
     /// - [`NotLeading`](super::ErrorKind::NotLeading) if the term is over or the fence rejects it. No command has
     ///   run, and an instance that still considered itself the leader steps down.
-    /// - [`Transient`](super::ErrorKind::Transient) if the connection failed or the server is unavailable. The commands
-    ///   may have run.
+    /// - [`Transient`](super::ErrorKind::Transient) if the connection failed, or the server is unavailable or is not
+    ///   the primary [after a failover](crate::guide::fenced_writes#after-a-failover). The term goes on, so reconnect.
+    ///   The commands may have run.
     /// - [`Permanent`](super::ErrorKind::Permanent) if a command is invalid, or the replies do not convert to `T`. The
     ///   first command that fails ends the script, and Redis does not undo the ones before it.
     ///
@@ -67,7 +72,11 @@ impl Fence {
         if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
             return Err(Error::not_leading(self.leadership.token()));
         }
-        match self.script_call(keys, commands)?.query(connection).map_err(Error::fenced_write)? {
+        let mut run = |remaining| {
+            self.script_call(keys, commands, remaining)?.query(connection).map_err(Error::fenced_write)
+        };
+        let reply = if self.key.is_some() { run(Duration::ZERO) } else { self.run_by_lease(run) };
+        match reply? {
             Value::Nil => Err(self.rejected()),
             Value::Array(replies) if !commands.is_empty() => {
                 let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
@@ -91,7 +100,25 @@ impl Fence {
         self.query(connection, keys, commands)
     }
 
-    fn script_call(&self, keys: &[&str], commands: &Pipeline) -> Result<Cmd, Error> {
+    /// Runs the script, and tells a lost lease from a connection to the wrong server.
+    fn run_by_lease(&self, mut run: impl FnMut(Duration) -> Result<Value, Error>) -> Result<Value, Error> {
+        let (sent_at, remaining) = (Instant::now(), self.leadership.remaining());
+        let mut reply = run(remaining)?;
+        // A lease outlasts its term. One that ends sooner has missed a renewal, unless the call was merely slow.
+        if let Value::Int(left) = reply
+            && Duration::from_millis(left.unsigned_abs()) + sent_at.elapsed() >= remaining
+        {
+            reply = run(Duration::ZERO)?;
+        }
+        match reply {
+            Value::SimpleString(_) if self.leadership.holds_lease() != Some(true) => Err(self.rejected()),
+            Value::SimpleString(status) if status == "NO_GROUP" => Err(Error::fenced_elsewhere()),
+            Value::SimpleString(_) | Value::Int(_) => Err(Error::fenced_on_old_primary()),
+            reply => Ok(reply),
+        }
+    }
+
+    fn script_call(&self, keys: &[&str], commands: &Pipeline, remaining: Duration) -> Result<Cmd, Error> {
         let (mode, own_keys) = match (&self.key, self.leadership.group()) {
             (Some(key), _) => ("key", vec![key.as_str()]),
             (None, Some(group)) => ("lease", vec![group.lease(), group.term()]),
@@ -101,7 +128,7 @@ impl Fence {
         };
         let mut call = redis::cmd("EVAL");
         call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
-        call.arg(mode).arg(self.leadership.token());
+        call.arg(mode).arg(self.leadership.token()).arg(remaining.as_millis());
         for command in commands.cmd_iter() {
             let length = command.args_iter().len();
             if !(1..=MOST_ARGUMENTS).contains(&length) {
@@ -125,15 +152,20 @@ impl Fence {
     /// The error ends the leader work quietly, so an instance that kept its lease would lead without working.
     fn rejected(&self) -> Error {
         let token = self.leadership.token();
+        let cause = match &self.key {
+            Some(key) => {
+                format!("{key:?} has a higher token, from a later term or from another group or shard")
+            }
+            None => {
+                "the server does not have its lease, which has expired, was deleted or was lost in a failover"
+                    .to_owned()
+            }
+        };
         if self.leadership.is_valid() {
-            let cause = match &self.key {
-                Some(key) => format!("{key:?} has a higher token; does another group or shard use that key?"),
-                None => "the lease is not there; for data in another database, use Fence::by_key".to_owned(),
-            };
             log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
             self.leadership.step_down();
         }
-        Error::not_leading(token)
+        Error::fence_rejected(token, &cause)
     }
 }
 

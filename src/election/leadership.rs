@@ -14,8 +14,14 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 use super::error::{Error, ErrorKind};
 use super::key::Group;
 use super::measurements::Measurements;
-use super::status::{Role, Status};
+use super::status::{Inspection, Role, Status};
 use crate::clock::Instant;
+
+/// The longest wait for the driver's answer to a look: two call limits, and some slack.
+const LOOK_LIMIT: Duration = Duration::from_millis(4500);
+
+/// Asks the driver who holds the lease. The answer goes to the sender.
+type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
 
 /// One term in which this instance leads.
 ///
@@ -175,6 +181,14 @@ impl Leadership {
         self.shared.group.as_ref()
     }
 
+    /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
+    pub(crate) fn holds_lease(&self) -> Option<bool> {
+        let (done, answer) = bounded(1);
+        self.shared.look.as_ref()?(done);
+        let leader = answer.recv_timeout(LOOK_LIMIT).ok()?.ok()?.leader;
+        Some(leader.is_some_and(|leader| leader.token == Some(self.token)))
+    }
+
     /// Notes that the leader work begins to run, or has ended.
     pub(crate) fn set_working(&self, works: bool) {
         let mut state = self.shared.lock();
@@ -214,6 +228,7 @@ pub(crate) struct SharedState {
     changed: Condvar,
     /// The keys that fenced writes check. A term made for a test has none.
     group: Option<Group>,
+    look: Option<Box<LookFunction>>,
     /// Asks the driver to end the term with this token.
     step_down: Box<dyn Fn(u64) + Send + Sync>,
 }
@@ -270,12 +285,20 @@ impl SharedState {
             state: Mutex::new(state),
             changed: Condvar::new(),
             group: None,
+            look: None,
             step_down: Box::new(step_down),
         }
     }
 
     pub(crate) fn in_group(self, group: Group) -> Self {
         Self { group: Some(group), ..self }
+    }
+
+    pub(crate) fn with_look(
+        self,
+        look: impl Fn(Sender<Result<Inspection, Error>>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { look: Some(Box::new(look)), ..self }
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
-use taskrunner::election::{Elector, Reason, RedisStore};
+use taskrunner::election::{Elector, Fence, Reason, RedisStore};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
+use crate::fencing::writes::{connect, names_failover};
 use crate::support::cluster::join;
 use crate::support::electors::{
     LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,
@@ -111,6 +112,7 @@ fn everything_leaves_a_primary_that_a_sentinel_has_replaced_even_if_another_sent
     let [hanging, lagging, deciding] = [(); 3].map(|()| sentinel_of(&old));
     let app = App::start(|| store_of(&[&hanging, &lagging, &deciding]));
     expect_listeners(&mut old.admin(), app.elector.key(), 1);
+    wait_until(|| new.command(&["EXISTS", app.elector.key()]).int() == 1);
     eventually(CAP, || acknowledge(&old, 1).then_some(()).ok_or("the replica lags"));
     // The Sentinels can neither demote the old primary nor disconnect its clients.
     old.command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]);
@@ -127,6 +129,50 @@ fn everything_leaves_a_primary_that_a_sentinel_has_replaced_even_if_another_sent
     expect_listeners(&mut new.admin(), app.elector.key(), 1);
     assert_eq!((role(&old), our_connections(&old)), ("master".to_owned(), 0));
     assert_eq!(deciding.command(&["ACL", "LOG"]).list(), []);
+}
+
+#[test]
+fn fenced_writes_to_the_old_primary_name_the_failover_and_keep_the_term() {
+    let (old, new) = primary_and_replica();
+    let sentinel = sentinel_of(&old);
+    let elector = Elector::builder(store_of(&[&sentinel]), "job").ttl(LONG).start().expect("good options");
+    let (term, mut connection) = (leads(&elector), connect(&old.url()));
+    let fences = [Fence::by_lease(&term), Fence::by_key(&term, "fence")];
+    let write =
+        |fence: &Fence, to: &mut redis::Connection| fence.exec(to, &["n"], redis::pipe().set("n", "kept"));
+    fences.iter().for_each(|fence| write(fence, &mut connection).expect("the primary"));
+    expect_listeners(&mut old.admin(), elector.key(), 1);
+    wait_until(|| new.command(&["EXISTS", elector.key()]).int() == 1);
+    // The test decides when the old primary becomes a replica.
+    old.command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]);
+    eventually(CAP, || match sentinel.command(&["SENTINEL", "FAILOVER", "m"]) {
+        Reply::Text(_) => Ok(()),
+        refused => Err(refused),
+    });
+    wait_until(|| elector.status().counters.renewals > 0);
+
+    // Nobody renews the old primary's copy of the lease. It ages, and then expires.
+    for left in [LONG / 2, Duration::ZERO] {
+        old.command(&["PEXPIRE", elector.key(), &left.as_millis().to_string()]);
+        let message = names_failover(&fences[0], &mut connection, "n");
+        assert!(!message.contains("by_key"), "{message}");
+        assert_eq!(old.command(&["GET", "n"]).text(), "kept");
+    }
+    // Redis 6.2 ignores this setting in scripts.
+    if !old.command(&["INFO", "server"]).text().contains("redis_version:6.") {
+        old.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+        names_failover(&fences[1], &mut connection, "n");
+    }
+
+    old.command(&["ACL", "SETUSER", "default", "+replicaof"]);
+    old.command(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
+    old.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    wait_for_replicas(&new, 1);
+    for fence in &fences {
+        names_failover(fence, &mut connection, "n");
+        names_failover(fence, &mut connect(&old.url()), "n");
+        write(fence, &mut connect(&new.url())).expect("the same term goes on");
+    }
 }
 
 #[test]
@@ -180,15 +226,21 @@ fn the_failover_command_fails_no_call_if_the_name_leads_to_the_new_primary() {
 }
 
 #[test]
-fn a_cluster_failover_fails_no_call() {
+fn a_cluster_failover_fails_no_call_of_ours_and_a_fenced_write_names_it() {
     let cluster = Cluster::start();
     let app = App::start(|| RedisStore::open(&cluster.url()).expect("a good URL"));
+    let (term, key) = (leads(&app.elector), format!("{{{}}}:n", app.elector.key()));
+    let mut connection = connect(&cluster.node(cluster.master_of(cluster.slot(&key))).url());
     // The replicas of the primary N are N + 3 and N + 6.
     for primary in 0..3 {
         assert_eq!(cluster.node(primary + 3).command(&["CLUSTER", "FAILOVER"]).text(), "OK");
         wait_for_role(cluster.node(primary), "slave");
         app.runs_task(primary as u32 + 1);
         app.still_has_its_first_term();
+    }
+    // The application's own connection follows no redirect.
+    for fence in [Fence::by_lease(&term), Fence::by_key(&term, format!("{key}:fence"))] {
+        names_failover(&fence, &mut connection, &key);
     }
 }
 

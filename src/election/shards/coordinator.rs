@@ -210,8 +210,9 @@ impl Coordinator {
         });
         let leader_work = LeaderWork::new(self.owner, commands.clone(), work, signal);
         let shared = {
-            let commands = commands.clone();
-            Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
+            let (commands, looks) = (commands.clone(), commands.clone());
+            let shared = SharedState::new(move |token| commands.end_term(token)).in_group(group.clone());
+            Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
         };
         let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
         let report = Box::new(move |activity| {

@@ -1,16 +1,26 @@
 //! A fence runs commands only for the current term.
 
+use std::thread;
+
 use redis::{Connection, pipe};
 use taskrunner::election::{ErrorKind, Fence, Leadership};
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{leads, long_lease, term_of};
-use crate::support::{CAP, Reply, Server};
+use crate::support::electors::{MS, SAFE_TTL, builder, leads, long_lease, term_of};
+use crate::support::{CAP, Proxy, Reply, Server};
 
-fn connect(url: &str) -> Connection {
+pub(crate) fn connect(url: &str) -> Connection {
     let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");
     connection.set_read_timeout(Some(CAP)).expect("a socket");
     connection
+}
+
+/// Checks that a write fails and names a failover. Returns the message.
+#[track_caller]
+pub(crate) fn names_failover(fence: &Fence, connection: &mut Connection, key: &str) -> String {
+    let error = fence.exec(connection, &[key], pipe().set(key, "lost")).expect_err("not the primary");
+    assert!(error.kind() == ErrorKind::Transient && error.to_string().contains("failover"), "{error}");
+    error.to_string()
 }
 
 #[test]
@@ -46,7 +56,8 @@ fn a_leader_that_has_not_noticed_its_loss_writes_nothing_and_steps_down() {
         let term = leads(&elector);
         server.command(&["EVAL", loss, "2", elector.key(), &term_of(elector.key())]);
         let result = Fence::by_lease(&term).exec(&mut connection, &["data"], pipe().set("data", 1));
-        assert_eq!(result.expect_err(group).kind(), ErrorKind::NotLeading);
+        let error = result.expect_err(group);
+        assert!(error.kind() == ErrorKind::NotLeading && error.to_string().contains("failover"), "{error}");
         assert_eq!(server.command(&["EXISTS", "data"]), Reply::Int(0));
         assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()), "{group}");
     }
@@ -113,12 +124,73 @@ fn work_saves_a_checkpoint_during_a_handover_but_not_after_it() {
 }
 
 #[test]
-fn a_stale_replica_does_not_end_the_term() {
+fn a_replica_names_the_failover_and_does_not_end_the_term() {
     let (server, empty, replica) = (Server::start(), Server::start(), Server::start());
     replica.command(&["REPLICAOF", "127.0.0.1", &empty.port().to_string()]);
     let elector = long_lease(&server.url(), "replica").start().expect("good options");
     let term = leads(&elector);
-    let result = Fence::by_lease(&term).exec(&mut connect(&replica.url()), &["n"], pipe().set("n", 1));
-    assert_eq!(result.expect_err("read-only").kind(), ErrorKind::Transient);
+    for hdel in ["+hdel", "-hdel"] {
+        replica.command(&["ACL", "SETUSER", "default", hdel]);
+        for fence in [Fence::by_lease(&term), Fence::by_key(&term, "fence")] {
+            names_failover(&fence, &mut connect(&replica.url()), "n");
+        }
+    }
+    elector.current_leader().expect("it has handled any request to step down");
     assert!(term.is_valid());
+}
+
+#[test]
+fn only_a_database_that_never_had_the_lease_suggests_a_fence_by_key() {
+    let server = Server::start();
+    let elector = long_lease(&server.url(), "elsewhere").start().expect("good options");
+    let fence = Fence::by_lease(&leads(&elector));
+    let mut other = connect(&format!("redis://{}/1", server.address()));
+    assert!(names_failover(&fence, &mut other, "n").contains("Fence::by_key"));
+    // An old primary, as a term that began after the failover finds it.
+    redis::cmd("HSET").arg(term_of(elector.key())).arg("token").arg(1).exec(&mut other).expect("it runs");
+    assert!(!names_failover(&fence, &mut other, "n").contains("Fence::by_key"));
+}
+
+#[test]
+fn a_leader_steps_down_if_its_elector_cannot_refute_the_rejection() {
+    let (server, other) = (Server::start(), Server::start());
+    let (proxy, mut connection) = (Proxy::to(&server), connect(&other.url()));
+    for (group, is_cut_off) in [("later-term", false), ("cut-off", true)] {
+        let elector = long_lease(&proxy.url(), group).start().expect("good options");
+        let term = leads(&elector);
+        if is_cut_off {
+            proxy.hold();
+        } else {
+            other.command(&["HSET", &term_of(elector.key()), "token", &(term.token() + 1).to_string()]);
+        }
+        let result = Fence::by_lease(&term).exec(&mut connection, &["n"], pipe().set("n", 1));
+        assert_eq!(result.expect_err(group).kind(), ErrorKind::NotLeading);
+        assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()), "{group}");
+        proxy.pass();
+    }
+}
+
+#[test]
+fn a_write_that_is_slower_than_the_safety_margin_runs_once() {
+    let server = Server::start();
+    let elector = builder(&server.url(), "slow").ttl(SAFE_TTL).safety_margin(100 * MS);
+    let elector = elector.start().expect("good options");
+    let (fence, proxy) = (Fence::by_lease(&leads(&elector)), Proxy::to(&server));
+    let mut connection = connect(&proxy.url());
+    proxy.hold();
+    thread::scope(|scope| {
+        let write = scope.spawn(|| fence.query(&mut connection, &["n"], pipe().incr("n", 1)));
+        thread::sleep(300 * MS);
+        proxy.pass();
+        assert_eq!(write.join().expect("no panic").map_err(|error| error.to_string()), Ok((1,)));
+    });
+}
+
+#[test]
+fn a_fence_by_lease_needs_no_permission_for_pttl() {
+    let server = Server::start();
+    set_user(&server, "app", &["~*", "+eval", "+get", "+hmget", "+set"]);
+    let elector = long_lease(&server.url(), "minimal").start().expect("good options");
+    let mut connection = connect(&server.url().replace("//", "//app:app@"));
+    Fence::by_lease(&leads(&elector)).exec(&mut connection, &["n"], pipe().set("n", 1)).expect("it leads");
 }

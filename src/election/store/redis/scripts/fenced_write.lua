@@ -1,6 +1,12 @@
--- Runs commands if a term is current, and returns their replies. Otherwise returns nil.
+-- Runs commands if a term is current, and returns their replies.
 -- KEYS: lease and term, or else the key with the highest token; then the keys of the commands.
--- ARGV: 'lease' or 'key', token; then each command as its length and its words.
+-- ARGV: 'lease' or 'key', token, how long the leader still leads (ms); then each command as its length and its words.
+--
+-- Otherwise no command runs, and it returns:
+--   nil         a later term has begun
+--   NO_LEASE    this term does not hold the lease here
+--   NO_GROUP    the same, and no term ever did
+--   a number    the lease's remaining time (ms), which is shorter than the leader's
 
 local token = ARGV[2]
 if ARGV[1] == 'lease' then
@@ -10,8 +16,13 @@ if ARGV[1] == 'lease' then
   if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then
     -- A replica's data may be stale. This write changes nothing, but a replica refuses it.
     local probe = redis.pcall('HDEL', KEYS[2], '')
-    return type(probe) == 'table' and probe.err:find('READONLY') and redis.error_reply('READONLY this is a replica') or false
+    if type(probe) == 'table' and probe.err:find('READONLY') then return redis.error_reply('READONLY this is a replica') end
+    if (tonumber(term[1]) or 0) > tonumber(token) then return false end
+    return redis.status_reply(term[1] and 'NO_LEASE' or 'NO_GROUP')
   end
+  -- The permission for PTTL is optional.
+  local left = redis.pcall('PTTL', KEYS[1])
+  if type(left) == 'number' and left >= 0 and left < tonumber(ARGV[3]) then return left end
 else
   local highest = redis.call('GET', KEYS[1]) or '0'
   if not highest:match('^%d+$') then
@@ -21,7 +32,7 @@ else
   if highest ~= token then redis.call('SET', KEYS[1], token) end
 end
 
-local replies, at = {}, 3
+local replies, at = {}, 4
 while at <= #ARGV do
   local last = at + ARGV[at]
   replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, last))
