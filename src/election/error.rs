@@ -204,7 +204,7 @@ impl Error {
                 && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
         let message = match code {
             Some("CROSSSLOT") => {
-                "the fenced write spans several slots; use Fence::by_key, and give all keys one hash tag"
+                "the fenced write spans several slots; give all keys one hash tag, which for Fence::by_lease is Leadership::hash_tag()"
             }
             Some("READONLY" | "MASTERDOWN") => {
                 "the fenced write reached a replica; after a failover, reconnect to the current primary"

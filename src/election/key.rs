@@ -76,6 +76,11 @@ impl Group {
         &self.lease
     }
 
+    /// What a cluster hashes of every key of this group or shard.
+    pub(crate) fn hash_tag(&self) -> &str {
+        self.term.split(['{', '}']).nth(1).expect("the term key has a hash tag")
+    }
+
     /// The key of a hash about the term: `token`, `holder`, `since`, `ttl`, `attempt` and more.
     pub(crate) fn term(&self) -> &str {
         &self.term

@@ -51,6 +51,24 @@ impl Leadership {
         self.since
     }
 
+    /// The hash tag of the lease, without braces. In a cluster, data for [`Fence::by_lease`](super::Fence::by_lease)
+    /// needs the same tag.
+    ///
+    /// It equals [`Elector::key`](super::Elector::key), or for a shard [`Shards::hash_tag`](super::Shards::hash_tag).
+    /// A term made by [`for_test`](Self::for_test) has the tag `test`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let leadership = taskrunner::election::Leadership::for_test(1);
+    /// let key = format!("{{{}}}:cursor", leadership.hash_tag());
+    /// assert_eq!(key, "{test}:cursor");
+    /// ```
+    #[must_use]
+    pub fn hash_tag(&self) -> &str {
+        self.group().map_or("test", Group::hash_tag)
+    }
+
     /// Whether this instance still leads in this term.
     #[must_use]
     pub fn is_valid(&self) -> bool {

@@ -3,10 +3,11 @@
 use std::thread;
 
 use redis::{Connection, pipe};
-use taskrunner::election::{ErrorKind, Fence, Leadership};
+use taskrunner::election::{ErrorKind, Fence, Leadership, Shards, WorkResult};
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{MS, SAFE_TTL, builder, leads, long_lease, term_of};
+use crate::support::cluster::join;
+use crate::support::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
 use crate::support::{CAP, Proxy, Reply, Server};
 
 pub(crate) fn connect(url: &str) -> Connection {
@@ -193,4 +194,29 @@ fn a_fence_by_lease_needs_no_permission_for_pttl() {
     let elector = long_lease(&server.url(), "minimal").start().expect("good options");
     let mut connection = connect(&server.url().replace("//", "//app:app@"));
     Fence::by_lease(&leads(&elector)).exec(&mut connection, &["n"], pipe().set("n", 1)).expect("it leads");
+}
+
+#[test]
+fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
+    let node = Server::with(&["--cluster-enabled", "yes"]);
+    join(&[(&node, node.port())]);
+    let (cluster, url) = (format!("redis-cluster://{}", node.address()), node.url());
+    let (sender, results) = crossbeam_channel::unbounded();
+    let work = move |name: &str, term: Leadership| -> WorkResult {
+        let write = |key: &str| Fence::by_lease(&term).exec(&mut connect(&url), &[key], pipe().set(key, 1));
+        Ok(sender.send((write(&format!("{{{}}}:{name}", term.hash_tag())), write("untagged")))?)
+    };
+    let shards = Shards::builder(&cluster, "feeds", ["{a}"]).ttl(LONG).lead(work.clone());
+    let shards = shards.start().expect("good options");
+    let elector = long_lease(&cluster, "job").lead(move |term| work("n", term));
+    let elector = elector.start().expect("good options");
+    for _ in 0..2 {
+        let (tagged, untagged) = results.recv_timeout(CAP).expect("the work runs");
+        tagged.expect("the lease's slot");
+        let error = untagged.expect_err("another slot");
+        assert!(error.to_string().contains("Leadership::hash_tag"), "{error}");
+    }
+    for key in [format!("{{{}}}:{{a}}", shards.hash_tag()), format!("{{{}}}:n", elector.key())] {
+        assert_eq!(node.command(&["GET", &key]).text(), "1");
+    }
 }
