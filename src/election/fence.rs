@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
+use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::error::Error;
 use super::leadership::Leadership;
@@ -29,6 +29,9 @@ impl Fence {
     /// A fence for data in the lease's database, and in a cluster also in its slot.
     ///
     /// No command runs after the term has lost the lease.
+    ///
+    /// A term from [`Leadership::for_test`] has no lease in Redis. Its fence checks the term in this process, and then
+    /// sends the commands as a plain pipeline; see [Testing](crate::guide::testing#fenced-writes).
     #[must_use]
     pub fn by_lease(leadership: &Leadership) -> Self {
         Self { leadership: leadership.clone(), key: None }
@@ -72,10 +75,23 @@ impl Fence {
         if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
             return Err(Error::not_leading(self.leadership.token()));
         }
-        let mut run = |remaining| {
-            self.script_call(keys, commands, remaining)?.query(connection).map_err(Error::fenced_write)
+        let words = words(commands)?;
+        let mut run = |mode: &str, own_keys: &[&str], remaining: Duration| {
+            let mut call = redis::cmd("EVAL");
+            call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
+            call.arg(mode).arg(self.leadership.token()).arg(remaining.as_millis());
+            for command in &words {
+                call.arg(command.len()).arg(command);
+            }
+            call.query(connection).map_err(Error::fenced_write)
         };
-        let reply = if self.key.is_some() { run(Duration::ZERO) } else { self.run_by_lease(run) };
+        let reply = match (&self.key, self.leadership.group()) {
+            (Some(key), _) => run("key", &[key], Duration::ZERO),
+            (None, Some(group)) => {
+                self.run_by_lease(|remaining| run("lease", &[group.lease(), group.term()], remaining))
+            }
+            (None, None) => return self.run_without_script(connection, commands),
+        };
         match reply? {
             Value::Nil => Err(self.rejected()),
             Value::Array(replies) if !commands.is_empty() => {
@@ -118,35 +134,17 @@ impl Fence {
         }
     }
 
-    fn script_call(&self, keys: &[&str], commands: &Pipeline, remaining: Duration) -> Result<Cmd, Error> {
-        let (mode, own_keys) = match (&self.key, self.leadership.group()) {
-            (Some(key), _) => ("key", vec![key.as_str()]),
-            (None, Some(group)) => ("lease", vec![group.lease(), group.term()]),
-            (None, None) => {
-                return Err(Error::options("a leadership made for a test has no lease; use Fence::by_key"));
-            }
-        };
-        let mut call = redis::cmd("EVAL");
-        call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
-        call.arg(mode).arg(self.leadership.token()).arg(remaining.as_millis());
-        for command in commands.cmd_iter() {
-            let length = command.args_iter().len();
-            if !(1..=MOST_ARGUMENTS).contains(&length) {
-                return Err(Error::options(format!(
-                    "a fenced command has {length} arguments, but must have from 1 to {MOST_ARGUMENTS}"
-                )));
-            }
-            call.arg(length);
-            for argument in command.args_iter() {
-                let Arg::Simple(argument) = argument else {
-                    return Err(Error::options(
-                        "a fenced command cannot use cursor_arg; pass the cursor with arg",
-                    ));
-                };
-                call.arg(argument);
-            }
+    /// For a term whose lease is not in Redis. A plain pipeline is what a mock connection can answer.
+    fn run_without_script<T: FromRedisValue>(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        commands: &Pipeline,
+    ) -> Result<T, Error> {
+        if commands.is_empty() {
+            return T::from_redis_value(Value::Array(Vec::new()))
+                .map_err(|error| Error::fenced_write(error.into()));
         }
-        Ok(call)
+        commands.query(connection).map_err(Error::fenced_write)
     }
 
     /// The error ends the leader work quietly, so an instance that kept its lease would lead without working.
@@ -167,6 +165,25 @@ impl Fence {
         }
         Error::fence_rejected(token, &cause)
     }
+}
+
+/// The words of each command. Fails if the script could not run one of them.
+fn words(commands: &Pipeline) -> Result<Vec<Vec<&[u8]>>, Error> {
+    let mut all = Vec::new();
+    for command in commands.cmd_iter() {
+        let length = command.args_iter().len();
+        if !(1..=MOST_ARGUMENTS).contains(&length) {
+            return Err(Error::options(format!(
+                "a fenced command has {length} arguments, but must have from 1 to {MOST_ARGUMENTS}"
+            )));
+        }
+        let words = command.args_iter().map(|argument| match argument {
+            Arg::Simple(word) => Ok(word),
+            _ => Err(Error::options("a fenced command cannot use cursor_arg; pass the cursor with arg")),
+        });
+        all.push(words.collect::<Result<_, _>>()?);
+    }
+    Ok(all)
 }
 
 /// Hands the script's replies to the pipeline, which alone knows which of them the user has asked to ignore.

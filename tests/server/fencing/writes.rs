@@ -87,7 +87,8 @@ fn errors_say_what_is_wrong_and_leave_the_term_alone() {
         (&fence, pipe().set("data", 1).rpush("list", vec![0; 6999]), "7001 arguments"),
         (&fence, pipe().rpush("text", 1).set("data", 1), "WRONGTYPE"),
         (&Fence::by_key(&term, "text"), pipe().set("data", 1), "a key of its own"),
-        (&Fence::by_lease(&term), pipe().set("data", 1), "use Fence::by_key"),
+        (&Fence::by_lease(&term), pipe().set("data", 1).rpush("list", vec![0; 6999]), "7001 arguments"),
+        (&Fence::by_lease(&term), pipe().rpush("text", 1), "WRONGTYPE"),
     ] {
         let error = fence.exec(&mut connection, &["data", "list", "text"], commands).expect_err(message);
         assert!(error.kind() == ErrorKind::Permanent && error.to_string().contains(message), "{error}");
@@ -219,4 +220,21 @@ fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
     for key in [format!("{{{}}}:{{a}}", shards.hash_tag()), format!("{{{}}}:n", elector.key())] {
         assert_eq!(node.command(&["GET", &key]).text(), "1");
     }
+}
+
+#[test]
+fn a_term_made_for_a_test_writes_until_it_steps_down() {
+    let server = Server::start();
+    let (term, mut connection) = (Leadership::for_test(1), connect(&server.url()));
+    let (fence, mut count) = (Fence::by_lease(&term), pipe());
+    count.incr("n", 1).ignore().get("n");
+    fence.exec(&mut connection, &[], &pipe()).expect("an empty write");
+    for (commands, expected) in [(&count, 1), (count.clone().atomic(), 2)] {
+        assert_eq!(fence.query::<(u8,)>(&mut connection, &["n"], commands).expect("it leads"), (expected,));
+    }
+    term.step_down();
+    let error = fence.exec(&mut connection, &["n"], &count).expect_err("the term has ended");
+    assert_eq!(error.kind(), ErrorKind::NotLeading);
+    assert_eq!(server.command(&["GET", "n"]).text(), "2");
+    assert_eq!(server.command(&["DBSIZE"]), Reply::Int(1), "the fence stores nothing");
 }
