@@ -11,7 +11,10 @@ use super::key::{Group, InstanceId};
 use super::leadership::Leadership;
 use super::options::RenewErrorPolicy;
 use super::record::{RunLog, RunOutcome};
-use super::store::{Action, Answer, CallError, Deadline, ErrorClass, LeaseOperation, LeaseStore, Session};
+use super::store::sealed::Open;
+use super::store::{
+    Action, Answer, CallError, Deadline, ErrorClass, IntoLeaseStore, LeaseOperation, Session,
+};
 use crate::clock::Instant;
 use crate::log;
 
@@ -53,7 +56,7 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
 pub fn once_per(
-    store: &(impl LeaseStore + Clone),
+    store: &(impl IntoLeaseStore + ToOwned<Owned: IntoLeaseStore> + ?Sized),
     group: &str,
     period: Duration,
     work: impl FnOnce(&Leadership) -> WorkResult,
@@ -62,9 +65,9 @@ pub fn once_per(
     if let Some(past) = run.past_run()? {
         return Ok(Some(past));
     }
-    let runs = RunLog::open(store, group)?;
+    let runs = RunLog::open(&*store.as_store()?, group)?;
     // A single failed renewal must not make another instance repeat the work.
-    let elector = Elector::builder(store.clone(), group).renew_error(RenewErrorPolicy::Retry).start()?;
+    let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
     let (mut work, mut result) = (Some(work), None);
     let ended = elector.run(|leadership| {
         if let Some(work) = work.take() {
@@ -147,8 +150,12 @@ impl PeriodicRun {
     /// # Errors
     ///
     /// Why the store did not answer.
-    pub fn request(store: &impl LeaseStore, group: &str, period: Duration) -> Result<Self, Error> {
-        let session = Mutex::new(store.open().map_err(Error::session)?);
+    pub fn request(
+        store: &(impl IntoLeaseStore + ?Sized),
+        group: &str,
+        period: Duration,
+    ) -> Result<Self, Error> {
+        let session = Mutex::new(store.as_store()?.open().map_err(Error::session)?);
         let mut run = Self { session, group: Group::new(group)?, period, requested: 0 };
         run.requested = run.last()?.0;
         Ok(run)

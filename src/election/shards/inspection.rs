@@ -9,7 +9,7 @@ use crate::election::error::{Error, ErrorKind};
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
-use crate::election::store::{Deadline, LeaseStore, lend_membership, lend_session};
+use crate::election::store::{Deadline, IntoLeaseStore, lend_membership, lend_session};
 
 /// How many leases one pipeline reads.
 const BATCH: usize = 500;
@@ -70,7 +70,11 @@ pub struct ShardInspection {
 /// }
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
-pub fn inspect_shards(store: &impl LeaseStore, group: &str) -> Result<ShardsInspection, Error> {
+pub fn inspect_shards(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+) -> Result<ShardsInspection, Error> {
+    let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let mut membership = lend_membership(store).map_err(Error::session)?;
     let reply = membership.exchange(&group, &MembershipRequest::default(), Instant::now() + INSPECT_LIMIT);

@@ -1,5 +1,7 @@
 //! Conversions from URLs and from the `redis` crate's settings to a store.
 
+use std::ops::Deref;
+
 use redis::{Client, ConnectionInfo};
 
 use super::{LeaseStore, RedisStore};
@@ -8,6 +10,8 @@ use crate::redis::Endpoint;
 
 /// What an elector can start from: a [`LeaseStore`], a Redis URL, a `redis::Client` or a `redis::ConnectionInfo`.
 ///
+/// One-off calls such as [`inspect_shards`](crate::election::inspect_shards) take a reference to any of them.
+///
 /// Other crates cannot implement this trait.
 #[diagnostic::on_unimplemented(
     note = "pass a RedisStore, a MemoryStore, a Redis URL, or a Client or ConnectionInfo of redis 1.x"
@@ -15,8 +19,15 @@ use crate::redis::Endpoint;
 pub trait IntoLeaseStore: sealed::Convert {}
 
 mod sealed {
+    use super::{Deref, Error, LeaseStore};
+
     pub trait Convert {
-        fn into_store(self) -> Result<Box<dyn super::LeaseStore>, super::Error>;
+        fn into_store(self) -> Result<Box<dyn LeaseStore>, Error>
+        where
+            Self: Sized;
+
+        /// The store for a one-off call. A store lends itself, so that the call uses its kept sessions.
+        fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error>;
     }
 }
 
@@ -25,6 +36,19 @@ impl<S: LeaseStore> IntoLeaseStore for S {}
 impl<S: LeaseStore> sealed::Convert for S {
     fn into_store(self) -> Result<Box<dyn LeaseStore>, Error> {
         Ok(Box::new(self))
+    }
+
+    fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error> {
+        Ok(self)
+    }
+}
+
+// One-off calls take a reference, so a URL literal arrives as `str`.
+impl IntoLeaseStore for str {}
+
+impl sealed::Convert for str {
+    fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error> {
+        RedisStore::open(self).map(Box::new)
     }
 }
 
@@ -45,6 +69,10 @@ macro_rules! sources {
         impl sealed::Convert for $source {
             fn into_store(self) -> Result<Box<dyn LeaseStore>, Error> {
                 RedisStore::try_from(self)?.into_store()
+            }
+
+            fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error> {
+                $read(self).map(RedisStore::new).map(Box::new).map_err(Error::options)
             }
         }
     )+};

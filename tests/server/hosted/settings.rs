@@ -1,14 +1,14 @@
 //! Settings that come from a URL, an env file or the application's Redis client.
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
-use taskrunner::election::{Elector, ErrorKind, MemoryStore};
+use taskrunner::election::{Elector, ErrorKind, MemoryStore, PeriodicRun, Shards, inspect_shards, once_per};
 
 use super::{elects, open, refuses, runs_tasks};
 use crate::logins::{OF_SENTINEL, rights, set_user};
-use crate::support::electors::{holder, leads};
+use crate::support::electors::{LONG, holder, leads};
 use crate::support::tls::{TlsServer, Validity, is_here, self_signed};
 use crate::support::warnings::warnings;
-use crate::support::{Server, in_own_process};
+use crate::support::{Server, in_own_process, wait_until};
 
 #[test]
 fn a_redis_client_supplies_the_address_the_login_and_the_database() {
@@ -133,4 +133,23 @@ fn a_group_name_with_stray_characters_is_reported_once_and_keeps_its_own_key() {
             assert!(shown.is_none_or(|shown| logged[0].contains(shown)), "{logged:?}");
         }
     });
+}
+
+#[test]
+fn one_off_calls_take_whatever_a_builder_takes() {
+    let server = Server::start();
+    let url = format!("redis://{}/3", server.address());
+    let client = redis::Client::open(&*url).expect("a good URL");
+    let shards = Shards::builder(&client, "feeds", ["a"]).ttl(LONG).start().expect("good options");
+    wait_until(|| shards.held().len() == 1);
+    once_per(&client, "backup", LONG, |_| Ok(())).expect("it runs");
+    macro_rules! check {
+        ($($store:expr),+) => {$(
+            assert_eq!(inspect_shards($store, "feeds").expect("an answer").shards.len(), 1);
+            assert!(once_per($store, "backup", LONG, |_| panic!("it has run")).expect("an answer").is_some());
+            PeriodicRun::request($store, "backup", LONG).expect("an answer");
+        )+};
+    }
+    check!(&client, &&client, client.get_connection_info(), &url, url.as_str(), &url.as_str(), &open(&url));
+    assert_eq!(inspect_shards("no URL", "feeds").expect_err("a bad URL").kind(), ErrorKind::Permanent);
 }
