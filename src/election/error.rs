@@ -204,7 +204,8 @@ impl Error {
                 && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
         let message = match code {
             Some("CROSSSLOT") => {
-                "the fenced write spans several slots; give all keys one hash tag, which for Fence::by_lease is Leadership::hash_tag()"
+                "the fenced write spans several slots; give all keys the tag from Leadership::hash_tag(), \
+                 or use Fence::by_key and one tag of your own"
             }
             Some("READONLY" | "MASTERDOWN") => {
                 "the fenced write reached a replica; after a failover, reconnect to the current primary"
