@@ -8,8 +8,8 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 
 use super::driver::{
-    CallbackGuard, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
-    SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
+    CallbackGuard, Command, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork,
+    PromotionSignal, SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
 };
 use super::elector::{Elector, ElectorThreads};
 use super::error::Error;
@@ -360,8 +360,9 @@ impl Builder {
         }
         let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
         let shared = {
-            let commands = commands.clone();
-            Arc::new(SharedState::new(move |token| commands.end_term(token)).in_group(group.clone()))
+            let (commands, looks) = (commands.clone(), commands.clone());
+            let shared = SharedState::new(move |token| commands.end_term(token)).in_group(group.clone());
+            Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
         };
         let election = Election::new(
             ELECTION,

@@ -15,8 +15,14 @@ use super::error::{Error, ErrorKind};
 use super::guard::Guards;
 use super::key::Group;
 use super::measurements::Measurements;
-use super::status::{Role, Status};
+use super::status::{Inspection, Role, Status};
 use crate::clock::Instant;
+
+/// The longest wait for the driver's answer to a look: two call limits, and some slack.
+const LOOK_LIMIT: Duration = Duration::from_millis(4500);
+
+/// Asks the driver who holds the lease. The answer goes to the sender.
+type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
 
 /// One term in which this instance leads.
 ///
@@ -44,6 +50,24 @@ impl Leadership {
     #[must_use]
     pub fn since(&self) -> Instant {
         self.since
+    }
+
+    /// The hash tag of the lease, without braces. In a cluster, data for [`Fence::by_lease`](super::Fence::by_lease)
+    /// needs the same tag.
+    ///
+    /// It equals [`Elector::key`](super::Elector::key), or for a shard [`Shards::hash_tag`](super::Shards::hash_tag).
+    /// A term made by [`for_test`](Self::for_test) has the tag `test`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let leadership = taskrunner::election::Leadership::for_test(1);
+    /// let key = format!("{{{}}}:cursor", leadership.hash_tag());
+    /// assert_eq!(key, "{test}:cursor");
+    /// ```
+    #[must_use]
+    pub fn hash_tag(&self) -> &str {
+        self.group().map_or("test", Group::hash_tag)
     }
 
     /// Whether this instance still leads in this term.
@@ -180,6 +204,14 @@ impl Leadership {
         self.shared.group.as_ref()
     }
 
+    /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
+    pub(crate) fn holds_lease(&self) -> Option<bool> {
+        let (done, answer) = bounded(1);
+        self.shared.look.as_ref()?(done);
+        let leader = answer.recv_timeout(LOOK_LIMIT).ok()?.ok()?.leader;
+        Some(leader.is_some_and(|leader| leader.token == Some(self.token)))
+    }
+
     /// Notes that the leader work begins to run, or has ended.
     pub(crate) fn set_working(&self, works: bool) {
         let mut state = self.shared.lock();
@@ -225,6 +257,7 @@ pub(crate) struct SharedState {
     changed: Condvar,
     /// The keys that fenced writes check. A term made for a test has none.
     group: Option<Group>,
+    look: Option<Box<LookFunction>>,
     /// Tells the driver that the user is done with the term with this token: it steps down, or its last guard is gone.
     step_down: Box<dyn Fn(u64) + Send + Sync>,
 }
@@ -298,12 +331,20 @@ impl SharedState {
             state: Mutex::new(ElectorState::default()),
             changed: Condvar::new(),
             group: None,
+            look: None,
             step_down: Box::new(step_down),
         }
     }
 
     pub(crate) fn in_group(self, group: Group) -> Self {
         Self { group: Some(group), ..self }
+    }
+
+    pub(crate) fn with_look(
+        self,
+        look: impl Fn(Sender<Result<Inspection, Error>>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { look: Some(Box::new(look)), ..self }
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -1,16 +1,27 @@
 //! A fence runs commands only for the current term.
 
+use std::thread;
+
 use redis::{Connection, pipe};
-use taskrunner::election::{ErrorKind, Fence, Leadership};
+use taskrunner::election::{ErrorKind, Fence, Leadership, Shards, WorkResult};
 
 use crate::logins::{rights, set_user};
-use crate::support::electors::{leads, long_lease, term_of};
-use crate::support::{CAP, Reply, Server};
+use crate::support::cluster::join;
+use crate::support::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
+use crate::support::{CAP, Proxy, Reply, Server};
 
-fn connect(url: &str) -> Connection {
+pub(crate) fn connect(url: &str) -> Connection {
     let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");
     connection.set_read_timeout(Some(CAP)).expect("a socket");
     connection
+}
+
+/// Checks that a write fails and names a failover. Returns the message.
+#[track_caller]
+pub(crate) fn names_failover(fence: &Fence, connection: &mut Connection, key: &str) -> String {
+    let error = fence.exec(connection, &[key], pipe().set(key, "lost")).expect_err("not the primary");
+    assert!(error.kind() == ErrorKind::Transient && error.to_string().contains("failover"), "{error}");
+    error.to_string()
 }
 
 #[test]
@@ -46,7 +57,8 @@ fn a_leader_that_has_not_noticed_its_loss_writes_nothing_and_steps_down() {
         let term = leads(&elector);
         server.command(&["EVAL", loss, "2", elector.key(), &term_of(elector.key())]);
         let result = Fence::by_lease(&term).exec(&mut connection, &["data"], pipe().set("data", 1));
-        assert_eq!(result.expect_err(group).kind(), ErrorKind::NotLeading);
+        let error = result.expect_err(group);
+        assert!(error.kind() == ErrorKind::NotLeading && error.to_string().contains("failover"), "{error}");
         assert_eq!(server.command(&["EXISTS", "data"]), Reply::Int(0));
         assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()), "{group}");
     }
@@ -75,7 +87,8 @@ fn errors_say_what_is_wrong_and_leave_the_term_alone() {
         (&fence, pipe().set("data", 1).rpush("list", vec![0; 6999]), "7001 arguments"),
         (&fence, pipe().rpush("text", 1).set("data", 1), "WRONGTYPE"),
         (&Fence::by_key(&term, "text"), pipe().set("data", 1), "a key of its own"),
-        (&Fence::by_lease(&term), pipe().set("data", 1), "use Fence::by_key"),
+        (&Fence::by_lease(&term), pipe().set("data", 1).rpush("list", vec![0; 6999]), "7001 arguments"),
+        (&Fence::by_lease(&term), pipe().rpush("text", 1), "WRONGTYPE"),
     ] {
         let error = fence.exec(&mut connection, &["data", "list", "text"], commands).expect_err(message);
         assert!(error.kind() == ErrorKind::Permanent && error.to_string().contains(message), "{error}");
@@ -113,12 +126,115 @@ fn work_saves_a_checkpoint_during_a_handover_but_not_after_it() {
 }
 
 #[test]
-fn a_stale_replica_does_not_end_the_term() {
+fn a_replica_names_the_failover_and_does_not_end_the_term() {
     let (server, empty, replica) = (Server::start(), Server::start(), Server::start());
     replica.command(&["REPLICAOF", "127.0.0.1", &empty.port().to_string()]);
     let elector = long_lease(&server.url(), "replica").start().expect("good options");
     let term = leads(&elector);
-    let result = Fence::by_lease(&term).exec(&mut connect(&replica.url()), &["n"], pipe().set("n", 1));
-    assert_eq!(result.expect_err("read-only").kind(), ErrorKind::Transient);
+    for hdel in ["+hdel", "-hdel"] {
+        replica.command(&["ACL", "SETUSER", "default", hdel]);
+        for fence in [Fence::by_lease(&term), Fence::by_key(&term, "fence")] {
+            names_failover(&fence, &mut connect(&replica.url()), "n");
+        }
+    }
+    elector.current_leader().expect("it has handled any request to step down");
     assert!(term.is_valid());
+}
+
+#[test]
+fn only_a_database_that_never_had_the_lease_suggests_a_fence_by_key() {
+    let server = Server::start();
+    let elector = long_lease(&server.url(), "elsewhere").start().expect("good options");
+    let fence = Fence::by_lease(&leads(&elector));
+    let mut other = connect(&format!("redis://{}/1", server.address()));
+    assert!(names_failover(&fence, &mut other, "n").contains("Fence::by_key"));
+    // An old primary, as a term that began after the failover finds it.
+    redis::cmd("HSET").arg(term_of(elector.key())).arg("token").arg(1).exec(&mut other).expect("it runs");
+    assert!(!names_failover(&fence, &mut other, "n").contains("Fence::by_key"));
+}
+
+#[test]
+fn a_leader_steps_down_if_its_elector_cannot_refute_the_rejection() {
+    let (server, other) = (Server::start(), Server::start());
+    let (proxy, mut connection) = (Proxy::to(&server), connect(&other.url()));
+    for (group, is_cut_off) in [("later-term", false), ("cut-off", true)] {
+        let elector = long_lease(&proxy.url(), group).start().expect("good options");
+        let term = leads(&elector);
+        if is_cut_off {
+            proxy.hold();
+        } else {
+            other.command(&["HSET", &term_of(elector.key()), "token", &(term.token() + 1).to_string()]);
+        }
+        let result = Fence::by_lease(&term).exec(&mut connection, &["n"], pipe().set("n", 1));
+        assert_eq!(result.expect_err(group).kind(), ErrorKind::NotLeading);
+        assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()), "{group}");
+        proxy.pass();
+    }
+}
+
+#[test]
+fn a_write_that_is_slower_than_the_safety_margin_runs_once() {
+    let server = Server::start();
+    let elector = builder(&server.url(), "slow").ttl(SAFE_TTL).safety_margin(100 * MS);
+    let elector = elector.start().expect("good options");
+    let (fence, proxy) = (Fence::by_lease(&leads(&elector)), Proxy::to(&server));
+    let mut connection = connect(&proxy.url());
+    proxy.hold();
+    thread::scope(|scope| {
+        let write = scope.spawn(|| fence.query(&mut connection, &["n"], pipe().incr("n", 1)));
+        thread::sleep(300 * MS);
+        proxy.pass();
+        assert_eq!(write.join().expect("no panic").map_err(|error| error.to_string()), Ok((1,)));
+    });
+}
+
+#[test]
+fn a_fence_by_lease_needs_no_permission_for_pttl() {
+    let server = Server::start();
+    set_user(&server, "app", &["~*", "+eval", "+get", "+hmget", "+set"]);
+    let elector = long_lease(&server.url(), "minimal").start().expect("good options");
+    let mut connection = connect(&server.url().replace("//", "//app:app@"));
+    Fence::by_lease(&leads(&elector)).exec(&mut connection, &["n"], pipe().set("n", 1)).expect("it leads");
+}
+
+#[test]
+fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
+    let node = Server::with(&["--cluster-enabled", "yes"]);
+    join(&[(&node, node.port())]);
+    let (cluster, url) = (format!("redis-cluster://{}", node.address()), node.url());
+    let (sender, results) = crossbeam_channel::unbounded();
+    let work = move |name: &str, term: Leadership| -> WorkResult {
+        let write = |key: &str| Fence::by_lease(&term).exec(&mut connect(&url), &[key], pipe().set(key, 1));
+        Ok(sender.send((write(&format!("{{{}}}:{name}", term.hash_tag())), write("untagged")))?)
+    };
+    let shards = Shards::builder(&cluster, "feeds", ["{a}"]).ttl(LONG).lead(work.clone());
+    let shards = shards.start().expect("good options");
+    let elector = long_lease(&cluster, "job").lead(move |term| work("n", term));
+    let elector = elector.start().expect("good options");
+    for _ in 0..2 {
+        let (tagged, untagged) = results.recv_timeout(CAP).expect("the work runs");
+        tagged.expect("the lease's slot");
+        let error = untagged.expect_err("another slot");
+        assert!(error.to_string().contains("Leadership::hash_tag"), "{error}");
+    }
+    for key in [format!("{{{}}}:{{a}}", shards.hash_tag()), format!("{{{}}}:n", elector.key())] {
+        assert_eq!(node.command(&["GET", &key]).text(), "1");
+    }
+}
+
+#[test]
+fn a_term_made_for_a_test_writes_until_it_steps_down() {
+    let server = Server::start();
+    let (term, mut connection) = (Leadership::for_test(1), connect(&server.url()));
+    let (fence, mut count) = (Fence::by_lease(&term), pipe());
+    count.incr("n", 1).ignore().get("n");
+    fence.exec(&mut connection, &[], &pipe()).expect("an empty write");
+    for (commands, expected) in [(&count, 1), (count.clone().atomic(), 2)] {
+        assert_eq!(fence.query::<(u8,)>(&mut connection, &["n"], commands).expect("it leads"), (expected,));
+    }
+    term.step_down();
+    let error = fence.exec(&mut connection, &["n"], &count).expect_err("the term has ended");
+    assert_eq!(error.kind(), ErrorKind::NotLeading);
+    assert_eq!(server.command(&["GET", "n"]).text(), "2");
+    assert_eq!(server.command(&["DBSIZE"]), Reply::Int(1), "the fence stores nothing");
 }
