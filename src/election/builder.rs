@@ -8,8 +8,8 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 
 use super::driver::{
-    CallbackGuard, Command, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork,
-    PromotionSignal, SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
+    CallbackGuard, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
+    SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
 };
 use super::elector::{Elector, ElectorThreads};
 use super::error::Error;
@@ -17,7 +17,7 @@ use super::event::Demotion;
 use super::identity::Identity;
 use super::key::Group;
 use super::kind::GroupKind;
-use super::leadership::{Leadership, SharedState};
+use super::leadership::Leadership;
 use super::options::{Options, RenewErrorPolicy, Strict};
 use super::status::Leader;
 use super::store::LeaseStore;
@@ -117,8 +117,10 @@ impl Builder {
         self
     }
 
-    /// Text that others read in [`Leader::metadata`] while this instance leads, such as its address. At most 1,024
-    /// bytes. It is stored in Redis and appears in debug logs, so it must not contain secrets.
+    /// Text that others read in [`Leader::metadata`] while this instance leads, and in [`Standby`](super::Standby) while it
+    /// stands by, such as its address. At most 1,024 bytes.
+    ///
+    /// It is stored in Redis and appears in debug logs, so it must not contain secrets.
     ///
     /// Defaults to none.
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
@@ -339,7 +341,9 @@ impl Builder {
         let group = Group::new(&self.group)?.with_kind(self.kind);
         let id = self.identity.new_id()?;
         let owner = ElectorId::new();
-        let driver = Driver::start(owner, self.store?)?;
+        let store = self.store?;
+        let group = group.in_memory(store.is_in_memory());
+        let driver = Driver::start(owner, store)?;
         let lookups = driver.lookups().clone();
         let commands = driver.commands(ELECTION);
         let guard = self.callbacks.guard.clone().filter(|_| !self.callbacks.is_empty());
@@ -359,11 +363,7 @@ impl Builder {
             callbacks_thread = Some(spawned?);
         }
         let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
-        let shared = {
-            let (commands, looks) = (commands.clone(), commands.clone());
-            let shared = SharedState::new(move |token| commands.end_term(token)).in_group(group.clone());
-            Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
-        };
+        let shared = commands.shared_state(group.clone());
         let election = Election::new(
             ELECTION,
             group.clone(),

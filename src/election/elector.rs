@@ -250,7 +250,10 @@ impl Elector {
         let (done, answer) = bounded(1);
         self.commands.send(Command::Look { done });
         match answer.recv_timeout(self.timing.call_limit * 2 + SLACK) {
-            Ok(outcome) => outcome,
+            Ok(outcome) => outcome.map(|mut found| {
+                found.leader.take_if(|leader| leader.id == self.id() && !self.is_leader());
+                found
+            }),
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
                 let message =

@@ -30,8 +30,9 @@ impl Fence {
     ///
     /// No command runs after the term has lost the lease.
     ///
-    /// A term from [`Leadership::for_test`] has no lease in Redis. Its fence checks the term in this process, and then
-    /// sends the commands as a plain pipeline; see [Testing](crate::guide::testing#fenced-writes).
+    /// A term from [`Leadership::for_test`] or a [`MemoryStore`](super::MemoryStore) has no lease in Redis. Its fence
+    /// checks the term in this process, and then sends the commands as a plain pipeline, so the two are not atomic; see
+    /// [Testing](crate::guide::testing#fenced-writes).
     #[must_use]
     pub fn by_lease(leadership: &Leadership) -> Self {
         Self { leadership: leadership.clone(), key: None }
@@ -52,8 +53,8 @@ impl Fence {
     /// and only the connection's own timeouts limit it. If the server lacks the lease, the call also asks the elector,
     /// which takes at most 6 s.
     ///
-    /// Leader work can still write during its grace period, so that it can save a last checkpoint. A loop must therefore
-    /// call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
+    /// Leader work, guarded code and awaited callbacks can still write during the grace period, so that they can save a last
+    /// checkpoint. A loop must therefore call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
     ///
     /// # Errors
     ///
@@ -72,7 +73,7 @@ impl Fence {
         keys: &[&str],
         commands: &Pipeline,
     ) -> Result<T, Error> {
-        if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
+        if !self.leadership.is_protected() {
             return Err(Error::not_leading(self.leadership.token()));
         }
         let words = words(commands)?;
@@ -85,7 +86,7 @@ impl Fence {
             }
             call.query(connection).map_err(Error::fenced_write)
         };
-        let reply = match (&self.key, self.leadership.group()) {
+        let reply = match (&self.key, self.leadership.group().filter(|group| !group.is_in_memory())) {
             (Some(key), _) => run("key", &[key], Duration::ZERO),
             (None, Some(group)) => {
                 self.run_by_lease(|remaining| run("lease", &[group.lease(), group.term()], remaining))
@@ -140,6 +141,9 @@ impl Fence {
         connection: &mut dyn ConnectionLike,
         commands: &Pipeline,
     ) -> Result<T, Error> {
+        if self.leadership.holds_lease() == Some(false) {
+            return Err(self.rejected());
+        }
         if commands.is_empty() {
             return T::from_redis_value(Value::Array(Vec::new()))
                 .map_err(|error| Error::fenced_write(error.into()));

@@ -61,21 +61,3 @@ impl Drop for ReleaseGuard {
         self.0.shared().remove_guard(self.0.token());
     }
 }
-
-/// The guards of one election. They all belong to its latest term, because no term begins while one exists.
-#[derive(Debug, Default)]
-pub(super) struct Guards {
-    pub(super) count: usize,
-    /// Whether there has ever been one.
-    pub(super) is_used: bool,
-    /// The machine has ended the term, and may have released its lease.
-    pub(super) has_term_ended: bool,
-    /// `stop()` has fixed how long it waits.
-    pub(super) is_stopping: bool,
-}
-
-impl Guards {
-    pub(super) fn add(&mut self) {
-        (self.count, self.is_used) = (self.count + 1, true);
-    }
-}

@@ -21,6 +21,8 @@ pub struct Group {
     lease: Arc<str>,
     term: Arc<str>,
     kind: GroupKind,
+    /// Whether the keys are in a `MemoryStore`.
+    is_in_memory: bool,
 }
 
 impl Group {
@@ -34,7 +36,13 @@ impl Group {
         warn_if_odd("group", name);
         let lease = lease_key(name);
         let term = format!("{{{lease}}}:term");
-        Ok(Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Election })
+        Ok(Self {
+            name: name.into(),
+            lease: lease.into(),
+            term: term.into(),
+            kind: GroupKind::Election,
+            is_in_memory: false,
+        })
     }
 
     pub(crate) fn with_kind(self, kind: GroupKind) -> Self {
@@ -45,6 +53,14 @@ impl Group {
         self.kind
     }
 
+    pub(crate) fn in_memory(self, is_in_memory: bool) -> Self {
+        Self { is_in_memory, ..self }
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.is_in_memory
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -53,7 +69,7 @@ impl Group {
     pub(crate) fn shard(&self, shard: &str) -> Self {
         let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
         let (name, term) = (format!("{}/{shard}", self.name), format!("{lease}:term"));
-        Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Shards }
+        Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Shards, ..*self }
     }
 
     pub(crate) fn is_shard(&self) -> bool {

@@ -1,28 +1,21 @@
 //! The proof of leadership: a token, and a deadline that every call compares with the clock.
 
+mod state;
+
 use std::fmt;
-use std::panic::RefUnwindSafe;
-use std::sync::{Arc, PoisonError, Weak};
-#[cfg(not(loom))]
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
-#[cfg(loom)]
-use loom::sync::{Condvar, Mutex, MutexGuard};
+use crossbeam_channel::{Receiver, bounded};
 
-use super::error::{Error, ErrorKind};
-use super::guard::Guards;
+use super::error::Error;
 use super::key::Group;
-use super::measurements::Measurements;
-use super::status::{Inspection, Role, Status};
 use crate::clock::Instant;
+use state::ProvenTerm;
+pub(crate) use state::SharedState;
 
 /// The longest wait for the driver's answer to a look: two call limits, and some slack.
 const LOOK_LIMIT: Duration = Duration::from_millis(4500);
-
-/// Asks the driver who holds the lease. The answer goes to the sender.
-type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
 
 /// One term in which this instance leads.
 ///
@@ -227,7 +220,7 @@ impl Leadership {
     }
 
     /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
-    pub(crate) fn is_handing_over(&self) -> bool {
+    fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
         state.last_token == Some(self.token)
             && state.has_ended_early
@@ -247,385 +240,14 @@ impl fmt::Debug for Leadership {
     }
 }
 
-/// What the driver's thread and the user's threads share: the present term and its deadline, the status, and the outcome
-/// of the elector.
-///
-/// The driver and every reader read the clock under the same lock. So after a reader has seen the deadline pass, no
-/// renewal can extend the term. `loom_models` checks this, and the other rules here, in every interleaving of threads.
-pub(crate) struct SharedState {
-    state: Mutex<ElectorState>,
-    changed: Condvar,
-    /// The keys that fenced writes check. A term made for a test has none.
-    group: Option<Group>,
-    look: Option<Box<LookFunction>>,
-    /// Tells the driver that the user is done with the term with this token: it steps down, or its last guard is gone.
-    step_down: Box<dyn Fn(u64) + Send + Sync>,
-}
-
-// The state is behind a lock and `step_down` only sends a message, so a caught panic leaves nothing half done.
-impl RefUnwindSafe for SharedState {}
-
-#[derive(Default)]
-struct ElectorState {
-    /// The token of the present term, or of the last one.
-    last_token: Option<u64>,
-    /// Whether that term has ended before its deadline.
-    has_ended_early: bool,
-    /// Whether its leader work is running.
-    is_working: bool,
-    guards: Guards,
-    /// Until when the lease keeps other instances from leading, less the safety margin.
-    lease_until: Option<Instant>,
-    term: Option<ProvenTerm>,
-    /// How the elector ended, if it has.
-    outcome: Option<Result<(), Error>>,
-    /// Why this instance cannot lead until somebody changes something.
-    obstacle: Option<Error>,
-    /// Without the fields that depend on the clock, which [`SharedState::status`] adds.
-    status: Status,
-    measurements: Measurements,
-}
-
-struct ProvenTerm {
-    token: u64,
-    since: Instant,
-    deadline: Instant,
-    /// When the leader work has last shown that it goes on, if it runs. In the future while it sleeps.
-    alive_at: Option<Instant>,
-    /// Dropping the sender notifies [`Leadership::lost`]. That must happen after `term` was set to `None`.
-    lost: (Sender<()>, Receiver<()>),
-}
-
-impl ProvenTerm {
-    fn remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
-    }
-}
-
-impl ElectorState {
-    fn begin(&mut self, term: ProvenTerm) {
-        (self.last_token, self.has_ended_early) = (Some(term.token), false);
-        self.lease_until = Some(term.deadline);
-        self.term = Some(term);
-    }
-
-    /// Fails while leader work or a guard outlives its grace period.
-    fn check_overrun(&self) -> Result<(), Error> {
-        let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
-        Err(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0))
-    }
-
-    fn remaining(&self, token: u64) -> Duration {
-        let term = self.term.as_ref().filter(|term| term.token == token);
-        term.map_or(Duration::ZERO, ProvenTerm::remaining)
-    }
-
-    fn valid_term(&self) -> Option<&ProvenTerm> {
-        self.term.as_ref().filter(|term| Instant::now() < term.deadline)
-    }
-}
-
-impl SharedState {
-    pub(crate) fn new(step_down: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        Self {
-            state: Mutex::new(ElectorState::default()),
-            changed: Condvar::new(),
-            group: None,
-            look: None,
-            step_down: Box::new(step_down),
-        }
-    }
-
-    pub(crate) fn in_group(self, group: Group) -> Self {
-        Self { group: Some(group), ..self }
-    }
-
-    pub(crate) fn with_look(
-        self,
-        look: impl Fn(Sender<Result<Inspection, Error>>) + Send + Sync + 'static,
-    ) -> Self {
-        Self { look: Some(Box::new(look)), ..self }
-    }
-
-    pub(crate) fn is_leader(&self) -> bool {
-        self.lock().valid_term().is_some()
-    }
-
-    pub(crate) fn leadership(self: &Arc<Self>) -> Option<Leadership> {
-        self.lock().valid_term().map(|term| self.leadership_of(term))
-    }
-
-    /// Waits until this instance leads, for at most `timeout`.
-    pub(crate) fn wait(self: &Arc<Self>, timeout: Option<Duration>) -> Result<Leadership, Error> {
-        self.wait_with(timeout, false)
-    }
-
-    /// Waits until this instance leads, or cannot lead until somebody changes something.
-    pub(crate) fn wait_until_obstacle(self: &Arc<Self>) -> Result<Leadership, Error> {
-        self.wait_with(None, true)
-    }
-
-    fn wait_with(
-        self: &Arc<Self>,
-        timeout: Option<Duration>,
-        until_obstacle: bool,
-    ) -> Result<Leadership, Error> {
-        let deadline = timeout.map_or(Instant::NEVER, |timeout| Instant::now() + timeout);
-        let mut state = self.lock();
-        loop {
-            if let Some(term) = state.valid_term() {
-                return Ok(self.leadership_of(term));
-            }
-            match &state.outcome {
-                Some(Ok(())) => return Err(Error::stopped()),
-                Some(Err(error)) => return Err(error.clone()),
-                None => {}
-            }
-            state.check_overrun()?;
-            if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
-                return Err(error.clone());
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(Error::timeout(timeout.unwrap_or_default()));
-            }
-            let woken = self.changed.wait_timeout(state, left);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
-        }
-    }
-
-    /// Begins a term, unless the elector has ended: `stop()` does not wait for ever for a driver that is held up, so the
-    /// driver can come here late.
-    pub(crate) fn begin_term(
-        self: &Arc<Self>,
-        token: u64,
-        sent_at: Instant,
-        deadline: Instant,
-    ) -> Option<Leadership> {
-        let mut state = self.lock();
-        if state.outcome.is_some() {
-            return None;
-        }
-        state.status.counters.promotions += 1;
-        state.status.renewed_at = Some(sent_at);
-        let since = Instant::now();
-        let term = ProvenTerm { token, since, deadline, alive_at: None, lost: bounded(0) };
-        let leadership = self.leadership_of(&term);
-        state.begin(term);
-        self.changed.notify_all();
-        Some(leadership)
-    }
-
-    /// Moves the term's deadline. Returns false if the present deadline has passed, because then the term has ended.
-    pub(crate) fn renew_term(&self, sent_at: Instant, deadline: Instant) -> bool {
-        let mut state = self.lock();
-        let now = Instant::now();
-        let Some(term) = state.term.as_mut().filter(|term| now < term.deadline) else { return false };
-        term.deadline = deadline;
-        state.lease_until = Some(deadline);
-        state.status.counters.renewals += 1;
-        state.status.renewed_at = Some(sent_at);
-        true
-    }
-
-    /// Notes that the lease was renewed after its term, or with `None` that it no longer protects anything.
-    pub(crate) fn set_lease_until(&self, until: Option<Instant>) {
-        self.lock().lease_until = until;
-    }
-
-    fn set_alive(&self, token: u64, at: Instant) {
-        let mut state = self.lock();
-        let term = state.term.as_mut().filter(|term| term.token == token);
-        if let Some(alive_at) = term.and_then(|term| term.alive_at.as_mut()) {
-            *alive_at = at.max(*alive_at);
-        }
-    }
-
-    /// When the leader work has last shown that it goes on, if this instance leads and the work runs.
-    pub(crate) fn alive_at(&self) -> Option<Instant> {
-        self.lock().term.as_ref().and_then(|term| term.alive_at)
-    }
-
-    /// When the present term ends if it is not renewed.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.lock().term.as_ref().map(|term| term.deadline)
-    }
-
-    /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
-    pub(crate) fn end_term(&self) -> Instant {
-        let mut state = self.lock();
-        state.has_ended_early = state.valid_term().is_some();
-        let now = Instant::now();
-        state.status.counters.demotions += 1;
-        state.status.role = Role::Releasing;
-        let term = state.term.take();
-        drop(state);
-        term.map_or(now, |term| term.deadline.min(now))
-    }
-
-    /// Sets why this instance cannot lead until somebody changes something, if that is so.
-    pub(crate) fn set_obstacle(&self, obstacle: Option<Error>) {
-        let mut state = self.lock();
-        if obstacle.is_some() {
-            self.changed.notify_all();
-        }
-        state.obstacle = obstacle;
-    }
-
-    pub(crate) fn obstacle(&self) -> Option<Error> {
-        self.lock().obstacle.clone()
-    }
-
-    pub(crate) fn update_status(&self, update: impl FnOnce(&mut Status)) {
-        let mut state = self.lock();
-        let overrun = state.status.overrun;
-        update(&mut state.status);
-        if state.status.overrun != overrun {
-            self.changed.notify_all();
-        }
-    }
-
-    pub(crate) fn measure(&self, measure: impl FnOnce(&mut Measurements)) {
-        measure(&mut self.lock().measurements);
-    }
-
-    /// The metrics of this group, as text.
-    pub(crate) fn metrics(&self, group: &str) -> String {
-        let status = self.status();
-        let measurements = self.lock().measurements.clone();
-        measurements.render(group, &status)
-    }
-
-    /// Fails if this instance cannot lead until its process is started again, or until its leader work returns.
-    pub(crate) fn check_health(&self) -> Result<(), Error> {
-        let state = self.lock();
-        match &state.outcome {
-            Some(Err(error)) if matches!(error.kind(), ErrorKind::Crashed | ErrorKind::Overrun) => {
-                return Err(error.clone());
-            }
-            _ => {}
-        }
-        state.check_overrun()
-    }
-
-    pub(crate) fn status(&self) -> Status {
-        let state = self.lock();
-        let mut status = state.status.clone();
-        // After its grace period leader work keeps this instance from asking anything.
-        status.failing_since = status.failing_since.filter(|_| status.overrun.is_none());
-        status.lease_remaining =
-            state.lease_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
-        // One reading of the clock decides both the role and the remaining time.
-        let term = state.term.as_ref().map(|term| (term.token, term.remaining()));
-        if let Some((token, remaining)) = term.filter(|(_, remaining)| !remaining.is_zero()) {
-            status.role = Role::Leader;
-            status.token = Some(token);
-            status.remaining = remaining;
-            return status;
-        }
-        // The driver may not have noticed yet that the term is over.
-        status.leader.take_if(|leader| leader.token.is_some() && leader.token == state.last_token);
-        if state.outcome.is_some() {
-            status.role = Role::Stopped;
-        }
-        status
-    }
-
-    /// Ends the term and all waiting. The first outcome stays.
-    pub(crate) fn end_elector(&self, outcome: Result<(), Error>) {
-        let mut state = self.lock();
-        let term = state.term.take();
-        state.outcome.get_or_insert(outcome);
-        self.changed.notify_all();
-        drop(state);
-        // Notifies `lost`.
-        drop(term);
-    }
-
-    /// Whether the elector has ended without a crash.
-    pub(crate) fn has_stopped(&self) -> bool {
-        let kind = |error: Error| error.kind();
-        self.outcome().is_some_and(|outcome| outcome.err().map(kind) != Some(ErrorKind::Crashed))
-    }
-
-    /// How the elector ended, if it has.
-    pub(crate) fn outcome(&self) -> Option<Result<(), Error>> {
-        self.lock().outcome.clone()
-    }
-
-    fn leadership_of(self: &Arc<Self>, term: &ProvenTerm) -> Leadership {
-        let (token, since, lost) = (term.token, term.since, term.lost.1.clone());
-        Leadership { shared: Arc::clone(self), token, since, lost }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ElectorState> {
-        // Nothing panics under this lock, so a poisoned one holds consistent data.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Guards. Each one is either refused, or counted before the machine decides to release the lease.
-impl SharedState {
-    /// Runs a step of the machine while no guard can be added, and returns whether one exists. `step` is given that, too,
-    /// and returns whether the machine still leads. It must not wait.
-    pub(crate) fn decide(&self, step: impl FnOnce(bool) -> bool) -> bool {
-        let guards = &mut self.lock().guards;
-        guards.has_term_ended = !step(guards.count > 0);
-        guards.count > 0
-    }
-
-    pub(super) fn try_add_guard(&self, token: u64) -> bool {
-        let mut state = self.lock();
-        let is_open = !state.guards.has_term_ended && !state.guards.is_stopping;
-        let is_added = is_open && !state.remaining(token).is_zero();
-        if is_added {
-            state.guards.add();
-        }
-        is_added
-    }
-
-    pub(super) fn add_guard(&self) {
-        self.lock().guards.add();
-    }
-
-    pub(super) fn remove_guard(&self, token: u64) {
-        let mut state = self.lock();
-        state.guards.count -= 1;
-        let is_awaited = state.guards.count == 0 && state.guards.has_term_ended && state.outcome.is_none();
-        drop(state);
-        if is_awaited {
-            (self.step_down)(token);
-        }
-    }
-
-    /// Refuses all further guards, so that [`uses_guards`](Self::uses_guards) is final.
-    pub(crate) fn refuse_guards(&self) {
-        self.lock().guards.is_stopping = true;
-    }
-
-    pub(crate) fn uses_guards(&self) -> bool {
-        self.lock().guards.is_used
-    }
-}
-
-impl fmt::Debug for SharedState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The formatter may be slow, or call is_leader(), so the lock is released before it is used.
-        let (token, outcome) = {
-            let state = self.lock();
-            (state.term.as_ref().map(|term| term.token), state.outcome.clone())
-        };
-        f.debug_struct("SharedState").field("token", &token).field("outcome", &outcome).finish()
-    }
-}
-
 #[cfg(all(test, loom))]
 mod loom_models;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::status::Counters;
+    use crate::election::error::ErrorKind;
+    use crate::election::status::{Counters, Role};
 
     const HOUR: Duration = Duration::from_secs(3600);
 

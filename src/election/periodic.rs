@@ -65,7 +65,7 @@ pub fn once_per(
     if let Some(past) = run.past_run()? {
         return Ok(Some(past));
     }
-    let runs = RunLog::open(&*store.as_store()?, group)?;
+    let runs = RunLog::open(store, group)?;
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
     let (mut work, mut result) = (Some(work), None);

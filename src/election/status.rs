@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::error::{Error, ErrorKind, Operation};
 use super::key::{Group, InstanceId};
-use super::store::{Action, Answer, CallError, LeaseOperation, LeaseStore, lend_session};
+use super::store::{Action, Answer, CallError, IntoLeaseStore, LeaseOperation, lend_session};
 use crate::clock::Instant;
 use crate::redis::Deadline;
 
@@ -132,7 +132,8 @@ pub struct Inspection {
 /// assert_eq!(found.leader, None);
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
-pub fn inspect(store: &impl LeaseStore, group: &str) -> Result<Inspection, Error> {
+pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Inspection, Error> {
+    let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let mut session = lend_session(store).map_err(Error::session)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
@@ -162,7 +163,8 @@ pub fn inspect(store: &impl LeaseStore, group: &str) -> Result<Inspection, Error
 /// assert_eq!(asked.id, elector.id());
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
-pub fn resign(store: &impl LeaseStore, group: &str) -> Result<Option<Leader>, Error> {
+pub fn resign(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Option<Leader>, Error> {
+    let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let mut session = lend_session(store).map_err(Error::session)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());

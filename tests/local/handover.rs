@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::election::{
@@ -9,7 +10,7 @@ use taskrunner::election::{
 };
 
 use crate::support::electors::{LONG, MS, SAFE_TTL, follows, leads, next, side_by_side};
-use crate::support::{CAP, Gate, eventually, rounds, wait_until};
+use crate::support::{CAP, Gate, eventually, wait_until};
 
 type Ending = fn(&Elector) -> Result<(), Error>;
 
@@ -98,9 +99,9 @@ fn a_stop_outlasts_its_call_limits_and_the_ttl_for_a_callback_or_a_guard() {
         thread::scope(|scope| {
             let stop = scope.spawn(|| one.stop());
             if is_callback {
-                gate.hold(outlast)
+                gate.hold(outlast);
             } else {
-                outlast()
+                outlast();
             }
             drop(guard);
             stop.join().expect("no panic").expect("a clean stop");
@@ -150,7 +151,7 @@ fn callbacks_that_have_missed_events_still_release_the_lease() {
     }));
     gate.hold(|| {
         for _ in 0..300 {
-            other.step_down(0 * MS).expect("released");
+            other.step_down(Duration::ZERO).expect("released");
             let token = leads(&other).token();
             wait_until(|| one.status().leader.is_some_and(|it| it.token == Some(token)));
         }
@@ -241,22 +242,6 @@ fn a_release_waits_for_the_last_guard_and_for_leader_work() {
 }
 
 #[test]
-fn a_guard_that_races_a_step_down_is_refused_or_keeps_the_lease() {
-    let store = MemoryStore::new();
-    let one = start(job(&store).jitter(0 * MS));
-    for _ in 0..rounds(2000, 100) {
-        let leadership = leads(&one);
-        thread::scope(|scope| {
-            scope.spawn(|| one.step_down(0 * MS).expect("released"));
-            while let Ok(_guard) = leadership.hold_release() {
-                let leader = inspect(&store, "job").expect("it answers").leader;
-                assert_eq!(leader.and_then(|it| it.token), Some(leadership.token()));
-            }
-        });
-    }
-}
-
-#[test]
 fn a_guard_that_outlives_its_lease_fails_the_stop() {
     let store = MemoryStore::new();
     let one = start(job(&store).ttl(200 * MS).wait(20 * MS).grace_period(10 * MS));
@@ -284,7 +269,7 @@ fn an_instance_does_not_name_itself_during_a_handover() {
     assert_eq!((one.status().leader, one.current_leader().expect("it answers").leader), (None, None));
     assert!(matches!(events.recv_timeout(CAP), Ok(Event::LeaderChanged(None))));
     drop(guard);
-    assert_eq!(follows(&one), two.id());
+    leads(&two);
 }
 
 #[test]

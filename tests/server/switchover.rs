@@ -17,7 +17,7 @@ use crate::support::electors::{
 use crate::support::leaks::{counts, expect_counts};
 use crate::support::replicas::{ARGS, acknowledge, wait_for_replicas};
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Cluster, Reply, Server, eventually, in_own_process, wait_until};
+use crate::support::{CAP, Cluster, Gate, Reply, Server, eventually, in_own_process, wait_until};
 use crate::tasks::noting;
 
 /// An elector, a runner and a client. Their leases and fetches outlast the test, so no timer makes them move.
@@ -223,6 +223,35 @@ fn the_failover_command_fails_no_call_if_the_name_leads_to_the_new_primary() {
     app.still_has_its_first_term();
     renews_when_due(&renewing, SAFE_TTL);
     assert!(term.is_valid());
+}
+
+#[test]
+fn a_runners_on_demote_keeps_the_lease_through_a_planned_failover() {
+    let ((old, new), gate) = (primary_and_replica(), Gate::new());
+    let addresses = Arc::new(Mutex::new(vec![old.address(), new.address()]));
+    let start = |gate: Option<Gate>| {
+        let builder = TaskRunner::builder(store_by_name(&addresses), "tasks")
+            .task(Task::<u32>::new("note"), noting().0);
+        let builder = builder.election(|election| {
+            let election = election.ttl(SAFE_TTL).grace_period(CAP).wait_for_callbacks(true);
+            election.on_demote(move |_| _ = gate.as_ref().map(Gate::pass))
+        });
+        builder.start().expect("good options")
+    };
+    let one = start(Some(gate.clone()));
+    leads(one.elector());
+    let two = start(None);
+    std::thread::scope(|scope| {
+        let stop = scope.spawn(|| one.stop(CAP));
+        gate.hold(|| {
+            assert_eq!(old.command(&["FAILOVER"]).text(), "OK");
+            wait_for_role(&new, "master");
+            renews_when_due(one.elector(), SAFE_TTL);
+            assert_eq!(new.command(&["GET", one.elector().key()]).text(), one.elector().id());
+        });
+        stop.join().expect("no panic").expect("a clean stop");
+    });
+    leads(two.elector());
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crossbeam_channel::Sender;
 
 use crate::election::error::Error;
 use crate::election::event::Event;
+use crate::election::key::Group;
 use crate::election::leadership::SharedState;
 use crate::election::status::Inspection;
 
@@ -94,8 +95,10 @@ impl Commands {
         (self.0)(command, None);
     }
 
-    /// Gives the term with this token up.
-    pub(crate) fn end_term(&self, token: u64) {
-        self.send(Command::EndTerm { token });
+    /// The shared state of this election, through which its terms reach the driver.
+    pub(crate) fn shared_state(&self, group: Group) -> Arc<SharedState> {
+        let (terms, looks) = (self.clone(), self.clone());
+        let shared = SharedState::new(move |token| terms.send(Command::EndTerm { token })).in_group(group);
+        Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
     }
 }

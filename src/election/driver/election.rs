@@ -134,11 +134,9 @@ impl Election {
         (look(&self.group), Instant::now() + self.timing.look_limit())
     }
 
-    /// Reads the answer to [`look`](Self::look). This instance names itself only while it leads.
+    /// Reads the answer to [`look`](Self::look).
     pub(super) fn inspection(&self, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
-        let mut found = inspection(&self.group, result)?;
-        found.leader.take_if(|leader| leader.id == self.id.as_str() && !self.shared.is_leader());
-        Ok(found)
+        inspection(&self.group, result)
     }
 
     pub(super) fn subscribe_failed(&mut self, error: CallError) {
@@ -323,7 +321,7 @@ impl Election {
                 log::trace!("group {group:?}: {action:?} within {limit:?}");
                 match action {
                     Action::Acquire { .. } => {
-                        self.shared.update_status(|status| status.counters.attempts += 1)
+                        self.shared.update_status(|status| status.counters.attempts += 1);
                     }
                     Action::Release { .. } => self.shared.set_lease_until(None),
                     _ => {}

@@ -6,7 +6,7 @@ use super::snapshot::{GroupStatus, History, history_fields, status_fields};
 use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::store::record::RawRecord;
-use crate::election::store::{CallError, LeaseStore, lend_records};
+use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records};
 use crate::log;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
@@ -16,7 +16,8 @@ use crate::log;
 ///
 /// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) for an empty name. A group
 /// that does not [exist](GroupStatus::exists) is not an error.
-pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus, Error> {
+pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<GroupStatus, Error> {
+    let store = &*store.as_store()?;
     let group = Group::new(group)?;
     Ok(read(store, &group, &status_fields(), "look up the leader of")?
         .status(group.lease(), Some(group.name())))
@@ -30,7 +31,8 @@ pub fn group_status(store: &impl LeaseStore, group: &str) -> Result<GroupStatus,
 /// # Errors
 ///
 /// The same as [`group_status`].
-pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
+pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<History, Error> {
+    let store = &*store.as_store()?;
     let group = Group::new(group)?;
     Ok(read(store, &group, &history_fields(), "read the history of")?.history(group.lease(), group.name()))
 }
@@ -44,7 +46,8 @@ pub fn history(store: &impl LeaseStore, group: &str) -> Result<History, Error> {
 /// # Errors
 ///
 /// Why the store did not answer.
-pub fn groups(store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
+pub fn groups(store: &(impl IntoLeaseStore + ?Sized)) -> Result<Vec<GroupStatus>, Error> {
+    let store = &*store.as_store()?;
     let mut groups = GroupKeyList::scan(store)?.0.read(store)?;
     groups.retain(|GroupStatus { lease, error, .. }| {
         if let Some(error) = error {

@@ -11,7 +11,8 @@ use crate::election::error::{Error, Operation};
 use crate::election::key::Group;
 use crate::election::leadership::Leadership;
 use crate::election::store::record::{KEPT, RawRecord, RecordSession, ring_field};
-use crate::election::store::{CallError, ErrorClass, LeaseStore};
+use crate::election::store::sealed::Open;
+use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
@@ -40,7 +41,8 @@ impl RunLog {
     /// # Errors
     ///
     /// The group's name is empty, or the system has no file descriptor left.
-    pub fn open(store: &impl LeaseStore, group: &str) -> Result<Self, Error> {
+    pub fn open(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Self, Error> {
+        let store = &*store.as_store()?;
         let session = Mutex::new(store.open_records().map_err(Error::session)?);
         Ok(Self { session, group: Group::new(group)? })
     }

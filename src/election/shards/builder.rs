@@ -214,6 +214,7 @@ impl ShardsBuilder {
         }
         self.names.iter().try_for_each(|name| check_name(name))?;
         let (group, id, store) = (Group::new(&self.group)?, self.identity.new_id()?, self.store?);
+        let group = group.in_memory(store.is_in_memory());
         let (owner, started_at) = (ElectorId::new(), Instant::now());
         let mut balancer = Balancer::new(&id, timing, self.max, started_at);
         balancer.set_candidate(self.is_candidate);

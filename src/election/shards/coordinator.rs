@@ -18,7 +18,7 @@ use crate::election::driver::{
 use crate::election::error::{Error, ErrorKind, Operation};
 use crate::election::event::Event;
 use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::{Leadership, SharedState};
+use crate::election::leadership::Leadership;
 use crate::election::machine::ElectionActivity;
 use crate::election::options::Timing;
 use crate::election::store::CallError;
@@ -268,11 +268,7 @@ impl Coordinator {
             Arc::new(move |leadership| work(&name, leadership))
         });
         let leader_work = LeaderWork::new(self.owner, commands.clone(), work, signal);
-        let shared = {
-            let (commands, looks) = (commands.clone(), commands.clone());
-            let shared = SharedState::new(move |token| commands.end_term(token)).in_group(group.clone());
-            Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
-        };
+        let shared = commands.shared_state(group.clone());
         let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
         let report = Box::new(move |activity| {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));

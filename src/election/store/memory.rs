@@ -133,6 +133,10 @@ impl sealed::Open for MemoryStore {
     fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {
         Ok(Box::new(MemoryMembership(self.clone())))
     }
+
+    fn is_in_memory(&self) -> bool {
+        true
+    }
 }
 
 /// Cuts and restores the connection of a store that was made by [`MemoryStore::with_switch`].

@@ -69,6 +69,11 @@ pub(crate) mod sealed {
         fn spreads_groups(&self) -> bool {
             false
         }
+
+        /// Whether the leases are in this process, where no Redis script can check them.
+        fn is_in_memory(&self) -> bool {
+            false
+        }
     }
 }
 

@@ -56,6 +56,8 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
     let (dead, told) = start("dead");
     dead.dispatch("note", &0).expect("it is dispatched");
     assert_eq!(of_ran.recv_timeout(CAP), Ok(("dead", 0)));
+    // Otherwise the other instance could reclaim this task, too.
+    crate::server::wait::wait_until(|| dead.client().stats().is_ok_and(|stats| stats.length == 0));
     // No batch has an entry that it does not have.
     let batch = EntryBatch::new(&"consumer".into(), Vec::new(), CAP);
     dead.instance.settle(

@@ -137,6 +137,16 @@ fn unheld_shards_and_an_unsafe_setting_are_problems() {
 }
 
 #[test]
+fn an_instance_whose_shards_keep_failing_is_a_problem() {
+    let (server, dashboard) = safe_server();
+    let (ttl, wait) = (Duration::from_millis(500), Duration::from_millis(200));
+    let builder = || Shards::builder(server.url(), "feeds", ["a", "b", "c", "d"]).ttl(ttl).wait(wait);
+    let builders = [builder(), builder().name("canary").lead(|_, _| Err("as planned".into()))];
+    let _instances = builders.map(|it| it.start().expect("it starts"));
+    dashboard.shows("/shards?group=feeds", &["Work keeps failing on canary in group feeds", ">Failing<"]);
+}
+
+#[test]
 fn a_queue_is_a_problem_when_paused_growing_unserved_or_losing_tasks() {
     let (server, dashboard) = safe_server();
     let runner = TaskRunner::builder(server.url(), "shop")

@@ -3,12 +3,12 @@
 use std::thread;
 
 use redis::{Connection, pipe};
-use taskrunner::election::{ErrorKind, Fence, Leadership, Shards, WorkResult};
+use taskrunner::election::{Elector, ErrorKind, Fence, Leadership, MemoryStore, Shards, WorkResult};
 
 use crate::logins::{rights, set_user};
 use crate::support::cluster::join;
 use crate::support::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
-use crate::support::{CAP, Proxy, Reply, Server};
+use crate::support::{CAP, Proxy, Reply, Server, eventually};
 
 pub(crate) fn connect(url: &str) -> Connection {
     let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");
@@ -126,6 +126,27 @@ fn work_saves_a_checkpoint_during_a_handover_but_not_after_it() {
 }
 
 #[test]
+fn a_guard_lets_a_checkpoint_through_until_it_is_dropped() {
+    let server = Server::start();
+    let mut connection = connect(&server.url());
+    for builder in
+        [long_lease(&server.url(), "guarded"), Elector::builder(MemoryStore::new(), "guarded").ttl(LONG)]
+    {
+        let elector = builder.start().expect("good options");
+        let term = leads(&elector);
+        let guard = term.hold_release().expect("it leads");
+        let mut save = || {
+            Fence::by_lease(&term).exec(&mut connection, &["n"], pipe().incr("n", 1)).map_err(|it| it.kind())
+        };
+        term.step_down();
+        assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
+        assert_eq!(save(), Ok(()));
+        drop(guard);
+        assert_eq!(save(), Err(ErrorKind::NotLeading));
+    }
+}
+
+#[test]
 fn a_replica_names_the_failover_and_does_not_end_the_term() {
     let (server, empty, replica) = (Server::start(), Server::start(), Server::start());
     replica.command(&["REPLICAOF", "127.0.0.1", &empty.port().to_string()]);
@@ -237,4 +258,20 @@ fn a_term_made_for_a_test_writes_until_it_steps_down() {
     assert_eq!(error.kind(), ErrorKind::NotLeading);
     assert_eq!(server.command(&["GET", "n"]).text(), "2");
     assert_eq!(server.command(&["DBSIZE"]), Reply::Int(1), "the fence stores nothing");
+}
+
+#[test]
+fn a_term_from_a_memory_store_writes_until_it_loses_its_lease() {
+    let (server, store) = (Server::start(), MemoryStore::with_manual_clock());
+    let mut connection = connect(&server.url());
+    let elector = Elector::builder(store.clone(), "job").ttl(LONG).start().expect("good options");
+    let shards = Shards::builder(store.clone(), "feeds", ["a"]).ttl(LONG).start().expect("good options");
+    let terms = [leads(&elector), eventually(CAP, || shards.held().into_values().next().ok_or("no shard"))];
+    let mut write = |term| Fence::by_lease(term).exec(&mut connection, &["n"], pipe().incr("n", 1));
+    terms.iter().for_each(|term| write(term).expect("it leads"));
+    store.advance(2 * LONG);
+    for term in &terms {
+        assert_eq!(write(term).expect_err("the lease has expired").kind(), ErrorKind::NotLeading);
+    }
+    assert_eq!(server.command(&["GET", "n"]).text(), "2");
 }

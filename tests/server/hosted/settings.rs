@@ -1,7 +1,10 @@
 //! Settings that come from a URL, an env file or the application's Redis client.
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
-use taskrunner::election::{Elector, ErrorKind, MemoryStore, PeriodicRun, Shards, inspect_shards, once_per};
+use taskrunner::election::{
+    Elector, ErrorKind, MemoryStore, PeriodicRun, RunLog, Shards, group_status, groups, history, inspect,
+    inspect_shards, once_per, resign,
+};
 
 use super::{elects, open, refuses, runs_tasks};
 use crate::logins::{OF_SENTINEL, rights, set_user};
@@ -148,6 +151,12 @@ fn one_off_calls_take_whatever_a_builder_takes() {
             assert_eq!(inspect_shards($store, "feeds").expect("an answer").shards.len(), 1);
             assert!(once_per($store, "backup", LONG, |_| panic!("it has run")).expect("an answer").is_some());
             PeriodicRun::request($store, "backup", LONG).expect("an answer");
+            assert_eq!(inspect($store, "backup").expect("an answer").leader, None);
+            assert_eq!(resign($store, "backup").expect("an answer"), None);
+            assert_eq!(history($store, "backup").expect("an answer").runs.len(), 1);
+            assert_eq!(groups($store).expect("an answer").len(), 2);
+            assert!(group_status($store, "backup").expect("an answer").exists);
+            assert!(RunLog::open($store, "backup").and_then(|log| log.status()).expect("an answer").exists);
         )+};
     }
     check!(&client, &&client, client.get_connection_info(), &url, url.as_str(), &url.as_str(), &open(&url));

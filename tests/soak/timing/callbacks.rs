@@ -135,14 +135,13 @@ fn run_instance(url: &str, uses_guard: bool, ledger: &str) -> ! {
     let elector = builder.start().expect("valid options");
     // After a stall these calls can report an overrun. Only the ledger counts.
     for order in io::stdin().lines() {
-        match &*order.expect("text") {
-            "step down" => elector.step_down(TTL / 4).ok(),
-            _ => elector
-                .set_candidate(false)
-                .and_then(|()| Ok(thread::sleep(100 * MS)))
-                .and(elector.set_candidate(true))
-                .ok(),
-        };
+        if order.expect("text") == "step down" {
+            elector.step_down(TTL / 4).ok();
+        } else {
+            elector.set_candidate(false).ok();
+            thread::sleep(100 * MS);
+            elector.set_candidate(true).ok();
+        }
     }
     elector.stop().ok();
     process::exit(0)

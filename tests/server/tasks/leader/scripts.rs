@@ -125,9 +125,9 @@ fn run_workload(server: &Server, url: &str) {
     let client = runner.client();
     let wait_for = |expected| {
         eventually(CAP, || {
-            let stats = client.stats().expect("statistics");
-            let found = (stats.length + stats.delayed, stats.failing, stats.dead_letters);
-            (found == expected).then_some(()).ok_or(found)
+            // MONITOR slows the server down, so a poll can time out on a busy machine.
+            let found = client.stats().map(|it| (it.length + it.delayed, it.failing, it.dead_letters));
+            found.as_ref().is_ok_and(|found| *found == expected).then_some(()).ok_or(found)
         });
     };
     let id = client.dispatch("fails", &()).expect("a dispatch");

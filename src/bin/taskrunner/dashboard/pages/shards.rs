@@ -32,7 +32,11 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let row = |tone, state| HolderRow { tone, state, shards: Vec::new() };
     let mut holders = BTreeMap::new();
     for member in &found.members {
-        let row = if member.is_candidate { row(Tone::Good, "Active") } else { row(Tone::Neutral, "Drained") };
+        let row = match (member.is_failing, member.is_candidate) {
+            (true, _) => row(Tone::Warning, "Failing"),
+            (false, true) => row(Tone::Good, "Active"),
+            (false, false) => row(Tone::Neutral, "Drained"),
+        };
         holders.insert(Some(member.id.as_str()), row);
     }
     for shard in &found.shards {

@@ -48,12 +48,22 @@ pub(crate) fn of_election(
 }
 
 pub(crate) fn of_shards(source: &Source, name: &str, found: &ShardsInspection) -> Vec<Problem> {
+    let failing = found.members.iter().filter(|member| member.is_failing).map(|member| {
+        let title = format!("Work keeps failing on {} in group {name}", instance_name(&member.id));
+        let detail = "The same shards run on other instances, so this one is offered them ever more rarely. Check its log.";
+        Problem::new(Tone::Warning, "Failing instance", title, detail)
+    });
+    let problems = unheld(source, name, found).into_iter().chain(failing);
+    problems.map(|problem| problem.link(Link::new("shards").with("group", name))).collect()
+}
+
+fn unheld(source: &Source, name: &str, found: &ShardsInspection) -> Option<Problem> {
     let free: Vec<_> =
         found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()).collect();
     let unheld_for = source.unheld_for(name, !free.is_empty());
     let (title, detail) = match found.members.len() {
         0 => (format!("Group {name} has no instances"), "Nobody is working on its shards.".to_owned()),
-        _ if free.is_empty() => return Vec::new(),
+        _ if free.is_empty() => return None,
         members => (
             format!(
                 "Group {name} has no holder for {} of {}",
@@ -71,8 +81,7 @@ pub(crate) fn of_shards(source: &Source, name: &str, found: &ShardsInspection) -
         true => (Tone::Warning, "may be a handover".to_owned()),
         false => (Tone::Critical, format!("first seen {} ago", text::duration(unheld_for))),
     };
-    let problem = Problem::new(tone, "Unheld shards", title, detail).when(Some(when));
-    vec![problem.link(Link::new("shards").with("group", name))]
+    Some(Problem::new(tone, "Unheld shards", title, detail).when(Some(when)))
 }
 
 fn leaderless(name: &str, status: &GroupStatus, last_term: Option<&TermRecord>) -> Option<Problem> {
