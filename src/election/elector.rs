@@ -263,7 +263,8 @@ impl Elector {
         }
     }
 
-    /// Gives up leadership, if this instance leads, and does not contend for `pause`.
+    /// Gives up leadership, if this instance leads, and does not contend for `pause`. The pause starts when
+    /// any leader work, guards and awaited callbacks have ended.
     ///
     /// After `Ok(())` this instance does not lead and has released the lease. The call blocks until then: for at most two
     /// call limits (4 s or less), and before that for the grace period of leader work, [guards](Leadership::hold_release)

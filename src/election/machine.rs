@@ -250,6 +250,8 @@ struct Releasing {
     /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
     /// of the grace period.
     overrun_at: Option<Instant>,
+    /// The pause of a step-down. It counts from when the leader work and the guards have ended.
+    pause: Duration,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,
     /// The store may have lost the lease since the last renewal was sent.
@@ -450,6 +452,9 @@ impl Machine {
     fn step_down(&mut self, now: Moment, pause: Duration, out: &mut Vec<Effect>) {
         self.end_term(now, Reason::SteppedDown, out);
         self.pause_until = self.pause_until.max(now.at + pause);
+        if let Phase::Releasing(term) = &mut self.phase {
+            term.pause = term.pause.max(pause);
+        }
         self.shorten_request(now, out);
     }
 
@@ -523,6 +528,8 @@ impl Machine {
             && term.overrun_at.take().is_some()
         {
             term.next = now.at;
+            // A pause that passed during the clean-up would give no other instance a chance.
+            self.pause_until = self.pause_until.max(now.at + term.pause);
         }
         if let Some(by) = self.stop_by
             && !matches!(self.phase, Phase::Stopped)
@@ -1122,6 +1129,7 @@ impl Releasing {
             expires_at,
             has_work: false,
             overrun_at: None,
+            pause: Duration::ZERO,
             lets_expire: false,
             needs_verifying: false,
             next: ended_at,

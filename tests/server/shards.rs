@@ -138,6 +138,10 @@ fn the_command_shows_who_holds_what_to_a_read_only_user() {
         (output.status.code(), String::from_utf8(output.stdout).expect("text"))
     };
     assert_eq!(show("--check"), (Some(3), "no instance is sharing shards in group \"feeds\"\n".to_owned()));
+    let gateway = start(feeds(&server.url(), 0).candidate(false));
+    gateway.wait_until_ready(CAP).expect("ready");
+    assert_eq!(show("--check").0, Some(3), "a gateway runs no shard");
+    gateway.stop().expect("a clean stop");
     let one = start(feeds(&server.url(), 2).name("web 1").metadata("one:80").max_per_instance(1));
     hold(&[&one], 1);
     let found = eventually(CAP, || {

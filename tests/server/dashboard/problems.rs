@@ -137,6 +137,14 @@ fn unheld_shards_and_an_unsafe_setting_are_problems() {
 }
 
 #[test]
+fn a_sharded_group_with_only_a_gateway_is_a_problem() {
+    let (server, dashboard) = safe_server();
+    let _gateway =
+        Shards::builder(server.url(), "feeds", [""; 0]).candidate(false).start().expect("it starts");
+    dashboard.shows("/", &["Group feeds has no candidates"]);
+}
+
+#[test]
 fn an_instance_whose_shards_keep_failing_is_a_problem() {
     let (server, dashboard) = safe_server();
     let (ttl, wait) = (Duration::from_millis(500), Duration::from_millis(200));

@@ -8,7 +8,7 @@ pub(crate) struct ShardsOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,
 
-    /// Exit with status 3 if a shard has no holder, no instance is running, or an instance keeps failing
+    /// Exit with status 3 if a shard has no holder, no candidate is running, or an instance keeps failing
     #[arg(long)]
     pub(crate) check: bool,
 

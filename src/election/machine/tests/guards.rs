@@ -30,3 +30,12 @@ fn a_stop_waits_one_grace_period_for_a_guard_and_leaves_the_lease_to_expire() {
         .answer(110, renewed(), &[])
         .wakes(400, &["overrun 7 since 100", "unreleased 7 until 1100: overrun", "stopped"]);
 }
+
+#[test]
+fn the_pause_of_a_step_down_starts_after_the_clean_up() {
+    let mut scene = guarded();
+    scene.at(100, step_down(50), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
+    scene.answer(110, renewed(), &[]).machine.set_guarded(false);
+    scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
+    scene.wakes(335, &[]).wakes(350, &["acquire attempt 2 floor 7 by 850"]);
+}

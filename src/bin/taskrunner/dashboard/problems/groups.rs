@@ -60,10 +60,15 @@ pub(crate) fn of_shards(source: &Source, name: &str, found: &ShardsInspection) -
 fn unheld(source: &Source, name: &str, found: &ShardsInspection) -> Option<Problem> {
     let free: Vec<_> =
         found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()).collect();
-    let unheld_for = source.unheld_for(name, !free.is_empty());
+    let has_only_drained = !found.members.is_empty() && found.members.iter().all(|it| !it.is_candidate);
+    let unheld_for = source.unheld_for(name, !free.is_empty() || has_only_drained);
     let (title, detail) = match found.members.len() {
         0 => (format!("Group {name} has no instances"), "Nobody is working on its shards.".to_owned()),
-        _ if free.is_empty() => return None,
+        _ if free.is_empty() && !has_only_drained => return None,
+        _ if free.is_empty() => (
+            format!("Group {name} has no candidates"),
+            "All of its instances are drained or only route requests.".to_owned(),
+        ),
         members => (
             format!(
                 "Group {name} has no holder for {} of {}",
