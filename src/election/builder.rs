@@ -280,7 +280,8 @@ impl Builder {
     /// called for that term.
     ///
     /// Called from a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term and
-    /// return. The release follows `on_demote`.
+    /// return. The release follows `on_demote`. On any other thread they wait for `on_demote`, so a job that it joins must
+    /// call [`Leadership::step_down`] instead.
     ///
     /// Defaults to `false`: no callback ever delays a release or a stop.
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {

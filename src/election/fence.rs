@@ -73,7 +73,7 @@ impl Fence {
         keys: &[&str],
         commands: &Pipeline,
     ) -> Result<T, Error> {
-        if !self.leadership.is_protected() {
+        if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
             return Err(Error::not_leading(self.leadership.token()));
         }
         let words = words(commands)?;
@@ -119,7 +119,7 @@ impl Fence {
 
     /// Runs the script, and tells a lost lease from a connection to the wrong server.
     fn run_by_lease(&self, mut run: impl FnMut(Duration) -> Result<Value, Error>) -> Result<Value, Error> {
-        let (sent_at, remaining) = (Instant::now(), self.leadership.remaining());
+        let (sent_at, remaining) = (Instant::now(), self.leadership.lease_remaining());
         let mut reply = run(remaining)?;
         // A lease outlasts its term. One that ends sooner has missed a renewal, unless the call was merely slow.
         if let Value::Int(left) = reply

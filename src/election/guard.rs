@@ -11,13 +11,16 @@ use super::leadership::Leadership;
 pub struct ReleaseGuard(Leadership);
 
 impl Leadership {
-    /// Protects work that does not run in [`lead`](super::Builder::lead): no other instance can lead until the guard is
+    /// Protects work that does not run in [`lead`](super::Builder::lead): the lease is not released until the guard is
     /// dropped. Does no I/O.
     ///
     /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
     /// until all guards are dropped, as it does for leader work. After the
     /// [`grace_period`](super::Builder::grace_period) it reports an [`Overrun`](super::ErrorKind::Overrun) and lets the
     /// lease expire. This instance does not contend while a guard of an earlier term exists.
+    ///
+    /// The lease still expires if the store is unreachable, or if leader work under a
+    /// [`heartbeat`](super::Builder::heartbeat) hangs. [`lease_remaining`](Self::lease_remaining) says how long is left.
     ///
     /// `stop()`, `step_down()` and `set_candidate(false)` wait for the guard, so a thread must drop its guard before it
     /// calls them. [`Leadership::step_down`] does not wait.

@@ -124,6 +124,15 @@ impl Leadership {
         self.shared.lock().remaining(self.token)
     }
 
+    /// How long this term's lease keeps other instances from leading if no renewal succeeds.
+    ///
+    /// During the term this equals [`remaining`](Self::remaining). After it, this tells a clean-up how long it is still
+    /// protected. It is zero once the lease has been released or lost.
+    #[must_use]
+    pub fn lease_remaining(&self) -> Duration {
+        self.shared.lock().lease_remaining(self.token)
+    }
+
     /// A channel that disconnects when the term ends, for `select!`. It never carries a message.
     ///
     /// After a suspend of the machine it may disconnect late, once the elector's thread has woken up;
@@ -173,7 +182,13 @@ impl Leadership {
     pub fn for_test(token: u64) -> Self {
         let shared = Arc::new_cyclic(|shared: &Weak<SharedState>| {
             let shared = Weak::clone(shared);
-            SharedState::new(move |_| _ = shared.upgrade().map(|shared| shared.end_term()))
+            SharedState::new(move |_| {
+                let Some(shared) = shared.upgrade() else { return };
+                shared.end_term();
+                if !shared.decide(|_| false) {
+                    shared.set_lease_until(None);
+                }
+            })
         });
         let term = ProvenTerm {
             token,
@@ -216,11 +231,11 @@ impl Leadership {
 
     /// Whether the term lasts, or its lease is still kept for a handover.
     pub(crate) fn is_protected(&self) -> bool {
-        self.is_valid() || self.is_handing_over()
+        self.is_valid() || self.is_handing_over() && !self.lease_remaining().is_zero()
     }
 
     /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
-    fn is_handing_over(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
         state.last_token == Some(self.token)
             && state.has_ended_early

@@ -446,6 +446,10 @@ impl Machine {
             && term.token == token
         {
             term.has_work = false;
+            // The lease was left to expire only because this work hung. A guard may still need it.
+            if term.lets_expire && now.at < term.ended_at + self.timing.grace_period {
+                (term.lets_expire, term.next) = (false, now.at);
+            }
         }
     }
 

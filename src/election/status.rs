@@ -21,9 +21,6 @@ pub struct Status {
     pub token: Option<u64>,
     /// How long this instance leads if no renewal succeeds. Zero if it does not lead.
     pub remaining: Duration,
-    /// How long no other instance can lead if no renewal succeeds. Unlike [`remaining`](Self::remaining), this outlasts
-    /// the term while the lease is kept for leader work, guards or callbacks.
-    pub lease_remaining: Duration,
     /// The last known leader. It is this instance only while this instance leads.
     pub leader: Option<Leader>,
     /// The last error, and when it occurred.

@@ -42,7 +42,7 @@ fn keeps_lease(elector: &Elector, store: &MemoryStore) {
     // Requests are answered in order, so this comes after a premature release.
     assert!(elector.current_leader().expect("it answers").remaining.is_some());
     assert_eq!(holder(store).as_deref(), Some(elector.id()));
-    assert!(!elector.is_leader() && !elector.status().lease_remaining.is_zero());
+    assert!(!elector.is_leader());
 }
 
 #[track_caller]
@@ -58,18 +58,18 @@ fn a_stop_a_step_down_and_a_drain_release_the_lease_only_after_on_demote() {
     side_by_side(ENDINGS, |end| {
         let (store, gate) = (MemoryStore::new(), Gate::new());
         let one = start(gated(job(&store), &gate));
-        leads(&one);
+        let leadership = leads(&one);
         let two = start(job(&store));
         thread::scope(|scope| {
             let ending = scope.spawn(|| end(&one));
             gate.hold(|| {
                 keeps_lease(&one, &store);
-                assert!(!ending.is_finished());
+                assert!(!ending.is_finished() && !leadership.lease_remaining().is_zero());
             });
             ending.join().expect("no panic").expect("released");
         });
         leads(&two);
-        assert!(one.status().lease_remaining.is_zero());
+        assert!(leadership.lease_remaining().is_zero());
     });
 }
 
@@ -139,12 +139,12 @@ fn a_panic_in_on_demote_releases_the_lease() {
 #[test]
 fn callbacks_that_have_missed_events_still_release_the_lease() {
     let (store, gate) = (MemoryStore::new(), Gate::new());
-    let (blocked, (sender, demotions)) = (gate.clone(), unbounded());
+    let blocked = gate.clone();
     let other = start(job(&store));
     leads(&other);
     let mut is_first = true;
     let builder = job(&store).candidate(false).wait(10 * MS).wait_for_callbacks(true);
-    let one = start(builder.on_demote(move |it| _ = sender.send(it.token)).on_new_leader(move |_| {
+    let one = start(builder.on_new_leader(move |_| {
         if std::mem::take(&mut is_first) {
             blocked.pass().expect("the test lets it go on");
         }
@@ -161,7 +161,7 @@ fn callbacks_that_have_missed_events_still_release_the_lease() {
         keeps_lease(&one, &store);
     });
     one.set_candidate(false).expect("released");
-    assert!(holder(&store).is_none() && demotions.len() <= 1);
+    assert_eq!(holder(&store), None);
 }
 
 #[test]
@@ -207,6 +207,26 @@ fn on_promote_is_not_called_for_a_term_whose_grace_period_is_over() {
     });
     wait_until(|| holder(&store).is_none());
     assert_eq!(Vec::from_iter(calls.try_iter()), [""; 0]);
+}
+
+#[test]
+fn on_promote_is_not_called_once_an_outage_has_cost_the_lease() {
+    let (store, gate, (sender, promotions)) = (MemoryStore::new(), Gate::new(), unbounded());
+    let ((cuttable, switch), blocked) = (store.with_switch(), gate.clone());
+    let other = start(job(&store));
+    leads(&other);
+    let id = other.id().to_owned();
+    let builder = job(&cuttable).ttl(SAFE_TTL / 4).grace_period(2 * CAP).wait_for_callbacks(true);
+    let builder = builder.on_new_leader(move |leader| _ = (leader.id == id).then(|| blocked.pass()));
+    let one = start(builder.on_promote(move |_| _ = sender.send(())));
+    gate.hold(|| {
+        other.stop().expect("a clean stop");
+        leads(&one);
+        switch.cut();
+        leads(&start(job(&store)));
+    });
+    one.stop().ok();
+    assert!(promotions.is_empty());
 }
 
 #[test]

@@ -351,6 +351,8 @@ fn every_instance_knows_the_holder_of_every_shard_and_names_itself_only_while_it
     for shards in [&one, &two, &gateway] {
         wait_until(|| address(shards) == Some((two.id().to_owned(), None)));
     }
+    one.stop().expect("a clean stop");
+    assert_eq!(one.holder("0"), None);
     two.stop().expect("a clean stop");
     assert_eq!(two.holder("0"), None);
     wait_until(|| address(&gateway).is_none());

@@ -167,7 +167,7 @@ fn an_instance_whose_work_fails_is_reported_and_offered_shards_ever_more_rarely(
         fleet.start(0..20, None);
         fleet.run(TTL);
         let broken = fleet.start(0..20, max);
-        (fleet.broken, fleet.spared) = (Some((broken, fails_after)), spared);
+        (fleet.broken, fleet.spared) = (Some((broken..broken + 1, fails_after)), spared);
         let mut offers = Vec::new();
         for ttls in 0..100 {
             let terms = fleet.terms;
@@ -191,7 +191,7 @@ fn an_instance_whose_work_fails_is_reported_and_offered_shards_ever_more_rarely(
 fn a_reported_instance_recovers_as_soon_as_it_runs_a_shard_for_a_ttl() {
     let mut fleet = Fleet::new(7);
     let (healthy, broken) = (fleet.start(0..10, None), fleet.start(0..10, None));
-    fleet.broken = Some((broken, MS));
+    fleet.broken = Some((broken..broken + 1, MS));
     fleet.run(25 * TTL);
     assert_eq!(fleet.reported(), [broken]);
     fleet.broken = None;
@@ -201,20 +201,36 @@ fn a_reported_instance_recovers_as_soon_as_it_runs_a_shard_for_a_ttl() {
 }
 
 #[test]
-fn work_that_fails_on_every_instance_reports_none_and_is_shared_again_soon() {
-    let mut fleet = Fleet::new(8);
-    (0..3).for_each(|_| _ = fleet.start(0..6, None));
-    fleet.run(2 * TTL);
-    fleet.failing.extend(["0", "1", "2", "3", "4", "5"].map(|name| (name, 10 * MS)));
-    (0..3).for_each(|who| fleet.set_candidate(who, false));
-    (0..3).for_each(|who| fleet.set_candidate(who, true));
-    for _ in 0..40 {
-        fleet.run(TTL);
-        assert_eq!(fleet.reported(), [0; 0]);
+fn outages_that_hit_every_instance_report_none_and_the_shards_are_shared_again_soon() {
+    let names = ["0", "1", "2", "3", "4", "5", "6", "7", "8"];
+    for (seed, lasts, pause) in [(0, 30, 4), (1, 3, 7), (2, 3, 7), (3, 1, 4), (4, 0, 6)] {
+        let mut fleet = Fleet::new(seed);
+        fleet.is_guarded = false;
+        (0..3).for_each(|_| _ = fleet.start(0..9, None));
+        fleet.run(2 * TTL);
+        for _ in 0..if lasts < 30 { 6 } else { 1 } {
+            fleet.fail_all_work(TTL / 10);
+            fleet.failing.extend(names.map(|name| (name, 10 * MS)));
+            for ttls in 0..lasts + pause {
+                if ttls == lasts {
+                    fleet.failing.clear();
+                }
+                fleet.run(TTL);
+                assert_eq!(fleet.reported(), [0; 0], "seed {seed} at {:?}", fleet.now);
+            }
+        }
+        fleet.run(2 * TTL);
+        assert_eq!(fleet.shares(), [3; 3], "seed {seed}");
     }
-    fleet.failing.clear();
-    fleet.run(4 * TTL);
-    assert_eq!(fleet.shares(), [2; 3]);
+}
+
+#[test]
+fn two_instances_whose_work_fails_are_both_reported() {
+    let mut fleet = Fleet::new(9);
+    (0..3).for_each(|_| _ = fleet.start(0..12, None));
+    fleet.broken = Some((1..3, MS));
+    fleet.run(20 * TTL);
+    assert_eq!(fleet.reported(), [1, 2]);
 }
 
 #[test]

@@ -102,6 +102,11 @@ impl ElectorState {
         self.term = Some(term);
     }
 
+    pub(super) fn lease_remaining(&self, token: u64) -> Duration {
+        let until = self.lease_until.filter(|_| self.last_token == Some(token));
+        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+    }
+
     /// Fails while leader work or a guard outlives its grace period.
     fn check_overrun(&self) -> Result<(), Error> {
         let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
@@ -306,8 +311,6 @@ impl SharedState {
         let mut status = state.status.clone();
         // After its grace period leader work keeps this instance from asking anything.
         status.failing_since = status.failing_since.filter(|_| status.overrun.is_none());
-        status.lease_remaining =
-            state.lease_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
         // One reading of the clock decides both the role and the remaining time.
         let term = state.term.as_ref().map(|term| (term.token, term.remaining()));
         if let Some((token, remaining)) = term.filter(|(_, remaining)| !remaining.is_zero()) {

@@ -347,6 +347,11 @@ impl Balancer {
         let Some(me) = members.iter().position(|member| member.id == self.entry.id) else { return };
         let placements = assign(&members, me);
         self.holders = Arc::new(holders(&members, me, &placements));
+        if !members.iter().any(|member| member.id != self.entry.id && member.is_working()) {
+            self.has_changed |= self.work_probation.is_reported();
+            self.work_probation = WorkProbation::default();
+            self.shards.values_mut().for_each(|shard| shard.has_failed_only_here = false);
+        }
         let assigned = placements.values().filter(|it| it.assignee == Some(me)).count();
         let mut spare = (members[me].capacity as usize).saturating_sub(assigned);
         let active = self.shards.values().filter(|shard| shard.is_active()).count();

@@ -102,6 +102,7 @@ impl Coordinator {
         // If this fails, the entry expires.
         self.exchange(&self.balancer.leave()).ok();
         let mut state = self.state.lock();
+        state.holders = Arc::default();
         if self.is_stopping() {
             state.outcome = Some(state.elections.values().filter_map(|it| it.shared.outcome()).collect());
         }

@@ -103,7 +103,8 @@ impl Shards {
     ///
     /// It covers every shard of the group, also those that this instance does not know. The answer is this instance exactly
     /// while it leads the shard, and only then has a token. Another holder is a hint from the last heartbeat: it follows a
-    /// move within milliseconds and a crash within one ttl, and it stays while the store is unreachable.
+    /// move within milliseconds and a crash within one ttl, and it stays while the store is unreachable. After a stop there is
+    /// none.
     #[must_use]
     pub fn holder(&self, shard: &str) -> Option<Leader> {
         match self.leadership(shard) {
@@ -121,6 +122,9 @@ impl Shards {
 
     /// Waits until this instance has joined the group and has acquired the free shards that are assigned to it. That can be
     /// none: it gets the others' surplus only after one ttl.
+    ///
+    /// Each call asks the store, so the timeout must allow for a round trip. A probe that must not wait can read
+    /// [`status`](Self::status).
     ///
     /// # Errors
     ///

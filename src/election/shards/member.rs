@@ -34,6 +34,12 @@ pub(super) struct KnownShard<'a> {
 }
 
 impl<'a> Member<'a> {
+    /// Whether it holds shards, and at least as many as it avoids.
+    pub(super) fn is_working(&self) -> bool {
+        let held = self.shards.iter().filter(|shard| shard.is_held).count();
+        held > 0 && held >= self.shards.iter().filter(|shard| !shard.is_held && !shard.is_eligible).count()
+    }
+
     /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`, with one flag
     /// per name.
     pub(super) fn encode(&self) -> [String; 2] {

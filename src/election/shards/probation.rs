@@ -34,11 +34,15 @@ impl LeaseProbation {
 }
 
 /// For an instance whose work fails on shards that ran well elsewhere.
+///
+/// Reset it when no other member has working shards, because then the fault is not this instance's.
 #[derive(Debug, Default)]
 pub(super) struct WorkProbation {
     /// The start and the end of the last probation.
     last: Option<(Instant, Instant)>,
     count: u32,
+    /// How many of the probations came since a term last ran here for a ttl.
+    count_since_recovery: u32,
     is_reported: bool,
 }
 
@@ -54,22 +58,26 @@ impl WorkProbation {
         if let Some((from, until)) = &mut self.last {
             let has_recovered = term_starts.any(|start| start > *from && now >= start + timing.ttl);
             if has_recovered {
-                *until = now.min(*until);
+                (*until, self.count_since_recovery) = (now.min(*until), 0);
+            }
+            if now < *until {
+                // An outage that hits all members has a ttl to show. Work that fails slowly looks like a recovery, so it
+                // takes more repetitions.
+                let is_repeated = self.count_since_recovery >= 2 || self.count >= 4;
+                self.is_reported |= is_repeated && now >= *from + timing.ttl;
+                return true;
             }
             // The report lasts through the next trial, so that it does not flap.
             self.is_reported &= !has_recovered && now < *until + 2 * timing.ttl;
-            if now < *until {
-                return true;
-            }
             if now >= *until + TRIAL_TTLS * timing.ttl {
                 *self = Self::default();
             }
         }
         if has_failed {
             self.count = MOST_DOUBLINGS.min(self.count + 1);
+            self.count_since_recovery = self.count_since_recovery.saturating_add(1);
             // The instance avoids the failed shards for one `wait` anyway.
             self.last = Some((now, now + timing.wait + timing.ttl * (1 << self.count)));
-            self.is_reported = self.count > 1;
         }
         has_failed
     }

@@ -147,6 +147,20 @@ fn a_guard_lets_a_checkpoint_through_until_it_is_dropped() {
 }
 
 #[test]
+fn a_checkpoint_is_refused_by_a_server_whose_lease_has_missed_a_renewal() {
+    let (server, stale) = (Server::start(), Server::start());
+    let elector = long_lease(&server.url(), "stale").start().expect("good options");
+    let term = leads(&elector);
+    let _guard = term.hold_release().expect("it leads");
+    term.step_down();
+    assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
+    let (token, term_key) = (term.token().to_string(), format!("{{{}}}:term", elector.key()));
+    stale.command(&["SET", elector.key(), elector.id(), "PX", &(LONG / 2).as_millis().to_string()]);
+    stale.command(&["HSET", &term_key, "token", &token, "holder", elector.id()]);
+    names_failover(&Fence::by_lease(&term), &mut connect(&stale.url()), "n");
+}
+
+#[test]
 fn a_replica_names_the_failover_and_does_not_end_the_term() {
     let (server, empty, replica) = (Server::start(), Server::start(), Server::start());
     replica.command(&["REPLICAOF", "127.0.0.1", &empty.port().to_string()]);

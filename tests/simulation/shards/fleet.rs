@@ -31,12 +31,12 @@ pub(super) struct Fleet {
     pub(super) failing: BTreeMap<&'static str, Duration>,
     /// The shard whose lease commands never arrive.
     pub(super) unacquirable: Option<&'static str>,
-    /// The instance on which work fails, and after how long.
-    pub(super) broken: Option<(usize, Duration)>,
+    /// The instances on which work fails, and after how long.
+    pub(super) broken: Option<(Range<usize>, Duration)>,
     /// The shards whose work runs even there.
     pub(super) spared: Range<u64>,
     /// Whether the work is started by callbacks, so that the machines know only its guard.
-    is_guarded: bool,
+    pub(super) is_guarded: bool,
     /// The longest time for which a lease command waits to be sent, as behind a long pipeline.
     pub(super) lease_delay: Duration,
     pub(super) liveness: Liveness,
@@ -72,6 +72,12 @@ pub(super) struct ShardedInstance {
     round: Option<u64>,
     changes: Vec<Change>,
     alarm: Instant,
+}
+
+impl ShardedInstance {
+    fn faulty_until(&self) -> Duration {
+        self.frozen_until.max(self.slow_until).max(self.leases_cut_until).max(self.membership_cut_until)
+    }
 }
 
 struct SimulatedElection {
@@ -169,6 +175,19 @@ impl Fleet {
         self.instances[who].elections.clear();
     }
 
+    /// Makes all running work fail, on each instance at another moment within `spread`.
+    pub(super) fn fail_all_work(&mut self, spread: Duration) {
+        for who in 0..self.instances.len() {
+            let at = START + self.now + spread.mul_f64(self.random.share());
+            let running = self.instances[who].elections.iter().filter(|(_, it)| it.leads);
+            let terms: Vec<_> =
+                running.map(|(name, it)| ((who, Arc::clone(name), it.number), it.token)).collect();
+            terms.iter().for_each(|(address, token)| {
+                self.input_at(at, address, Input::WorkReturned { token: *token, has_failed: true })
+            });
+        }
+    }
+
     pub(super) fn lose_membership(&mut self) {
         self.liveness.note_fault(self.now);
         self.record = MembershipRecord::default();
@@ -219,14 +238,17 @@ impl Fleet {
     fn check_liveness(&mut self) {
         let now = START + self.now;
         let live = || self.instances.iter().filter(|it| !it.is_dead);
-        let is_faulty = |it: &ShardedInstance| {
-            self.now
-                < it.frozen_until.max(it.slow_until).max(it.leases_cut_until).max(it.membership_cut_until)
-        };
+        let is_faulty = |it: &ShardedInstance| self.now < it.faulty_until();
         let is_running = |name: &Arc<str>| {
             live().filter_map(|it| it.elections.get(name)).any(|it| it.works && now < it.deadline)
         };
-        let mut waiting = BTreeSet::new();
+        let is_leased = |name: &Arc<str>| {
+            self.leases
+                .get(name)
+                .and_then(|keys| keys.lease.as_ref())
+                .is_some_and(|lease| lease.expires.is_none_or(|end| self.now < end))
+        };
+        let mut waiting = BTreeMap::new();
         for instance in live().filter(|it| it.is_candidate && !is_faulty(it)) {
             let has_room = instance
                 .max
@@ -237,10 +259,13 @@ impl Fleet {
             };
             let can_run = |name: &str| self.unacquirable != Some(name) && !self.failing.contains_key(name);
             let free = instance.names.iter().filter(|name| has_room && can_run(name) && !is_running(name));
-            waiting.extend(free.filter(|name| is_willing(name)).cloned());
+            let free = free.filter(|name| is_willing(name));
+            waiting.extend(free.map(|name| ((Arc::clone(name), instance.id.to_string()), is_leased(name))));
         }
-        if live().any(is_faulty) {
-            self.liveness.note_fault(self.now);
+        // A fault can begin and end between two checks.
+        if let Some(until) = live().map(ShardedInstance::faulty_until).max().filter(|until| !until.is_zero())
+        {
+            self.liveness.note_fault(until.min(self.now));
         }
         self.liveness.check(self.now, waiting);
         self.after(CHECK_INTERVAL, None, Self::check_liveness);
@@ -397,7 +422,7 @@ impl Fleet {
         self.instances[address.0].changes.push(Box::new(move |it| it.observe(&name, activity)));
         for effect in effects {
             let is_spared = address.1.parse().is_ok_and(|name| self.spared.contains(&name));
-            let broken = self.broken.filter(|(who, _)| *who == address.0 && !is_spared);
+            let broken = self.broken.clone().filter(|(who, _)| who.contains(&address.0) && !is_spared);
             let fails_after = self.failing.get(&*address.1).copied().or(broken.map(|(_, after)| after));
             let election = self.election(address).expect("it has just run");
             match effect {

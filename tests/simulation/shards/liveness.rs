@@ -1,6 +1,6 @@
 //! The liveness rule: no shard stays free while a healthy instance could take it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +8,19 @@ use super::fleet::{MS, TTL};
 
 /// How often the rule is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a fault has effects: a late message can arrive for one ttl, and win a lease that lasts another.
-const AFTERMATH: Duration = TTL.saturating_mul(2);
+/// The longest wait for a shard without a fault.
+const LONGEST_WAIT: Duration = TTL.checked_div(4).expect("not zero").saturating_add(MS.saturating_mul(250));
+/// How long a fault has effects. A late message can arrive for one ttl, and win a lease that lasts another. Work that
+/// ends slowly takes as long, and its lease can be claimed for a third.
+const AFTERMATH: Duration = TTL.saturating_mul(3);
+
+/// A shard without running work, and the id of a healthy instance that could take it.
+type Offer = (Arc<str>, String);
 
 #[derive(Default)]
 pub(super) struct Liveness {
-    /// Since when each shard has been free and has had a healthy instance that could take it.
-    waiting_since: BTreeMap<Arc<str>, Duration>,
+    /// Since when each offer has stood, and when the shard last had a lease.
+    waiting: BTreeMap<Offer, (Duration, Duration)>,
     /// When the last fault was seen.
     fault_at: Option<Duration>,
     /// The longest wait without a fault.
@@ -22,26 +28,27 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn note_fault(&mut self, now: Duration) {
-        self.fault_at = Some(now);
+    pub(super) fn note_fault(&mut self, at: Duration) {
+        self.fault_at = self.fault_at.max(Some(at));
     }
 
-    /// Takes the shards that are waiting now.
-    pub(super) fn check(&mut self, now: Duration, waiting: BTreeSet<Arc<str>>) {
-        self.waiting_since.retain(|name, _| waiting.contains(name));
+    /// Takes the offers that stand now, and for each whether the shard has a lease.
+    pub(super) fn check(&mut self, now: Duration, offers: BTreeMap<Offer, bool>) {
+        self.waiting.retain(|offer, _| offers.contains_key(offer));
         let calm_since = self.fault_at.map_or(Duration::ZERO, |at| at + AFTERMATH);
-        for name in waiting {
-            let since = *self.waiting_since.entry(Arc::clone(&name)).or_insert(now);
-            let calm_wait = now.saturating_sub(since.max(calm_since));
+        for (offer, is_leased) in offers {
+            let (since, leased_at) = self.waiting.entry(offer.clone()).or_insert((now, now));
+            if is_leased {
+                *leased_at = now;
+            }
+            let calm_wait = now.saturating_sub(calm_since.max(*since));
             self.longest = self.longest.max(calm_wait);
+            assert!(calm_wait <= LONGEST_WAIT, "at {now:?}: {offer:?} has waited since {since:?}");
+            // A faulty instance can claim a lease for a grace period and a ttl after it has ended. Then the shard is
+            // reserved for its assignee for another ttl.
             assert!(
-                calm_wait <= TTL / 4 + 250 * MS,
-                "at {now:?}: shard {name} has been free since {since:?}"
-            );
-            // A faulty instance delays a shard by a lost lease, and by the ttl for which it is reserved.
-            assert!(
-                now - since <= 3 * TTL,
-                "at {now:?}: shard {name} has been free since {since:?}, among faults"
+                now - *leased_at <= 3 * TTL + LONGEST_WAIT,
+                "at {now:?}: {offer:?} has had no lease since {leased_at:?}"
             );
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Term<'a> {
 impl Term<'_> {
     /// How long no other instance can lead. This outlasts a demotion, since renewals go on during the grace period.
     pub(super) fn lease_remaining(&self) -> Duration {
-        self.elector.status().lease_remaining
+        self.leadership.lease_remaining()
     }
 
     /// Why the term has ended. Call it once.

@@ -39,3 +39,11 @@ fn the_pause_of_a_step_down_starts_after_the_clean_up() {
     scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
     scene.wakes(335, &[]).wakes(350, &["acquire attempt 2 floor 7 by 850"]);
 }
+
+#[test]
+fn the_lease_is_renewed_for_a_guard_as_soon_as_silent_work_has_returned() {
+    let mut scene = leading(Timing { max_silence: Some(100 * MS), ..TIMING });
+    scene.machine.set_guarded(true);
+    scene.at(20, Input::WorkStarted { token: 7 }, &[]).wakes(120, &["demoted 7 silent", "leader none"]);
+    scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["renew 7 by 366"]);
+}
