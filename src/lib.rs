@@ -57,6 +57,7 @@ pub mod election;
 #[cfg(doc)]
 pub mod guide;
 mod log;
+mod lua;
 mod panics;
 mod redis;
 #[cfg(feature = "runner")]

@@ -84,7 +84,7 @@ run() {
     versions)
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)
-        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work:: formats::)
+        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work:: formats:: scripts::the_server)
         while IFS= read -r server <&3; do
             printf '== %s\n' "${server##*/}"
             skip=(--skip simulation:: --skip properties:: --skip promtool_)

@@ -6,11 +6,12 @@ use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::error::Error;
 use super::leadership::Leadership;
-use super::store::lua::lua;
+
 use crate::clock::Instant;
 use crate::log;
+use crate::lua::lua;
 
-const SCRIPT: &str = lua!(include_str!("store/redis/scripts/fenced_write.lua"));
+const SCRIPT: &str = lua!("election/store/redis/scripts/fenced_write.lua");
 
 /// Lua's stack holds about 8,000 values. A longer command would fail after the ones before it had run.
 const MOST_ARGUMENTS: usize = 7000;

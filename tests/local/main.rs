@@ -11,6 +11,7 @@ mod following;
 mod handover;
 mod leader_work;
 mod logging;
+mod lua;
 mod one_leader;
 mod shards;
 mod status;

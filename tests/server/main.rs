@@ -21,6 +21,7 @@ mod one_leader;
 mod recovery;
 mod resign;
 mod run_command;
+mod scripts;
 mod shards;
 mod standbys;
 mod stopping;

@@ -20,6 +20,7 @@ pub(crate) mod procfs;
 pub(crate) mod proxy;
 pub(crate) mod replicas;
 pub(crate) mod rounds;
+pub(crate) mod scripts;
 pub(crate) mod sentinels;
 pub(crate) mod server;
 pub(crate) mod stalls;

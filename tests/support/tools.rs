@@ -20,6 +20,11 @@ pub(crate) fn python() -> Option<PathBuf> {
     found.or_else(|| skip("Python 3 with the redis package (Debian: python3-redis)"))
 }
 
+/// The linter for Lua, or `None` if the test must be skipped.
+pub(crate) fn luacheck() -> Option<PathBuf> {
+    find(&["luacheck"], &["--version"]).or_else(|| skip("luacheck (Debian: lua-check)"))
+}
+
 /// The first of the programs that succeeds with these arguments.
 fn find(programs: &[&str], args: &[&str]) -> Option<PathBuf> {
     // `env` turns a missing program into an exit status.

@@ -4,7 +4,7 @@
 //! effect.
 
 mod kept;
-pub(crate) mod lua;
+
 pub(crate) mod membership;
 mod memory;
 pub(crate) mod record;

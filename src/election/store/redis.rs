@@ -1,5 +1,12 @@
 //! Leases in Redis or Valkey: each operation is a call of one script.
 
+/// The script in this file of `scripts`.
+macro_rules! script {
+    ($file:literal) => {
+        $crate::lua::lua!("election/store/redis/scripts/", $file)
+    };
+}
+
 mod check;
 mod eviction;
 mod membership;
@@ -16,7 +23,6 @@ pub use check::Finding;
 use eviction::EvictionCheck;
 use redis::{Cmd, Value};
 
-use super::lua::lua;
 use super::membership::MembershipSession;
 use super::record::{RecordSession, UNUSED};
 use super::strict::{
@@ -447,17 +453,9 @@ fn read_notification(channel: &str, payload: &str, groups: &[Group]) -> Option<L
     Some(ListenerEvent::Released { lease: group.lease().to_owned(), token: parse_token(payload)? })
 }
 
-macro_rules! script {
-    ($([$head:literal])? $($file:literal),+) => {
-        lua!($($head,)? include_str!("redis/scripts/prelude.lua"), $(include_str!(concat!("redis/scripts/", $file))),+)
-    };
-}
-
-const ACQUIRE: &str = script!(["local metadata\n"] "term_began.lua", "standbys.lua", "acquire.lua");
-const ACQUIRE_WITH_METADATA: &str =
-    script!(["local metadata = table.remove(ARGV, 1)\n"] "term_began.lua", "standbys.lua", "acquire.lua");
+const ACQUIRE: &str = script!("acquire.lua");
 const RENEW: &str = script!("renew.lua");
-const RELEASE: &str = script!("term_ended.lua", "release.lua");
+const RELEASE: &str = script!("release.lua");
 const LOOK: &str = script!("look.lua");
 const RESIGN: &str = script!("resign.lua");
 const LAST_RUN: &str = script!("last_run.lua");
@@ -477,7 +475,6 @@ thread_local! {
 /// forgotten its scripts, and the user needs no right to load scripts.
 pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     let script = match call {
-        ScriptCall::Acquire { .. } if operation.id.metadata().is_some() => ACQUIRE_WITH_METADATA,
         ScriptCall::Acquire { .. } => ACQUIRE,
         ScriptCall::Renew { .. } => RENEW,
         ScriptCall::Release { .. } => RELEASE,
@@ -494,12 +491,15 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
     match call {
         ScriptCall::Acquire { attempt, floor, wait, strict } => {
-            // `None` adds no argument.
-            command.arg(operation.id.metadata()).arg(id).arg(ttl).arg(floor).arg(attempt);
+            command.arg(id).arg(ttl).arg(floor).arg(attempt);
             if let Some(strict) = strict {
                 command.arg(millis(strict.longest)).arg(strict.replicas);
             }
-            command.arg(millis(*wait)).arg(operation.group.name()).arg(operation.group.kind().as_str());
+            // The mark tells empty metadata from none.
+            command
+                .arg(millis(*wait))
+                .arg(operation.id.metadata().map_or_else(String::new, |text| format!("={text}")));
+            command.arg(operation.group.name()).arg(operation.group.kind().as_str());
         }
         ScriptCall::Renew { token, strict } => {
             command.arg(id).arg(token).arg(ttl);

@@ -11,12 +11,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use redis::{Value, cmd};
 
 use super::connection::{BoundedConnection, USAGE};
-use super::dispatch::{LOCK_RULES, LockRequest};
-use super::index::{INDEX, index_entry, index_member};
+use super::dispatch::LockRequest;
+use super::index::{index_entry, index_member};
 use super::keys::{QueueKeys, unique_lock};
 use super::queue::QueueStore;
 use super::reply::{list, lossy, malformed, text, unsigned};
-use super::scripts::{self, Script, fits_script};
+use super::scripts::{self, Script, fits_script, script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -25,12 +25,7 @@ use crate::runner::model::{
 };
 
 /// Only if all keys are on one server.
-const REQUEUE: Script = Script(&[
-    LOCK_RULES,
-    INDEX,
-    include_str!("scripts/append_task.lua"),
-    include_str!("scripts/requeue.lua"),
-]);
+const REQUEUE: Script = script!("scripts/requeue");
 
 /// How many dead letters one call reads, moves or deletes at most.
 const MAX_ENTRIES: usize = 100;

@@ -7,23 +7,19 @@ use std::time::Duration;
 use redis::{Value, cmd};
 
 use super::connection::{BoundedConnection, USAGE};
-use super::dispatch::{LOCK_RULES, LockRequest};
+use super::dispatch::LockRequest;
 use super::fence::{ChoreError, FencedStore};
-use super::index::INDEX;
 use super::keys::{DelayedSet, QueueKeys};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, malformed, text};
-use super::scripts::{self, Script};
+use super::scripts::{self, Script, script};
 use crate::clock::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, millis};
 
-const APPEND_TASK: &str = include_str!("scripts/append_task.lua");
-const MOVE_DUE: Script =
-    Script(&[INDEX, APPEND_TASK, LOCK_RULES, include_str!("scripts/leader/move_due.lua")]);
-pub(crate) const ADD_TASKS: Script =
-    Script(&[INDEX, APPEND_TASK, include_str!("scripts/leader/add_tasks.lua")]);
+const MOVE_DUE: Script = script!("scripts/leader/move_due");
+pub(crate) const ADD_TASKS: Script = script!("scripts/leader/add_tasks");
 
 /// How many entries one call reads. Moving one takes up to nine arguments, and a command must have fewer than 3,000.
 pub(crate) const MAX_ENTRIES: usize = 320;

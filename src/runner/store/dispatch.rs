@@ -9,16 +9,14 @@ use super::connection::BoundedConnection;
 use super::keys::{LOCK_PREFIX, QueueKeys};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, malformed, text};
-use super::scripts::{self, Script};
+use super::scripts::{self, Script, script};
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome, Reply, Request};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, UniqueLock, millis};
 
-/// The functions that every script needs which takes a unique lock.
-pub(super) const LOCK_RULES: &str = include_str!("scripts/lock_rules.lua");
-const TAKE_LOCK: Script = Script(&[LOCK_RULES, include_str!("scripts/take_lock.lua")]);
-const DISPATCH_UNIQUE: Script = Script(&[LOCK_RULES, include_str!("scripts/dispatch_unique.lua")]);
+const TAKE_LOCK: Script = script!("scripts/take_lock");
+const DISPATCH_UNIQUE: Script = script!("scripts/dispatch_unique");
 
 /// How many tasks are sent together.
 const MAX_TASKS_IN_PART: usize = 1000;

@@ -9,7 +9,7 @@ use redis::{Cmd, Value};
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
-use super::scripts::{FENCE_BY_LEASE, FENCE_BY_TOKEN, Script};
+use super::scripts::{FenceCheck, Script};
 use crate::clock::Instant;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::{Error, ErrorKind};
@@ -85,11 +85,12 @@ impl<'a> FencedStore<'a> {
     /// slot.
     pub(crate) fn eval(&self, script: Script, keys: &[&str]) -> Cmd {
         let highest_token = self.token_key(keys[0]);
-        let (fence, fence_keys) = match self.keys().is_cluster {
-            true => (FENCE_BY_TOKEN, [highest_token.as_str(), highest_token.as_str()]),
-            false => (FENCE_BY_LEASE, [self.group.lease(), self.group.term()]),
+        let (lease, term, token) = (self.group.lease(), self.group.term(), self.token.as_str());
+        let fence = match self.keys().is_cluster {
+            true => FenceCheck::Token { key: &highest_token, token },
+            false => FenceCheck::Lease { lease, term, id: self.id.as_str(), token },
         };
-        script.eval_behind(fence, fence_keys, [self.id.as_str(), &self.token], keys)
+        script.eval_behind(fence, keys)
     }
 
     /// Sends such a command. `action` is for the error, see [`Error::call`].

@@ -7,15 +7,14 @@ use redis::Value;
 
 use super::acknowledge::{Confirmations, confirmations, release_command};
 use super::connection::BoundedConnection;
-use super::ended::ENDED;
 use super::pack::Packer;
 use super::queue::QueueStore;
 use super::reply::malformed;
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
 
-const FINISH: Script = Script(&[ENDED, include_str!("scripts/finish.lua")]);
+const FINISH: Script = script!("scripts/finish");
 const MAX_TASKS: usize = 1000;
 /// Of follow-ups and results in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;

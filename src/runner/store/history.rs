@@ -12,20 +12,13 @@ use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
 use super::queue::QueueStore;
 use super::reply::{list, malformed, text, unsigned};
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use super::stats::backlog_arguments;
 use crate::runner::error::Error;
 use crate::runner::model::{HistoryPoint, HistorySpan, QueueHistory};
 
-const HISTORY: &str = include_str!("scripts/history.lua");
-const RECORD_RUNS: Script = Script(&[HISTORY, include_str!("scripts/record_runs.lua")]);
-const SAMPLE_DEPTH: Script = Script(&[
-    HISTORY,
-    "local function backlog(KEYS, ARGV)\n",
-    include_str!("scripts/backlog.lua"),
-    "end\n",
-    include_str!("scripts/leader/sample_depth.lua"),
-]);
+const RECORD_RUNS: Script = script!("scripts/record_runs");
+const SAMPLE_DEPTH: Script = script!("scripts/leader/sample_depth");
 
 impl QueueStore {
     /// `runs` has the number of successes, of failures and of all runs, and their total time in µs.

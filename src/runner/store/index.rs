@@ -17,19 +17,11 @@ use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
 use super::keys::{QueueKeys, beside};
 use super::reply::{bytes, malformed};
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use crate::runner::error::Error;
 
-/// The functions for scripts that write an index.
-pub(super) const INDEX: &str = include_str!("scripts/index.lua");
-/// The functions for scripts that read a stream and its index.
-pub(super) const STREAMS: &str = include_str!("scripts/inspect/streams.lua");
-const SWEEP: Script = Script(&[STREAMS, include_str!("scripts/inspect/sweep.lua")]);
-/// KEYS: stream, index. ARGV: task id, entry id. The task may have ended already.
-const INDEX_ENTRY: Script = Script(&[
-    INDEX,
-    "if redis.call('XRANGE', KEYS[1], ARGV[2], ARGV[2])[1] then index_entries(KEYS[2], KEYS[1], {ARGV[1], ARGV[2]}) end",
-]);
+const SWEEP: Script = script!("scripts/inspect/sweep");
+const INDEX_ENTRY: Script = script!("scripts/index_entry");
 
 impl QueueKeys {
     pub(super) fn stream_index(&self) -> String {

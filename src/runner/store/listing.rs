@@ -9,12 +9,11 @@ use super::connection::BoundedConnection;
 use super::dead_letters::{MAX_BYTES, task_name};
 use super::queue::QueueStore;
 use super::reply::{bytes, list, lossy, malformed, text, unsigned};
-use super::scripts::{self, Script};
+use super::scripts::{self, Script, script};
 use crate::runner::error::Error;
 use crate::runner::model::{DelayedMessage, DelayedTaskInfo, Entry, FailingTask, TaskMessage, due_time};
 
-const RETRY_TASK: Script =
-    Script(&[include_str!("scripts/inspect/sets.lua"), include_str!("scripts/retry_task.lua")]);
+const RETRY_TASK: Script = script!("scripts/retry_task");
 
 /// How many entries one call asks for at most. Fewer come if they are large.
 const MAX_ENTRIES: usize = 1000;

@@ -4,10 +4,10 @@ use redis::{Value, cmd};
 
 use super::connection::BoundedConnection;
 use super::queue::QueueStore;
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use crate::runner::error::Error;
 
-const PAUSE: Script = Script(&[include_str!("scripts/pause.lua")]);
+const PAUSE: Script = script!("scripts/pause");
 
 impl QueueStore {
     /// Pauses or resumes the queue, and notifies the instances. Returns whether that changed anything.

@@ -12,27 +12,16 @@ use super::connection::BoundedConnection;
 use super::keys::replication;
 use super::notifications::Topic;
 use super::queue::QueueStore;
-use super::registry::{self, REGISTER_QUEUES, Registry};
+use super::registry::{self, Registry};
 use super::reply::{int, list, malformed, text, texts};
-use super::scripts::{self, Script};
+use super::scripts::{OTHER_GROUPS, Script, script};
 use super::stats::INSTANCE_LASTS;
 use crate::clock::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::model::millis;
 
-const OTHER_GROUPS: Script = Script(&[include_str!("scripts/other_groups.lua")]);
-const POLL: Script = Script(&[
-    "local function record(KEYS, ARGV)\n",
-    include_str!("scripts/record_instance.lua"),
-    "end local function record_for_go(KEYS, ARGV)\n",
-    scripts::RECORD_INSTANCE_FOR_GO.0[0],
-    "\nend local function other_groups(KEYS, ARGV)\n",
-    OTHER_GROUPS.0[0],
-    "end\n",
-    REGISTER_QUEUES,
-    include_str!("scripts/poll.lua"),
-]);
+const POLL: Script = script!("scripts/poll");
 
 /// Go instances do not announce their delayed tasks, so this is how late those can be.
 const LEADER_POLL: Duration = Duration::from_secs(2);

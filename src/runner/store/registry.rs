@@ -12,16 +12,15 @@ use super::connection::BoundedConnection;
 use super::fence::{ChoreError, FencedStore};
 use super::queue::QueueStore;
 use super::reply::{int, list, malformed, pairs, text};
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Retention, millis};
 use crate::runner::settings::{Queue, Settings};
 
-pub(super) const REGISTER_QUEUES: &str = include_str!("scripts/register_queues.lua");
-const REGISTER: Script = Script(&[REGISTER_QUEUES, include_str!("scripts/register.lua")]);
-const READ_REGISTRY: Script = Script(&[REGISTER_QUEUES, "return register_queues(KEYS[1], '[]')"]);
-const FORGET_QUEUE: Script = Script(&[include_str!("scripts/leader/forget_queue.lua")]);
+const REGISTER: Script = script!("scripts/register");
+const READ_REGISTRY: Script = script!("scripts/read_registry");
+const FORGET_QUEUE: Script = script!("scripts/leader/forget_queue");
 
 /// For how many ms after a runner's last poll its main queue counts as one.
 const MAIN_LASTS: u64 = 30_000;

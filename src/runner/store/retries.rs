@@ -132,7 +132,7 @@ impl QueueStore {
     /// whether more are due.
     pub(crate) fn move_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let next = move_due(&self.keys, |keys, action| {
-            let mut eval = scripts::MOVE_RETRIES.eval_behind(scripts::NO_FENCE, [keys[0]; 2], [""; 2], keys);
+            let mut eval = scripts::MOVE_RETRIES.eval_behind(scripts::FenceCheck::None, keys);
             connection.send(&self.keys.stream, eval.arg(0)).map_err(|error| Error::call(action(), error))
         })?;
         Ok(next == Some(Duration::ZERO))

@@ -7,19 +7,14 @@ use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
 use super::connection::BoundedConnection;
-use super::dispatch::LOCK_RULES;
 use super::fence::{ChoreError, FencedStore};
 use super::queue::QueueStore;
 use super::reply::{int, list, malformed, pairs, text, unsigned};
-use super::scripts::{self, Script};
+use super::scripts::{self, Script, script};
 use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
 
-const RUN_SCHEDULE: Script = Script(&[
-    include_str!("scripts/append_task.lua"),
-    LOCK_RULES,
-    include_str!("scripts/leader/run_schedule.lua"),
-]);
+const RUN_SCHEDULE: Script = script!("scripts/leader/run_schedule");
 
 /// How to advance a schedule. Times are in Unix ms.
 pub(crate) struct ScheduleStep {

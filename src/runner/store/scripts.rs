@@ -3,118 +3,103 @@
 
 use redis::{Cmd, ToRedisArgs, cmd};
 
-use super::ended::ENDED;
 use crate::runner::model::Entry;
 
 /// The most values that a script passes to one command. Lua's stack has room for 8000.
 const MAX_UNPACKED: usize = 4000;
 
-/// A script, in parts that are joined when it is sent.
+/// An assembled script.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Script(pub(crate) &'static [&'static str]);
+pub(crate) struct Script(pub(crate) &'static str);
 
+/// The script at this path within the store, without `.lua`.
 macro_rules! script {
-    ($file:literal) => {
-        Script(&[include_str!(concat!("scripts/", $file, ".lua"))])
+    ($path:literal) => {
+        $crate::runner::store::scripts::Script($crate::lua::lua!("runner/store/", $path, ".lua"))
     };
+}
+pub(crate) use script;
+
+/// What a script that includes `fence.lua` checks first.
+#[derive(Clone, Copy)]
+pub(super) enum FenceCheck<'a> {
+    /// That the term holds this lease.
+    Lease { lease: &'a str, term: &'a str, id: &'a str, token: &'a str },
+    /// That this key has no higher token.
+    Token { key: &'a str, token: &'a str },
+    /// Nothing, so any instance may run the script.
+    None,
+    /// Nothing, but it deletes this unused key: after a script's first write, a server that is out of memory lets it
+    /// finish.
+    OnlyWrite { key: &'a str },
 }
 
 // Clients
-pub(crate) const DISPATCH_DELAYED: Script = script!("dispatch_delayed");
-pub(crate) const LIST_DELAYED: Script = script!("list_delayed");
-pub(crate) const LIST_FAILING: Script = script!("list_failing");
-pub(crate) const RETRY_NOW: Script = script!("retry_now");
-pub(crate) const READ_DEAD_LETTERS: Script = script!("read_dead_letters");
-/// The server's time in ms, and the id of the newest dead letter if there is one.
-pub(crate) const NEWEST_DEAD_LETTER: Script = Script(&[
-    "local time, newest = redis.call('TIME'), redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]\n",
-    "return {time[1] * 1000 + math.floor(time[2] / 1000), newest and newest[1]}",
-]);
-/// The server's time in ms, and all fields of the schedules.
-pub(crate) const READ_SCHEDULES: Script = Script(&[
-    "local time = redis.call('TIME')\n",
-    "return {time[1] * 1000 + math.floor(time[2] / 1000), redis.call('HGETALL', KEYS[1])}",
-]);
-pub(crate) const PAUSE_SCHEDULE: Script = script!("pause_schedule");
-pub(crate) const CANCEL: Script = Script(&[ENDED, include_str!("scripts/cancel.lua")]);
-pub(crate) const BACKLOG: Script = script!("backlog");
-pub(crate) const UNLOCK: Script = script!("unlock");
-/// When the first delayed task is due, without the task itself, which may be large.
-pub(crate) const NEXT_DUE: Script = Script(&["return redis.call('ZRANGE', KEYS[1], 0, 0, 'WITHSCORES')[2]"]);
+pub(crate) const DISPATCH_DELAYED: Script = script!("scripts/dispatch_delayed");
+pub(crate) const LIST_DELAYED: Script = script!("scripts/list_delayed");
+pub(crate) const LIST_FAILING: Script = script!("scripts/list_failing");
+pub(crate) const RETRY_NOW: Script = script!("scripts/retry_now");
+pub(crate) const READ_DEAD_LETTERS: Script = script!("scripts/read_dead_letters");
+pub(crate) const NEWEST_DEAD_LETTER: Script = script!("scripts/newest_dead_letter");
+pub(crate) const READ_SCHEDULES: Script = script!("scripts/read_schedules");
+pub(crate) const PAUSE_SCHEDULE: Script = script!("scripts/pause_schedule");
+pub(crate) const CANCEL: Script = script!("scripts/cancel");
+pub(crate) const OTHER_GROUPS: Script = script!("scripts/other_groups");
+pub(crate) const BACKLOG: Script = script!("scripts/backlog");
+pub(crate) const UNLOCK: Script = script!("scripts/unlock");
+pub(crate) const NEXT_DUE: Script = script!("scripts/next_due");
 
 // Workers
-pub(crate) const CREATE_GROUP: Script = script!("create_group");
-pub(crate) const RECLAIM: Script = script!("reclaim");
-pub(crate) const END_SEARCH: Script = script!("end_search");
-pub(crate) const READ_CLAIMED: Script = script!("read_claimed");
-pub(crate) const HEARTBEAT: Script = script!("heartbeat");
-pub(crate) const RETURN_ENTRIES: Script = script!("return_entries");
-pub(crate) const RETURN_UNRECEIVED: Script = script!("return_unreceived");
-pub(crate) const SCHEDULE_RETRIES: Script = Script(&[ENDED, include_str!("scripts/schedule_retries.lua")]);
+pub(crate) const CREATE_GROUP: Script = script!("scripts/create_group");
+pub(crate) const RECLAIM: Script = script!("scripts/reclaim");
+pub(crate) const END_SEARCH: Script = script!("scripts/end_search");
+pub(crate) const READ_CLAIMED: Script = script!("scripts/read_claimed");
+pub(crate) const HEARTBEAT: Script = script!("scripts/heartbeat");
+pub(crate) const RETURN_ENTRIES: Script = script!("scripts/return_entries");
+pub(crate) const RETURN_UNRECEIVED: Script = script!("scripts/return_unreceived");
+pub(crate) const SCHEDULE_RETRIES: Script = script!("scripts/schedule_retries");
 /// Only in a cluster. On one server `SCHEDULE_RETRIES` extends the locks.
-pub(crate) const EXTEND_LOCK: Script = script!("extend_lock");
+pub(crate) const EXTEND_LOCK: Script = script!("scripts/extend_lock");
 /// Only if both streams are on one server.
-pub(crate) const MOVE_DEAD_LETTER: Script = Script(&[ENDED, include_str!("scripts/move_dead_letter.lua")]);
-pub(crate) const DELETE_CONSUMER: Script = script!("delete_consumer");
-pub(crate) const REPORT_TIMINGS: Script = script!("report_timings");
-pub(crate) const RECORD_INSTANCE: Script = script!("record_instance");
-/// The record that the Go version reads. After the DEL, a server that is out of memory accepts the SET.
-pub(crate) const RECORD_INSTANCE_FOR_GO: Script =
-    Script(&["redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1], 'EX', ARGV[2])"]);
-pub(crate) const DECLARE_SCHEDULES: Script = script!("declare_schedules");
+pub(crate) const MOVE_DEAD_LETTER: Script = script!("scripts/move_dead_letter");
+pub(crate) const DELETE_CONSUMER: Script = script!("scripts/delete_consumer");
+pub(crate) const REPORT_TIMINGS: Script = script!("scripts/report_timings");
+pub(crate) const RECORD_INSTANCE: Script = script!("scripts/record_instance");
+pub(crate) const RECORD_INSTANCE_FOR_GO: Script = script!("scripts/record_for_go");
+pub(crate) const DECLARE_SCHEDULES: Script = script!("scripts/declare_schedules");
 
-// The leader. All but the first need one of the two fences in front.
-pub(crate) const READ_DUE: Script = script!("leader/read_due");
-pub(crate) const FENCE_BY_LEASE: Script = script!("leader/fence_by_lease");
-pub(crate) const FENCE_BY_TOKEN: Script = script!("leader/fence_by_token");
-/// Stands in for a fence where any instance may run the script.
-pub(crate) const NO_FENCE: Script = Script(&["local function leads() return true end\n"]);
-/// Takes the place of the leader's fence. It deletes a key that does not exist: after a script's first write, a server
-/// that is out of memory lets it finish.
-pub(crate) const NO_FENCE_WITH_WRITE: Script =
-    Script(&["local function leads() redis.call('DEL', KEYS[1]) return true end\n"]);
-pub(crate) const MOVE_RETRIES: Script = Script(&[
-    include_str!("scripts/append_task.lua"),
-    include_str!("scripts/index.lua"),
-    include_str!("limits/moved.lua"),
-    include_str!("scripts/leader/move_retries.lua"),
-]);
-pub(crate) const POSTPONE: Script = script!("leader/postpone");
-pub(crate) const COLLECT_TIMINGS: Script = script!("leader/collect_timings");
-pub(crate) const DELETE_TIMINGS: Script = script!("leader/delete_timings");
-pub(crate) const PUBLISH_CAPACITY: Script = script!("leader/publish_capacity");
-pub(crate) const DELETE_IDLE_CONSUMERS: Script = script!("leader/delete_idle_consumers");
-pub(crate) const DROP_DEAD_LETTERS: Script = Script(&[
-    include_str!("scripts/inspect/streams.lua"),
-    include_str!("scripts/leader/drop_dead_letters.lua"),
-]);
-pub(crate) const REMOVE_SCHEDULE: Script = script!("leader/remove_schedule");
+// The leader. All but the first include the fence.
+pub(crate) const READ_DUE: Script = script!("scripts/leader/read_due");
+pub(crate) const MOVE_RETRIES: Script = script!("scripts/leader/move_retries");
+pub(crate) const POSTPONE: Script = script!("scripts/leader/postpone");
+pub(crate) const COLLECT_TIMINGS: Script = script!("scripts/leader/collect_timings");
+pub(crate) const DELETE_TIMINGS: Script = script!("scripts/leader/delete_timings");
+pub(crate) const PUBLISH_CAPACITY: Script = script!("scripts/leader/publish_capacity");
+pub(crate) const DELETE_IDLE_CONSUMERS: Script = script!("scripts/leader/delete_idle_consumers");
+pub(crate) const DROP_DEAD_LETTERS: Script = script!("scripts/leader/drop_dead_letters");
+pub(crate) const REMOVE_SCHEDULE: Script = script!("scripts/leader/remove_schedule");
 
 // The leader in a cluster, where the keys of one move can be on several nodes
-pub(crate) const CHECK_REMOVAL: Script = script!("leader/check_removal");
-pub(crate) const ADD_DEAD_LETTERS: Script = script!("leader/add_dead_letters");
-pub(crate) const REMOVE_DELAYED: Script = script!("leader/remove_delayed");
+pub(crate) const CHECK_REMOVAL: Script = script!("scripts/leader/check_removal");
+pub(crate) const ADD_DEAD_LETTERS: Script = script!("scripts/leader/add_dead_letters");
+pub(crate) const REMOVE_DELAYED: Script = script!("scripts/leader/remove_delayed");
 
 impl Script {
-    /// The command that runs the script behind a fence, which defines `leads()` and takes the first two keys and
-    /// arguments.
-    pub(super) fn eval_behind(
-        self,
-        fence: Self,
-        fence_keys: [&str; 2],
-        fence_arguments: [&str; 2],
-        keys: &[&str],
-    ) -> Cmd {
-        let mut eval = cmd("EVAL");
-        eval.arg([fence.0, self.0].concat().concat()).arg(2 + keys.len());
-        eval.arg(&fence_keys).arg(keys).arg(&fence_arguments);
-        eval
+    /// The command that runs a script which includes `fence.lua`. Arguments can be added to it.
+    pub(super) fn eval_behind(self, fence: FenceCheck<'_>, keys: &[&str]) -> Cmd {
+        let (fence_keys, arguments) = match fence {
+            FenceCheck::Lease { lease, term, id, token } => ([lease, term], ["lease", id, token]),
+            FenceCheck::Token { key, token } => ([key; 2], ["token", "", token]),
+            FenceCheck::None => ([keys[0]; 2], ["none", "", ""]),
+            FenceCheck::OnlyWrite { key } => ([key; 2], ["write", "", ""]),
+        };
+        self.eval_with(&[&fence_keys, keys].concat(), &arguments)
     }
 
     /// The command that runs the script on these keys. Arguments can be added to it.
     pub(super) fn eval(self, keys: &[&str]) -> Cmd {
         let mut eval = cmd("EVAL");
-        eval.arg(self.0.concat()).arg(keys.len()).arg(keys);
+        eval.arg(self.0).arg(keys.len()).arg(keys);
         eval
     }
 

@@ -11,27 +11,15 @@ use super::limits::parse_limits;
 use super::queue::QueueStore;
 use super::registry::Registry;
 use super::reply::{list, malformed, pairs, text, unsigned};
-use super::scripts::{self, Script};
+use super::scripts::{self, Script, script};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Stats, TaskTiming, due_time, millis, predicted_wait};
 
-/// When the newest dead letter was added, in Unix ms. The other statistics do not need the permission for this.
-const LAST_DEAD_LETTER: Script = Script(&[
-    "local newest = redis.pcall('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]\n",
-    "return newest and string.match(newest[1], '^%d+')",
-]);
-/// When the pause began, in Unix ms, or an empty string if that cannot be read. Nil if the queue is not paused.
-const PAUSED_SINCE: Script = Script(&[
-    "if redis.call('EXISTS', KEYS[1]) == 0 then return nil end\n",
-    "local since = redis.pcall('GET', KEYS[1]) return type(since) == 'string' and since or ''",
-]);
+const LAST_DEAD_LETTER: Script = script!("scripts/last_dead_letter");
+const PAUSED_SINCE: Script = script!("scripts/paused_since");
 
-/// The queue's own average run time in µs, if its history has one.
-const QUEUE_AVERAGE: Script = Script(&[
-    "local average = redis.pcall('HGET', KEYS[1], 'average')\n",
-    "return type(average) == 'string' and string.match(average, '^%d+')",
-]);
+const QUEUE_AVERAGE: Script = script!("scripts/queue_average");
 
 impl QueueStore {
     /// Reads everything except the leader, within one call limit.

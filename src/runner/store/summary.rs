@@ -6,15 +6,14 @@ use redis::Value;
 
 use super::connection::BoundedConnection;
 use super::dead_letters::{MAX_BYTES, cause, died_at, is_own, reading, task_id};
-use super::index::STREAMS;
 use super::queue::QueueStore;
 use super::reply::{list, malformed, unsigned};
-use super::scripts::Script;
+use super::scripts::{Script, script};
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
 
-const SUMMARIZE: Script = Script(&[STREAMS, include_str!("scripts/summarize_dead_letters.lua")]);
+const SUMMARIZE: Script = script!("scripts/summarize_dead_letters");
 
 struct LetterBatch {
     stream_length: u64,

@@ -4,12 +4,11 @@ use std::sync::{Mutex, PoisonError};
 
 use redis::{Arg, Cmd, FromRedisValue, Value};
 
-use crate::election::store::lua::lua;
 use crate::election::store::strict::ScriptCall;
 use crate::log;
 use crate::redis::{Reply, shortened};
 
-pub(super) const READ_POLICY: &str = lua!(include_str!("scripts/eviction.lua"));
+const ACQUIRE_AND_READ_POLICY: &str = script!("eviction.lua");
 
 /// Reads the policy within a session's first acquire, so that it costs no round trip.
 #[derive(Debug, Default)]
@@ -30,8 +29,9 @@ impl EvictionCheck {
         for (index, argument) in command.args_iter().enumerate() {
             let Arg::Simple(argument) = argument else { continue };
             if index == 1 {
-                let check = READ_POLICY.as_bytes();
-                extended.arg([b"local reply = (function() ", argument, b"\nend)()\n", check].concat());
+                // A test may have put a planted bug before the script.
+                let planted = argument.strip_suffix(super::ACQUIRE.as_bytes()).unwrap_or_default();
+                extended.arg([planted, ACQUIRE_AND_READ_POLICY.as_bytes()].concat());
             } else {
                 extended.arg(argument);
             }

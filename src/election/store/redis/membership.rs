@@ -4,13 +4,12 @@ use redis::Value;
 
 use crate::clock::Instant;
 use crate::election::key::Group;
-use crate::election::store::lua::lua;
 use crate::election::store::membership::{
     MemberEntry, MembershipReply, MembershipRequest, MembershipSession,
 };
 use crate::redis::{CallError, Connection, Deadline, Lookups, Request};
 
-const SCRIPT: &str = lua!(include_str!("scripts/membership.lua"));
+const SCRIPT: &str = script!("membership.lua");
 
 pub(super) struct RedisMembership(pub(super) Connection);
 

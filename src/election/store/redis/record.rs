@@ -7,12 +7,11 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use crate::clock::Instant;
-use crate::election::store::lua::lua;
 use crate::election::store::record::{RawRecord, RecordSession};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 
-const READ: &str = lua!(include_str!("scripts/prelude.lua"), include_str!("scripts/read_record.lua"));
-const WRITE: &str = lua!(include_str!("scripts/prelude.lua"), include_str!("scripts/write_record.lua"));
+const READ: &str = script!("read_record.lua");
+const WRITE: &str = script!("write_record.lua");
 
 const LEASE_PREFIX: &str = "taskrunner:leader:";
 const CALL_LIMIT: Duration = Duration::from_secs(2);

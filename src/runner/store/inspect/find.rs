@@ -1,15 +1,13 @@
 //! Looking a task up by its id.
 
-use super::queue::{InspectedQueue, SETS};
+use super::queue::InspectedQueue;
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::index::{INDEX, STREAMS};
-use crate::runner::store::limits::ROW;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const FIND: Script = Script(&[INDEX, STREAMS, SETS, ROW, include_str!("../scripts/inspect/find.lua")]);
+const FIND: Script = script!("scripts/inspect/find");
 
 impl InspectedQueue {
     /// Checks every place at least once, and stops scanning at `deadline`.

@@ -3,15 +3,14 @@
 use base32::Alphabet::Crockford;
 use sha1::{Digest, Sha1};
 
-use super::queue::{InspectedQueue, SETS};
+use super::queue::InspectedQueue;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskPage, TaskQuery, TaskState};
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::index::STREAMS;
 use crate::runner::store::limits::LIST_LIMITED;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const LIST: Script = Script(&[STREAMS, SETS, include_str!("../scripts/inspect/list.lua")]);
+const LIST: Script = script!("scripts/inspect/list");
 
 /// How many calls one page takes at most.
 const MAX_STEPS: usize = 10;

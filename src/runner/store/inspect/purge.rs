@@ -2,21 +2,18 @@
 
 use redis::{FromRedisValue, Value};
 
-use super::queue::{InspectedQueue, SETS};
+use super::queue::InspectedQueue;
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, TaskState, UniqueLock};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dead_letters::without_cut_payload;
-use crate::runner::store::ended::ENDED;
-use crate::runner::store::index::STREAMS;
 use crate::runner::store::limits::PURGE_LIMITED;
 use crate::runner::store::reply::{bytes, list, malformed};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{OTHER_GROUPS, Script, script};
 
-const PURGE: Script = Script(&[ENDED, STREAMS, SETS, include_str!("../scripts/inspect/purge.lua")]);
-const OTHER_GROUPS: Script = Script(&[include_str!("../scripts/other_groups.lua")]);
+const PURGE: Script = script!("scripts/inspect/purge");
 
 /// For how many call limits a step keeps releasing locks despite failures.
 const RELEASE_CALL_LIMITS: u32 = 10;

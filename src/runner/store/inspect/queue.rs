@@ -7,9 +7,6 @@ use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::registry::Registry;
 
-/// The functions for scripts that read the sorted sets.
-pub(super) const SETS: &str = include_str!("../scripts/inspect/sets.lua");
-
 pub(crate) struct InspectedQueue {
     pub(crate) store: QueueStore,
     delayed_sets: Vec<String>,

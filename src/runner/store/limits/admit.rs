@@ -4,19 +4,17 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, cmd};
 
-use super::RULES;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::index::STREAMS;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{bytes, malformed};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const START: Script = Script(&[RULES, include_str!("start.lua")]);
-const TIMERS: Script = Script(&[RULES, include_str!("timers.lua")]);
-const REPAIR: Script = Script(&[RULES, STREAMS, include_str!("repair.lua")]);
-const ADMIT_ALL: Script = Script(&[RULES, include_str!("admit_all.lua")]);
+const START: Script = script!("limits/start");
+const TIMERS: Script = script!("limits/timers");
+const REPAIR: Script = script!("limits/repair");
+const ADMIT_ALL: Script = script!("limits/admit_all");
 
 /// Whether a fetched task may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,12 @@
 -- Moves one step of the held-back tasks to the stream, without permits.
 -- KEYS: stream, the limits' keys.
 -- Returns how many tasks were held back before and after; or nil, without a change, if an instance still has a limit.
-local limits, tasks_left, bytes_left, cursor = open_limits(KEYS[1], 2), 1000, 1048576, '+'
+--#include "records.lua"
+--#include "rules.lua"
+
+local stream = KEYS[1]
+
+local limits, tasks_left, bytes_left, cursor = open_limits(stream), 1000, 1048576, '+'
 -- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
 local DECLARED_WITHIN_MS = 3000
 for _, limit in ipairs(limits.all_limits()) do
@@ -19,7 +24,7 @@ while tasks_left > 0 and bytes_left > 0 do
   cursor, tasks_left = '(' .. name, tasks_left - 1
   while lane.first and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
     local fields = limits.remove(limits.task(lane.first))
-    redis.call('XADD', KEYS[1], '*', unpack(fields))
+    redis.call('XADD', stream, '*', unpack(fields))
     tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(fields)
   end
 end

@@ -3,7 +3,13 @@
 -- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
 -- unique, the value of its lock and for how many ms that lasts.
 -- Returns each task's id, or nil if its lock is held.
-local limits, tasks, lock_at = open_limits(KEYS[1], #KEYS - 5), cmsgpack.unpack(ARGV[1]), 2
+--#include "../includes/lock_rules.lua"
+--#include "rules.lua"
+
+local stream = KEYS[1]
+local packed = ARGV[1]
+
+local limits, tasks, lock_at = open_limits(stream), cmsgpack.unpack(packed), 2
 -- Changes nothing, but a server that is out of memory refuses it.
 redis.call('ZADD', limits.keys.held, 'XX', '0', '')
 local ids = limits.task_ids(#tasks)

@@ -4,19 +4,18 @@ use std::iter;
 
 use redis::{Cmd, Value};
 
-use super::RULES;
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, FIELD, PreparedTask, millis};
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::dispatch::{LOCK_RULES, MAX_BYTES_IN_PART, duplicate, entry_id, error_of_later};
+use crate::runner::store::dispatch::{MAX_BYTES_IN_PART, duplicate, entry_id, error_of_later};
 use crate::runner::store::keys::QueueKeys;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{list, malformed};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const DISPATCH: Script = Script(&[RULES, LOCK_RULES, include_str!("dispatch.lua")]);
+const DISPATCH: Script = script!("limits/dispatch");
 
 /// How many tasks one script adds. The tasks of other keys wait while it runs.
 const MAX_TASKS_IN_SCRIPT: usize = 100;

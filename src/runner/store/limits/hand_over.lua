@@ -1,3 +1,5 @@
+--#include "records.lua"
+
 -- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in
 -- the line, which becomes the holder. The rules would have the same result, but here no task's record is rewritten.
 -- Takes the lane, the entry and the id of each task that has ended, and appends the ids that it has not handled to `others`.
@@ -5,9 +7,9 @@ local function hand_over(limits, names, entries, ids, others)
   local keys, call, match, decode = limits.keys, redis.call, string.match, cmsgpack.unpack
   local lanes, removed, emptied, count, bytes_left = {}, {}, {}, 0, 1048576
   local next_entry, limit, limit_name
-  local records = call('HMGET', keys.lanes, unpack(names))
+  local stored = call('HMGET', keys.lanes, unpack(names))
   for i = 1, #names do
-    local name, entry, first, rest, admitted = names[i], match(records[i] or '', '^(%S+) (%S+) %S+( (%d+).*)')
+    local name, entry, first, rest, admitted = names[i], match(stored[i] or '', '^(%S+) (%S+) %S+( (%d+).*)')
     -- A lane that this script has loaded may have changed.
     local is_holder = entry == entries[i] and not limits.lanes[name] and bytes_left > 0
     if is_holder and not (limit and string.find(name, limit_name, 1, true) == 1) then
@@ -33,4 +35,3 @@ local function hand_over(limits, names, entries, ids, others)
   call_in_parts('ZREM', keys.held, emptied)
   limits.has_changed = count > 0
 end
-

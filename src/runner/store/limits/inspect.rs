@@ -6,15 +6,11 @@ use redis::Value;
 use serde::Deserialize;
 
 use crate::runner::model::LimitInfo;
-use crate::runner::store::ended::ENDED;
-use crate::runner::store::index::STREAMS;
 use crate::runner::store::reply::{pairs, text};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-/// Defines `limit_records` and `limited_row`.
-pub(crate) const ROW: &str = concat!(include_str!("records.lua"), include_str!("row.lua"));
-pub(crate) const LIST_LIMITED: Script = Script(&[ROW, include_str!("list.lua")]);
-pub(crate) const PURGE_LIMITED: Script = Script(&[ENDED, STREAMS, include_str!("purge.lua")]);
+pub(crate) const LIST_LIMITED: Script = script!("limits/list");
+pub(crate) const PURGE_LIMITED: Script = script!("limits/purge");
 
 #[derive(Deserialize)]
 struct StoredLimit {

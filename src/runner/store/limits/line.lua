@@ -1,3 +1,5 @@
+--#include "../includes/ids.lua"
+
 -- A lane's line: its held-back tasks, as a doubly linked list of their records. The first one's `before` is meaningless,
 -- so that taking a task from the front changes no other.
 local line = {}
@@ -5,21 +7,16 @@ local line = {}
 -- How many tasks are searched from each end for the place of a task that arrives out of order.
 local REACH = 100
 
-local function is_older(task, other)
-  local ms, number = string.match(task.first_entry, '(%d+)-(%d+)')
-  local other_ms, other_number = string.match(other.first_entry, '(%d+)-(%d+)')
-  if ms == other_ms then return tonumber(number) < tonumber(other_number) end
-  return tonumber(ms) < tonumber(other_ms)
-end
+local function is_older(task, other) return is_before(task.first_entry, other.first_entry) end
 
 -- The ids of the two tasks between which this one was dispatched. If those are out of reach, it goes `REACH` places from
 -- the back.
-local function find_place(records, lane, task)
+local function find_place(limits, lane, task)
   local front, back, behind = lane.first, lane.last, nil
   for _ = 1, REACH do
-    local late = back and records.peek(back)
+    local late = back and limits.peek(back)
     if not late or not is_older(task, late) then break end
-    local early = front and records.peek(front)
+    local early = front and limits.peek(front)
     if not early then break end
     if is_older(task, early) then return front ~= lane.first and early.before, front end
     front, back, behind = early.after, back ~= lane.first and late.before, back
@@ -27,23 +24,22 @@ local function find_place(records, lane, task)
   return back, behind
 end
 
-local function connect(records, lane, before, after)
-  local earlier, later = before and records.task(before), before and after and records.task(after)
+local function connect(limits, lane, before, after)
+  local earlier, later = before and limits.task(before), before and after and limits.task(after)
   if earlier then earlier.after = after else lane.first = after end
   if later then later.before = before elseif not after then lane.last = before end
 end
 
 -- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
-function line.add(records, lane, task)
+function line.add(limits, lane, task)
   local before, after = lane.last, nil
-  if task.passed == 0 then before, after = find_place(records, lane, task) end
-  connect(records, lane, before, task.id)
-  connect(records, lane, task.id, after)
+  if task.passed == 0 then before, after = find_place(limits, lane, task) end
+  connect(limits, lane, before, task.id)
+  connect(limits, lane, task.id, after)
   lane.limit.waiting = lane.limit.waiting + 1
 end
 
-function line.remove(records, lane, task)
-  connect(records, lane, lane.first ~= task.id and task.before, task.after)
+function line.remove(limits, lane, task)
+  connect(limits, lane, lane.first ~= task.id and task.before, task.after)
   task.before, task.after, lane.limit.waiting = nil, nil, math.max(lane.limit.waiting - 1, 0)
 end
-

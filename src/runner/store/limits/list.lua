@@ -1,9 +1,16 @@
 -- Reads one step of the held-back tasks, lane by lane. Its arguments and its reply are those of scripts/inspect/list.lua.
 -- KEYS: the lanes that hold tasks back, the limits' keys.
 -- The cursor has the lane, the last task that was read, and the next one in its line, if any.
-local records = limit_records({limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4]})
-local rows, most, bytes_left = {}, tonumber(ARGV[4]), 1048576
-local name, previous, following = cmsgpack.unpack(ARGV[3])
+--#include "keys.lua"
+--#include "records.lua"
+--#include "row.lua"
+
+local held = KEYS[1]
+local cursor, most = ARGV[3], tonumber(ARGV[4])
+
+local records = limit_records(limit_keys)
+local rows, bytes_left = {}, 1048576
+local name, previous, following = cmsgpack.unpack(cursor)
 
 local function held_back(id)
   local task = id and records.task(id)
@@ -18,7 +25,7 @@ if following then
 end
 for count = 1, most do
   if not task then
-    name = redis.call('ZRANGE', KEYS[1], '(' .. (name or ''), '+', 'BYLEX', 'LIMIT', 0, 1)[1]
+    name = redis.call('ZRANGE', held, '(' .. (name or ''), '+', 'BYLEX', 'LIMIT', 0, 1)[1]
     if not name then break end
     task = held_back(records.lane(name).first)
   end

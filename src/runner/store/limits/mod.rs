@@ -29,15 +29,12 @@ mod dispatch;
 mod inspect;
 
 pub(crate) use admit::{Admission, RepairCursor};
-pub(super) use inspect::{LIST_LIMITED, PURGE_LIMITED, ROW, parse_limit, parse_limits};
+pub(super) use inspect::{LIST_LIMITED, PURGE_LIMITED, parse_limit, parse_limits};
 
 use redis::Cmd;
 
 use super::keys::QueueKeys;
 use super::scripts::Script;
-
-/// Defines `open_limits`.
-const RULES: &str = concat!(include_str!("records.lua"), include_str!("line.lua"), include_str!("rules.lua"));
 
 impl QueueKeys {
     /// It exists while any limit is in use.
@@ -57,8 +54,8 @@ impl QueueKeys {
         self.beside_stream("limit-held")
     }
 
-    /// In the order in which `open_limits` reads them.
-    pub(super) fn limit_keys(&self) -> [String; 6] {
+    /// In the order of `keys.lua`.
+    fn limit_keys(&self) -> [String; 6] {
         let [timers, checks] = ["limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
         [self.limits(), self.limit_lanes(), self.limit_tasks(), self.limit_held(), timers, checks]
     }

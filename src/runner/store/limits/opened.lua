@@ -1,10 +1,14 @@
--- The limits in a script that has `QueueKeys::ended_keys` last in KEYS. They are opened on first use.
-local LIMITS_AT, opened_limits = #KEYS - 10, nil
+--#include "keys.lua"
+--#include "../includes/queue_keys.lua"
+--#include "rules.lua"
+
+-- The limits in a script that ends tasks. They are opened on first use.
+local opened_limits = nil
 
 -- The queue's limits, or false if none is in use.
 local function used_limits()
   if opened_limits == nil then
-    opened_limits = redis.call('EXISTS', KEYS[LIMITS_AT]) == 1 and open_limits(KEYS[#KEYS], LIMITS_AT)
+    opened_limits = redis.call('EXISTS', limit_keys.limits) == 1 and open_limits(queue_keys.stream)
   end
   return opened_limits
 end
@@ -12,12 +16,14 @@ end
 -- Fails now if committing the limits would, so that a script which is repeated has written nothing.
 local are_limits_checked = false
 local function check_limits()
-  if not are_limits_checked and (opened_limits or redis.call('EXISTS', unpack(KEYS, LIMITS_AT, LIMITS_AT + 5)) > 0) then
-    opened_limits = opened_limits or open_limits(KEYS[#KEYS], LIMITS_AT)
+  local keys = limit_keys
+  if not are_limits_checked
+    and (opened_limits or redis.call('EXISTS', keys.limits, keys.lanes, keys.tasks, keys.held, keys.timers, keys.checks) > 0)
+  then
+    opened_limits = opened_limits or open_limits(queue_keys.stream)
     opened_limits.check_access()
-    redis.call('HGET', opened_limits.keys.limits, '')
-    redis.call('HGET', opened_limits.keys.lanes, '')
+    redis.call('HGET', keys.limits, '')
+    redis.call('HGET', keys.lanes, '')
   end
   are_limits_checked = true
 end
-

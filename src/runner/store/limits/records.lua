@@ -1,4 +1,6 @@
 -- The records of a queue's limits, as mod.rs describes them. Each is read once, changed in memory, and written by `save`.
+--#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
 
 -- When a permit is first checked, in µs.
 local FIRST_CHECK = 1000000
@@ -15,7 +17,7 @@ local function push_pair(list, first, second)
   list[count + 1], list[count + 2] = first, second
 end
 
-local function to_score(micros) return string.format('%.0f', math.ceil(micros)) end
+local function to_score(micros) return digits(math.ceil(micros)) end
 
 -- The name of a lane's limit, and its position.
 local function limit_of_lane(name)
@@ -34,14 +36,11 @@ end
 
 local function size_of_fields(fields)
   if type(fields) ~= 'table' then return type(fields) == 'string' and #fields or fields end
-  local size = 0
-  for i = 1, #fields do size = size + #fields[i] end
-  return size
+  return size_of(fields)
 end
 
 local function limit_records(keys)
-  local time = redis.call('TIME')
-  local now, limits, lanes, tasks, large_fields = time[1] * 1000000 + time[2], {}, {}, {}, {}
+  local now, limits, lanes, tasks, large_fields = server_micros(), {}, {}, {}, {}
   -- `checks` has the new time of each check that changes, or false to remove it.
   local checks, first_check = {}, to_score(now + FIRST_CHECK)
   local self = {keys = keys, now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks, checks = checks,
@@ -133,9 +132,9 @@ local function limit_records(keys)
     return self.list_fields(task.id, fields)
   end
 
-  local function save(key, records, encode)
+  local function save(key, all, encode)
     local kept, removed = {}, {}
-    for name, record in pairs(records) do
+    for name, record in pairs(all) do
       local value = record and encode(record)
       if value then push_pair(kept, name, value) else removed[#removed + 1] = name end
     end
@@ -185,4 +184,3 @@ local function limit_records(keys)
   end
   return self
 end
-

@@ -3,10 +3,19 @@
 -- KEYS: stream, retries, the limits' keys.
 -- ARGV: group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now.
-local retries, queue, limits = KEYS[2], queue_stream(KEYS[1], ARGV[1]), open_limits(KEYS[1], 3)
+--#include "../includes/ids.lua"
+--#include "../includes/lists.lua"
+--#include "../includes/streams.lua"
+--#include "records.lua"
+--#include "rules.lua"
+
+local stream, retries = KEYS[1], KEYS[2]
+local group, saved_search = ARGV[1], ARGV[2]
+
+local queue, limits = queue_stream(stream, group), open_limits(stream)
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
-local search = ARGV[2] ~= '' and cmsgpack.unpack(ARGV[2]) or {missing = {}, pass = 1, rank = -1}
+local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}
 local missing, bytes_left = search.missing, 1048576
 
 local function age_of(entry) return math.abs(now - 1000 * string.match(entry, '%d+')) end
@@ -35,7 +44,7 @@ local function check_holder(lane)
   if lane.entry and not is_new then check_task(lane.latest) end
 end
 
-if ARGV[2] == '' then
+if saved_search == '' then
   for _, name in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, STEP)) do
     -- A lane's name has a tab, and an id has none.
     if string.find(name, '\t', 1, true) then check_holder(limits.lane(name)) else check_task(name) end

@@ -1,13 +1,14 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
+--#include "keys.lua"
+--#include "records.lua"
+--#include "line.lua"
 
 -- For how many seconds only looser declarations must arrive before they apply.
 local LOOSEN_AFTER = 3
 local ONE_AT_A_TIME = '1 0 1'
 
--- The limits' keys start at KEYS[at].
-local function open_limits(stream, at)
-  local keys = {limits = KEYS[at], lanes = KEYS[at + 1], tasks = KEYS[at + 2], held = KEYS[at + 3],
-    timers = KEYS[at + 4], checks = KEYS[at + 5]}
+local function open_limits(stream)
+  local keys = limit_keys
   local self = limit_records(keys)
   local now, checks, admitted = self.now, self.checks, {}
   local tasks_left, bytes_left = 1000, 1048576

@@ -3,14 +3,20 @@
 -- ARGV: group, whether to delete entries (1 or 0), the entry's id, consumer and number of deliveries, the task's id, its
 -- lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
-local stream, group, deletes, entry, id = KEYS[1], ARGV[1], ARGV[2] == '1', ARGV[3], ARGV[6]
+--#include "records.lua"
+--#include "rules.lua"
+
+local stream, cancelled, index = unpack(KEYS, 1, 3)
+local group, deletes, entry, consumer, deliveries, id = ARGV[1], ARGV[2] == '1', ARGV[3], ARGV[4], ARGV[5], ARGV[6]
+local lane_list, kept_values = ARGV[7], ARGV[8]
+
 -- After a script's first write, a server that is out of memory lets it finish.
 redis.call('XACK', stream, group, '0-0')
-local pending = redis.call('XPENDING', stream, group, entry, entry, 1, ARGV[4])[1]
-if not pending or pending[4] ~= tonumber(ARGV[5]) then return {'gone', false} end
-if redis.call('ZSCORE', KEYS[2], id) then return {'cancelled', false} end
+local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
+if not pending or pending[4] ~= tonumber(deliveries) then return {'gone', false} end
+if redis.call('ZSCORE', cancelled, id) then return {'cancelled', false} end
 
-local limits = open_limits(stream, 4)
+local limits = open_limits(stream)
 local task = limits.task(id) or limits.new_task(id, entry)
 local function is_open(other)
   return redis.call('XPENDING', stream, group, other, other, 1)[1]
@@ -21,7 +27,7 @@ task.entry = entry
 
 -- This instance's keys replace the stored ones. Limits that it does not know still apply.
 local by_position, names = {}, {}
-for _, list in ipairs({task.lanes, limits.declare_all(ARGV[7], 'worker')}) do
+for _, list in ipairs({task.lanes, limits.declare_all(lane_list, 'worker')}) do
   for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = name end
 end
 for position = 1, 4 do names[#names + 1] = by_position[position] end
@@ -49,7 +55,7 @@ local stored = redis.call('XRANGE', stream, entry, entry)[1]
 -- Whoever reclaims a deleted entry reports it.
 if not stored then return {'gone', false} end
 task.fields = {}
-for i = 1, tonumber(ARGV[8]), 2 do
+for i = 1, tonumber(kept_values), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
 for i = 9, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
@@ -57,5 +63,5 @@ limits.checks[id] = false
 limits.commit(true)
 redis.call('XACK', stream, group, entry)
 if deletes then redis.call('XDEL', stream, entry) end
-redis.pcall('ZREM', KEYS[3], id .. ' ' .. entry)
+redis.pcall('ZREM', index, id .. ' ' .. entry)
 return {'gone', limits.next_timer()}

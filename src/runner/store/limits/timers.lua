@@ -2,8 +2,14 @@
 -- KEYS: stream, the limits' keys.
 -- ARGV: a JSON object with the lane list of each task that the instance runs.
 -- Returns how many lanes it visited, and the µs until the next timer.
-local limits, MOST = open_limits(KEYS[1], 2), 200
-local keys, declared = limits.keys, cjson.decode(ARGV[1])
+--#include "records.lua"
+--#include "rules.lua"
+
+local stream = KEYS[1]
+local json = ARGV[1]
+
+local limits, MOST = open_limits(stream), 200
+local keys, declared = limits.keys, cjson.decode(json)
 local stored, visited, has_more = redis.call('HGETALL', keys.limits), 0, false
 for i = 1, #stored, 2 do
   local name = stored[i]

@@ -76,7 +76,7 @@ impl Migration<'_> {
         let FencedCall { script, keys, arguments, action } = *call;
         // No group's name contains a control character, so this is not another group's key.
         let unused = if self.is_cluster { beside(keys[0], '\t') } else { format!("{}:\t", keys[0]) };
-        let mut eval = script.eval_behind(scripts::NO_FENCE_WITH_WRITE, [&unused; 2], [""; 2], keys);
+        let mut eval = script.eval_behind(scripts::FenceCheck::OnlyWrite { key: &unused }, keys);
         eval.arg(arguments);
         connection.send(keys[0], &eval).map_err(|error| Error::call(action, error))
     }

@@ -12,7 +12,7 @@ use crate::runner::model::millis;
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::keys::{quoted, replication};
 use crate::runner::store::reply::malformed;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 use crate::runner::store::stats::read_instances;
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
@@ -62,12 +62,9 @@ pub(crate) struct Survey {
     pub(super) has_staged: bool,
 }
 
-const COMMON: &str = include_str!("scripts/common.lua");
-const SURVEY_TASKS: Script = Script(&[COMMON, include_str!("scripts/survey_tasks.lua")]);
-const SURVEY_DEAD_LETTERS: Script = Script(&[COMMON, include_str!("scripts/survey_dead_letters.lua")]);
-const MAY_ACCESS: Script = Script(&[
-    "return (not redis.acl_check_cmd or redis.acl_check_cmd('EVAL', '', #ARGV, unpack(ARGV))) and 1 or 0",
-]);
+const SURVEY_TASKS: Script = script!("migration/scripts/survey_tasks");
+const SURVEY_DEAD_LETTERS: Script = script!("migration/scripts/survey_dead_letters");
+const MAY_ACCESS: Script = script!("migration/scripts/may_access");
 
 /// All groups share the Go version's host records, so a record says nothing about a consumer that is idle this long.
 const GO_CONSUMER_LASTS: Duration = Duration::from_secs(10 * 60);

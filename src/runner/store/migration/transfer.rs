@@ -14,7 +14,7 @@ use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, millis};
 use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::reply::{malformed, unsigned};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
 /// What [`Client::migrate`](crate::runner::Client::migrate) added to the group's queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,13 +50,11 @@ pub(super) struct FencedCall<'a> {
     pub(super) action: &'a str,
 }
 
-const APPEND: &str = include_str!("scripts/append.lua");
-const TAKE: Script = Script(&[include_str!("scripts/common.lua"), APPEND, include_str!("scripts/take.lua")]);
-const DELIVER: Script = Script(&[APPEND, include_str!("scripts/deliver.lua")]);
-const CONFIRM: Script = Script(&[include_str!("scripts/confirm.lua")]);
+const TAKE: Script = script!("migration/scripts/take");
+const DELIVER: Script = script!("migration/scripts/deliver");
+const CONFIRM: Script = script!("migration/scripts/confirm");
 /// Releases a unique lock. It needs no fence, since it compares the value.
-const UNLOCK: Script =
-    Script(&["if redis.call('GET', KEYS[3]) == ARGV[3] then redis.call('DEL', KEYS[3]) end"]);
+const UNLOCK: Script = script!("migration/scripts/unlock");
 
 impl Migration<'_> {
     /// Moves a batch each of tasks, retries and dead letters, if the survey allows it, and counts them in `done`.

@@ -1,27 +1,33 @@
 -- Cancels a task that is in the queue, is held back, waits for a retry, or runs. Looks at a part of them, and is called again for the rest.
--- KEYS: stream, retries, cancelled tasks, the indexes of the first two, and those of ended.lua.
+-- KEYS: stream, retries, cancelled tasks, the indexes of the first two, and the queue's keys.
 -- ARGV: group, the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and where
 -- to go on (empty at the first call).
 -- Returns 'removed', and the beginning of its message, which has its lock; 'requested' if an instance has the task, and has to
 -- end it; 'none' if there is no such task; or 'more', and where to go on.
-local stream, retries, cancelled, group, id = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2]
+--#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
+--#include "../limits/opened.lua"
+--#include "../includes/ended.lua"
+
+local stream, retries, cancelled, stream_index, retries_index = unpack(KEYS, 1, 5)
+local group, id, channel, kept_for, cursor = unpack(ARGV, 1, 5)
+
 -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
 redis.call('ZREM', cancelled, '')
 
 -- Keeps the id where all instances look, and notifies them.
 local function request()
-  local time = redis.call('TIME')
-  local now = time[1] * 1000 + math.floor(time[2] / 1000)
-  redis.call('ZADD', cancelled, string.format('%.0f', now), id)
-  redis.call('PEXPIRE', cancelled, ARGV[4])
+  local now = server_millis()
+  redis.call('ZADD', cancelled, digits(now), id)
+  redis.call('PEXPIRE', cancelled, kept_for)
   -- Those that no instance of this version has ended.
   local oldest = redis.call('ZRANGE', cancelled, 0, 0, 'WITHSCORES')
-  while now - oldest[2] > tonumber(ARGV[4]) do
+  while now - oldest[2] > tonumber(kept_for) do
     redis.call('ZREM', cancelled, oldest[1])
     oldest = redis.call('ZRANGE', cancelled, 0, 0, 'WITHSCORES')
   end
   -- If the user may not publish, the instances find the id with their next heartbeats.
-  redis.pcall('PUBLISH', ARGV[3], id)
+  redis.pcall('PUBLISH', channel, id)
 end
 
 local function removed(fields)
@@ -36,8 +42,7 @@ end
 
 local function last_delivered()
   for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
-    local of = {}
-    for i = 1, #info, 2 do of[info[i]] = info[i + 1] end
+    local of = to_map(info)
     if of.name == group then return of['last-delivered-id'] end
   end
   return '0-0'
@@ -60,7 +65,7 @@ local function cancel(entry)
   if #redis.call('XRANGE', stream, '(' .. last_delivered(), entry[1], 'COUNT', 1) > 0 then
     task_ended(id, 'cancelled', entry[2])
     redis.call('XDEL', stream, entry[1])
-    redis.pcall('ZREM', KEYS[4], id .. ' ' .. entry[1])
+    redis.pcall('ZREM', stream_index, id .. ' ' .. entry[1])
     return removed(entry[2])
   end
 end
@@ -69,7 +74,7 @@ end
 local held_back = cancel_held_back(id)
 if held_back then return removed(held_back) end
 
-local place, from = string.match(ARGV[5], '^(%S+) (.*)$')
+local place, from = string.match(cursor, '^(%S+) (.*)$')
 if not place then
   local admitted = used_limits() and used_limits().task(id)
   local entry_id = admitted and admitted.entry or string.match(id, '^%d+%-%d+$')
@@ -89,7 +94,7 @@ if place == 'retries' then
     local _, fields = cmsgpack.unpack(task)
     task_ended(id, 'cancelled', fields)
     redis.call('ZREM', retries, task)
-    redis.pcall('ZREM', KEYS[5], id)
+    redis.pcall('ZREM', retries_index, id)
     return removed(fields)
   end
   if found[1] ~= '0' then return {'more', 'retries ' .. found[1]} end
@@ -110,7 +115,7 @@ for _ = 1, 1000 do
   local outcome = is_of_task(entry) and cancel(entry)
   if outcome then return outcome end
   from = '(' .. entry[1]
-  for _, text in ipairs(entry[2]) do left = left - #text end
+  left = left - size_of(entry[2])
   if left < 0 then break end
 end
 return {'more', 'stream ' .. from}

@@ -9,7 +9,11 @@
 -- ARGV: 'start', 'renew', 'withdraw' or 'read'; instance id; its schedules as JSON {name: [timing, missed, message]};
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
 -- Returns for 'read' the server's time in ms and all fields of the schedules.
-local schedules, declarations, action, caller = KEYS[1], KEYS[2], ARGV[1], ARGV[2]
+--#include "../../../lua/time.lua"
+
+local schedules, declarations, instances = unpack(KEYS, 1, 3)
+local action, caller, declared_json, channel, record_lasts, records_json = unpack(ARGV, 1, 6)
+
 -- How long a declaration counts by itself, since the records may have been read before its instance started.
 local FRESH = 5000
 -- Every instance declares once a minute.
@@ -17,8 +21,7 @@ local RECENT = 75000
 -- How long a silent instance's declaration is kept, to count again as soon as its record is back.
 local KEPT = 600000
 
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local now = server_millis()
 local function is_within(limit, at) return math.abs(now - (tonumber(at) or 0)) <= limit end
 
 -- Reads a hash with fields `kind:name` as hash[kind][name].
@@ -36,7 +39,7 @@ local has_written, has_changed = false, false
 
 -- Sets a field, or deletes it if the value is nil. Returns whether it was different.
 local function put(hash, kind, name, value)
-  if type(value) == 'number' then value = string.format('%.0f', value) end
+  if type(value) == 'number' then value = digits(value) end
   if hash[kind][name] == value then return false end
   local key, field = hash == stored and schedules or declarations, kind .. ':' .. name
   -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
@@ -62,19 +65,19 @@ local function record_caller()
   if action == 'withdraw' or set == 'stopped' then
     set = 'stopped'
   else
-    set = redis.sha1hex(ARGV[3])
-    put(known, 'set', set, ARGV[3])
+    set = redis.sha1hex(declared_json)
+    put(known, 'set', set, declared_json)
   end
   put(known, 'instance', caller, string.format('%.0f %.0f %s', since or (action == 'start' and now or 0), now, set))
 end
 
 -- Returns the ids with a valid record (nil if unknown), and whether any of them may declare anonymously.
 local function live_instances()
-  local records = KEYS[3] and redis.pcall('HGETALL', KEYS[3]) or decode(ARGV[6])
+  local records = instances and redis.pcall('HGETALL', instances) or decode(records_json)
   if not records or records.err then return nil, true end
   local live, has_anonymous = {}, false
   for i = 1, #records, 2 do
-    if is_within(tonumber(ARGV[5]), string.match(records[i + 1], '^%d+') or 0) then
+    if is_within(tonumber(record_lasts), string.match(records[i + 1], '^%d+') or 0) then
       live[records[i]] = true
       -- Later releases append a tab and their stream.
       has_anonymous = has_anonymous or not string.find(records[i + 1], '\t', 1, true)
@@ -174,4 +177,4 @@ end
 if has_written then redis.pcall('PEXPIRE', declarations, 86400000) end
 if action == 'read' then return {now, redis.call('HGETALL', schedules)} end
 -- If the user may not publish, the leader finds the change at its next poll.
-if has_changed then redis.pcall('PUBLISH', ARGV[4], 'new') end
+if has_changed then redis.pcall('PUBLISH', channel, 'new') end

@@ -1,5 +1,8 @@
 -- Lets another consumer search through the pending entries, if this one does so now.
 -- KEYS: search.
 -- ARGV: consumer.
-local search = redis.call('GET', KEYS[1])
-if search and string.match(search, ' (.*)$') == ARGV[1] then redis.call('DEL', KEYS[1]) end
+local search_key = KEYS[1]
+local consumer = ARGV[1]
+
+local search = redis.call('GET', search_key)
+if search and string.match(search, ' (.*)$') == consumer then redis.call('DEL', search_key) end

@@ -1,15 +1,21 @@
 -- Ends the tasks that their consumers still hold: writes what follows from each, and then acknowledges them.
--- KEYS: stream, cancelled tasks, the stream's index, and those of ended.lua.
+-- KEYS: stream, cancelled tasks, the stream's index, and the queue's keys.
 -- ARGV: group, whether to delete the entries (1 or 0), and a MessagePack list with these values for each entry: its id, its
 -- consumer (false if the same as before), its number of deliveries, its task's id, the only lane of its permit (or false),
 -- and its effects. Those are its outcome, workflow tag, result or error and any follow-ups, or false for a mere success.
 -- Returns whether any record has changed.
-local stream, cancelled, group, deletes = KEYS[1], KEYS[2], ARGV[1], ARGV[2] == '1'
-local values, STEP = cmsgpack.unpack(ARGV[3]), 6
+--#include "workflow/records.lua"
+--#include "workflow/effects.lua"
+--#include "../includes/ended.lua"
+
+local stream, cancelled, index = unpack(KEYS, 1, 3)
+local group, deletes, packed = ARGV[1], ARGV[2] == '1', ARGV[3]
+
+local values, STEP = cmsgpack.unpack(packed), 6
 -- Redis rolls nothing back, so a missing permission has to fail here. And after a script's first write, a server that is
 -- out of memory lets it finish.
 redis.call('XACK', stream, group, '0-0')
-local has_cancelled, has_index = redis.call('EXISTS', cancelled) == 1, redis.call('EXISTS', KEYS[3]) == 1
+local has_cancelled, has_index = redis.call('EXISTS', cancelled) == 1, redis.call('EXISTS', index) == 1
 
 local pending, ended, unindexed, uncancelled, consumer = {}, {}, {}, {}, nil
 for i = 1, #values, STEP do
@@ -42,5 +48,5 @@ finish_ended()
 redis.call('XACK', stream, group, unpack(ended))
 if deletes then redis.call('XDEL', stream, unpack(ended)) end
 if #uncancelled > 0 then redis.pcall('ZREM', cancelled, unpack(uncancelled)) end
-if #unindexed > 0 then redis.pcall('ZREM', KEYS[3], unpack(unindexed)) end
+if #unindexed > 0 then redis.pcall('ZREM', index, unpack(unindexed)) end
 return records.has_changed

@@ -3,16 +3,19 @@
 -- KEYS: retries.
 -- ARGV: how many tasks to skip, most tasks, most bytes. A longer value is cut, since it might not arrive in time.
 -- Returns for each its first id, its fields, its error, and when it is due in Unix ms.
-local found, left = {}, tonumber(ARGV[3])
-for rank = ARGV[1], ARGV[1] + ARGV[2] - 1 do
+local retries = KEYS[1]
+local skipped, most, most_bytes = unpack(ARGV, 1, 3)
+
+local found, left = {}, tonumber(most_bytes)
+for rank = skipped, skipped + most - 1 do
   -- One by one, since a whole range could be too large.
-  local task, due = unpack(redis.call('ZRANGE', KEYS[1], rank, rank, 'WITHSCORES'))
+  local task, due = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
   if not task then break end
   left = left - #task
   if left < 0 and #found > 0 then break end
   local is_ours, id, fields, why = pcall(cmsgpack.unpack, task)
   if not is_ours or type(fields) ~= 'table' then id, fields, why = '', {'payload', task}, '' end
-  for i, text in ipairs(fields) do fields[i] = string.sub(text, 1, ARGV[3]) end
+  for i, text in ipairs(fields) do fields[i] = string.sub(text, 1, most_bytes) end
   found[#found + 1] = {id, fields, why, due}
 end
 return found

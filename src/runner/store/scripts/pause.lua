@@ -2,12 +2,17 @@
 -- KEYS: paused.
 -- ARGV: 'pause' or 'resume', channel.
 -- Returns whether anything has changed.
-local since, time = redis.call('GET', KEYS[1]), redis.call('TIME')
+--#include "../../../lua/time.lua"
+
+local paused = KEYS[1]
+local action, channel = ARGV[1], ARGV[2]
+
+local since, now = redis.call('GET', paused), server_millis()
 -- After a script's first write, a server that is out of memory lets it finish.
-if not since or ARGV[1] == 'resume' then redis.call('DEL', KEYS[1]) end
-if not since and ARGV[1] == 'pause' then
-  redis.call('SET', KEYS[1], string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000)))
+if not since or action == 'resume' then redis.call('DEL', paused) end
+if not since and action == 'pause' then
+  redis.call('SET', paused, digits(now))
 end
 -- If the user may not publish, the instances notice at their next poll.
-redis.pcall('PUBLISH', ARGV[2], '')
-return (not since) == (ARGV[1] == 'pause')
+redis.pcall('PUBLISH', channel, '')
+return (not since) == (action == 'pause')

@@ -2,14 +2,18 @@
 -- KEYS: stream.
 -- ARGV: group, consumer, ids...
 -- Returns {id, fields} for each. An entry without fields was deleted, and is no longer pending.
+local stream = KEYS[1]
+local group, consumer = ARGV[1], ARGV[2]
+
 local read = {}
 for i = 3, #ARGV do
-  local pending = redis.call('XPENDING', KEYS[1], ARGV[1], ARGV[i], ARGV[i], 1, ARGV[2])
+  local id = ARGV[i]
+  local pending = redis.call('XPENDING', stream, group, id, id, 1, consumer)
   if pending[1] then
-    redis.call('XCLAIM', KEYS[1], ARGV[1], ARGV[2], 0, ARGV[i], 'JUSTID')
-    local entry = redis.call('XRANGE', KEYS[1], ARGV[i], ARGV[i])[1]
-    if not entry then redis.call('XACK', KEYS[1], ARGV[1], ARGV[i]) end
-    read[#read + 1] = entry or {ARGV[i], {}}
+    redis.call('XCLAIM', stream, group, consumer, 0, id, 'JUSTID')
+    local entry = redis.call('XRANGE', stream, id, id)[1]
+    if not entry then redis.call('XACK', stream, group, id) end
+    read[#read + 1] = entry or {id, {}}
   end
 end
 return read

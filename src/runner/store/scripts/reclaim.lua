@@ -13,13 +13,18 @@
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
 -- consumers have more; and after how many ms to look again, or nil if another consumer searches.
-local stream, search, group, consumer = KEYS[1], KEYS[2], ARGV[1], ARGV[2]
-local delay, left, lease, patience = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
+--#include "../../../lua/time.lua"
+
+local stream, search = KEYS[1], KEYS[2]
+local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
+local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), ARGV[7], ARGV[8], ARGV[9]
+local most_idle, channel = ARGV[10], ARGV[11]
+
+local left = tonumber(most)
 -- Changes nothing. A replica refuses the script here; and after a script's first write, a server that is out of memory
 -- lets it finish.
 redis.call('XACK', stream, group, '0-0')
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local now = server_millis()
 
 local claimed, deleted = {}, {}
 local function claim(id, count, has_waited)
@@ -29,12 +34,12 @@ local function claim(id, count, has_waited)
     return
   end
   local added = tonumber(string.match(id, '^%d+'))
-  if count >= tonumber(ARGV[7]) and now - added >= patience then has_waited = true end
+  if count >= tonumber(enough_deliveries) and now - added >= patience then has_waited = true end
   claimed[#claimed + 1] = {id, count + 1, has_waited and 1 or 0}
   left = left - 1
 end
 
-local holders = '\n' .. ARGV[9] .. '\n'
+local holders = '\n' .. taken_from .. '\n'
 for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
   if string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
     for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
@@ -43,8 +48,8 @@ for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
     end
   end
 end
-if ARGV[4] + ARGV[10] == 0 then return {claimed, deleted, 0} end
-left = left + ARGV[10]
+if most + most_idle == 0 then return {claimed, deleted, 0} end
+left = left + most_idle
 
 local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
 from, holder = from or '-', holder or ''
@@ -53,13 +58,13 @@ from, holder = from or '-', holder or ''
 local lasts = redis.call('PTTL', search)
 if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0} end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
-local longest, has_more, returned = 0, 0, string.match(ARGV[9], '[^\n]*$')
+local longest, has_more, returned = 0, 0, string.match(taken_from, '[^\n]*$')
 for _, entry in ipairs(pending) do
   local idle = entry[3]
   -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
   -- time would stay 0 until the clock has caught up, so it is counted from now on.
   if idle == 0 then redis.call('XCLAIM', stream, group, entry[2], 0, entry[1], 'JUSTID') end
-  if idle >= delay and string.sub(entry[2], 1, #ARGV[8]) == ARGV[8] then idle = idle - patience end
+  if idle >= delay and string.sub(entry[2], 1, #unknown_prefix) == unknown_prefix then idle = idle - patience end
   if idle < delay then
     if idle > longest then longest = idle end
   elseif left > 0 then
@@ -69,7 +74,7 @@ for _, entry in ipairs(pending) do
     if #redis.call('XCLAIM', stream, group, returned, 0, entry[1], 'IDLE', idle, 'JUSTID') == 0 then
       deleted[#deleted + 1] = entry[1]
     end
-    if has_more == 0 then redis.pcall('PUBLISH', ARGV[11], '') end
+    if has_more == 0 then redis.pcall('PUBLISH', channel, '') end
     has_more = 1
   else
     -- Another instance may have an idle worker for this entry.

@@ -7,7 +7,12 @@
 -- ms that lasts, and the key that its message names (all empty if it has no lock).
 -- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
-local dead, stream = KEYS[1], KEYS[2]
+--#include "../includes/index.lua"
+--#include "../includes/append_task.lua"
+--#include "../includes/lock_rules.lua"
+
+local dead, stream, shared_delayed, dead_index, stream_index, own_delayed = unpack(KEYS, 1, 6)
+
 -- Redis rolls nothing back, so the removal is tried first, with an id that no entry has: a missing right fails here. And
 -- after a script's first write, a server that is out of memory lets it finish.
 redis.call('XDEL', dead, '0-0')
@@ -26,10 +31,11 @@ local unindexed, moved = {}, {}
 local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
   local entry = redis.call('XRANGE', dead, id, id)[1]
   if not entry then return 'gone' end
-  local fields, added = entry[2], nil
+  local fields = entry[2]
+  local added
   if own == 0 then
     -- It is due at once.
-    added = redis.pcall('ZADD', retry == KEYS[6] and KEYS[6] or KEYS[3], 0, fields[2])
+    added = redis.pcall('ZADD', retry == own_delayed and own_delayed or shared_delayed, 0, fields[2])
   else
     local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
     if lock_at then
@@ -49,11 +55,11 @@ end
 
 local outcomes, next_lock = {}, 7
 for i = 1, #ARGV, 7 do
+  local id, task_id, own, retry, value, lasts, named = unpack(ARGV, i, i + 6)
   local lock_at = nil
-  if ARGV[i + 4] ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
-  outcomes[#outcomes + 1] =
-    requeue(ARGV[i], ARGV[i + 1], tonumber(ARGV[i + 2]), ARGV[i + 3], lock_at, unpack(ARGV, i + 4, i + 6))
+  if value ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
+  outcomes[#outcomes + 1] = requeue(id, task_id, tonumber(own), retry, lock_at, value, lasts, named)
 end
-if #unindexed > 0 then redis.pcall('ZREM', KEYS[4], unpack(unindexed)) end
-index_entries(KEYS[5], stream, moved)
+if #unindexed > 0 then redis.pcall('ZREM', dead_index, unpack(unindexed)) end
+index_entries(stream_index, stream, moved)
 return outcomes

@@ -3,7 +3,10 @@
 -- ARGV: the task's name, or nothing for all tasks; the channel that notifies the leader; and where to go on: a time in
 -- Unix ms, and how many tasks that are due then to skip. The first call has no time.
 -- Returns how many it has made due, and where to go on if there are more.
-local retries, name, at, skipped = KEYS[1], ARGV[1], ARGV[3], tonumber(ARGV[4])
+--#include "../../../lua/time.lua"
+
+local retries, index = KEYS[1], KEYS[2]
+local name, channel, at, skipped = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 
 -- The name comes before the payload, which could contain the same text.
 local function task_name(task)
@@ -14,8 +17,7 @@ local function task_name(task)
   return is_json and decoded
 end
 
-local time = redis.call('TIME')
-local now = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
+local now = digits(server_millis())
 -- Those that are due already come first.
 local rank = at == '' and redis.call('ZCOUNT', retries, '-inf', now)
   or redis.call('ZCOUNT', retries, '-inf', '(' .. at) + skipped
@@ -28,7 +30,7 @@ for _ = 1, 1000 do
   if name == '' or task_name(task) == name then
     redis.call('ZADD', retries, now, task)
     local is_ours, _, id = pcall(cmsgpack.unpack_one, task)
-    if is_ours and type(id) == 'string' then redis.pcall('ZADD', KEYS[2], 'XX', now, id) end
+    if is_ours and type(id) == 'string' then redis.pcall('ZADD', index, 'XX', now, id) end
     count = count + 1
   else
     skipped = skipped + 1
@@ -36,5 +38,5 @@ for _ = 1, 1000 do
   rank, left = rank + 1, left - #task
 end
 -- If the user may not publish, the leader finds the tasks at its next look.
-if count > 0 then redis.pcall('PUBLISH', ARGV[2], 'retry') end
+if count > 0 then redis.pcall('PUBLISH', channel, 'retry') end
 return has_more and {count, at, skipped} or {count}

@@ -2,9 +2,15 @@
 -- KEYS: retries, their index.
 -- ARGV: the task's id, the channel that notifies the leader, the cursor (empty at first).
 -- Returns 1 if it has found the task, 0 if there is none, or the cursor from which to search on.
-local retries, index, prefix = KEYS[1], KEYS[2], cmsgpack.pack(ARGV[1])
-local time, score, found = redis.call('TIME'), redis.call('ZSCORE', index, ARGV[1]), nil
-local now = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
+--#include "../../../lua/time.lua"
+--#include "../includes/sets.lua"
+
+local retries, index = KEYS[1], KEYS[2]
+local task_id, channel, from = unpack(ARGV, 1, 3)
+
+local prefix = cmsgpack.pack(task_id)
+local score, found = redis.call('ZSCORE', index, task_id), nil
+local now = digits(server_millis())
 local function check(member)
   if member and string.sub(member, 1, #prefix) == prefix then found = member end
 end
@@ -13,14 +19,14 @@ if score then
   check(redis.call('ZRANGE', retries, rank, rank)[1])
 end
 if not found then
-  local cursor, reached = walk_set(retries, ARGV[3], 1000, check)
+  local cursor, reached = walk_set(retries, from, 1000, check)
   -- The index lacks tasks with a short backoff, and is wrong about those that an older release has stored or moved.
   local may_follow = cursor
     and (score or redis.call('ZCOUNT', index, reached, '+inf') ~= redis.call('ZCOUNT', retries, reached, '+inf'))
   if not found then return may_follow and cursor or 0 end
 end
 redis.call('ZADD', retries, 'LT', now, found)
-redis.pcall('ZADD', index, 'XX', 'LT', now, ARGV[1])
+redis.pcall('ZADD', index, 'XX', 'LT', now, task_id)
 -- If the user may not publish, the leader finds the task at its next poll.
-redis.pcall('PUBLISH', ARGV[2], 'retry')
+redis.pcall('PUBLISH', channel, 'retry')
 return 1

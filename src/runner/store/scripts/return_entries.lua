@@ -3,14 +3,17 @@
 -- KEYS: stream.
 -- ARGV: group, consumer, next consumer, idle time in ms, the channel that announces them, (id, deliveries)...
 -- Returns the ids of those that were deleted from the stream.
+local stream = KEYS[1]
+local group, consumer, next_consumer, idle, channel = unpack(ARGV, 1, 5)
+
 local deleted = {}
 for i = 6, #ARGV, 2 do
-  local id = ARGV[i]
-  if redis.call('XPENDING', KEYS[1], ARGV[1], id, id, 1, ARGV[2])[1] then
-    local given = redis.call('XCLAIM', KEYS[1], ARGV[1], ARGV[3], 0, id, 'IDLE', ARGV[4], 'RETRYCOUNT', ARGV[i + 1], 'JUSTID')
+  local id, deliveries = unpack(ARGV, i, i + 1)
+  if redis.call('XPENDING', stream, group, id, id, 1, consumer)[1] then
+    local given = redis.call('XCLAIM', stream, group, next_consumer, 0, id, 'IDLE', idle, 'RETRYCOUNT', deliveries, 'JUSTID')
     if #given == 0 then deleted[#deleted + 1] = id end
   end
 end
 -- If the user may not publish, the instances find the entries at their next poll.
-redis.pcall('PUBLISH', ARGV[5], '')
+redis.pcall('PUBLISH', channel, '')
 return deleted

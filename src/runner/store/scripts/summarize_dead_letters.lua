@@ -2,7 +2,12 @@
 -- KEYS: dead letters.
 -- ARGV: the ids to begin and to end with, the length at which a value is cut.
 -- Returns the stream's length, whether the range may have more letters (1 or 0), and the letters.
-local found, longest = {}, tonumber(ARGV[3])
+--#include "../includes/streams.lua"
+
+local dead = KEYS[1]
+local first, last, longest = ARGV[1], ARGV[2], tonumber(ARGV[3])
+
+local found = {}
 
 -- Other producers may put the payload before the name. Such a message is sent whole.
 local function without_payload(message, name_field)
@@ -13,7 +18,7 @@ local function without_payload(message, name_field)
 end
 
 local name_fields = {payload = 'task_name', delayed = 'task'}
-local _, has_more = walk_stream('XRANGE', KEYS[1], ARGV[1], ARGV[2], 250, function(id, fields)
+local _, has_more = walk_stream('XRANGE', dead, first, last, 250, function(id, fields)
   for i = 1, #fields do
     local name_field = #fields[i] > 1000 and name_fields[fields[i - 1]]
     if name_field then fields[i] = without_payload(fields[i], name_field) end
@@ -21,4 +26,4 @@ local _, has_more = walk_stream('XRANGE', KEYS[1], ARGV[1], ARGV[2], 250, functi
   end
   found[#found + 1] = {id, fields}
 end)
-return {redis.call('XLEN', KEYS[1]), has_more and 1 or 0, found}
+return {redis.call('XLEN', dead), has_more and 1 or 0, found}

@@ -9,13 +9,12 @@ use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::ended::ENDED;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{list, malformed, text, texts};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const CHANGE_BATCH: Script = Script(&[ENDED, include_str!("../scripts/workflow/change_batch.lua")]);
+const CHANGE_BATCH: Script = script!("scripts/workflow/change_batch");
 
 pub(crate) enum BatchChange {
     /// With its final task.

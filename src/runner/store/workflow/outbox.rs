@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use super::records::RECORDS;
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
@@ -17,19 +16,14 @@ use crate::runner::error::Error;
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::dispatch::{LOCK_RULES, LockRequest};
-use crate::runner::store::ended::ENDED;
+use crate::runner::store::dispatch::LockRequest;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{bytes, list, malformed, text, texts, unsigned};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const READ_OUTBOX: Script = Script(&[
-    RECORDS,
-    "local outbox = {key = KEYS[#KEYS - 2]}\n",
-    include_str!("../scripts/workflow/read_outbox.lua"),
-]);
-const DELIVER: Script = Script(&[ENDED, LOCK_RULES, include_str!("../scripts/workflow/deliver.lua")]);
+const READ_OUTBOX: Script = script!("scripts/workflow/read_outbox");
+const DELIVER: Script = script!("scripts/workflow/deliver");
 
 /// How long a target is skipped after it has failed.
 const SKIP_FOR: Duration = Duration::from_secs(4);

@@ -9,11 +9,10 @@ use crate::runner::error::Error;
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{bytes, lossy, texts};
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-pub(super) const RECORDS: &str = include_str!("../scripts/workflow/records.lua");
-const READ: Script = Script(&[RECORDS, "return records.get(ARGV[1])"]);
-const PRUNE: Script = Script(&[RECORDS, include_str!("../scripts/workflow/prune.lua")]);
+const READ: Script = script!("scripts/workflow/read_record");
+const PRUNE: Script = script!("scripts/workflow/prune");
 const PRUNED_AT_ONCE: usize = 1000;
 
 /// The name of a record, from the id of its task or batch.

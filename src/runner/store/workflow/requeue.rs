@@ -9,9 +9,9 @@ use crate::runner::model::Entry;
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::texts;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const FORGET: Script = Script(&[include_str!("../scripts/workflow/forget_failures.lua")]);
+const FORGET: Script = script!("scripts/workflow/forget_failures");
 
 /// For each result: the id of its dead letter, its name, and its expiry.
 pub(in crate::runner::store) struct StoredFailures(Vec<String>);

@@ -9,13 +9,12 @@ use crate::redis::{CallError, PubSubEvent, Subscription};
 use crate::runner::error::Error;
 use crate::runner::model::{Completion, DelayedMessage, Tag};
 use crate::runner::store::connection::{BoundedConnection, USAGE};
-use crate::runner::store::ended::ENDED;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::malformed;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 use crate::runner::threads::StopSignal;
 
-const CANCEL_DELAYED: Script = Script(&[ENDED, include_str!("../scripts/workflow/cancel_delayed.lua")]);
+const CANCEL_DELAYED: Script = script!("scripts/workflow/cancel_delayed");
 
 /// A subscription to the results and finished batches of one queue.
 pub(crate) struct EndSubscriber {

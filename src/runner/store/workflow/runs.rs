@@ -2,15 +2,15 @@
 
 use redis::{Value, cmd};
 
-use super::records::{RECORDS, RecordName};
+use super::records::RecordName;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Progress, SavedRun};
 use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::text;
-use crate::runner::store::scripts::Script;
+use crate::runner::store::scripts::{Script, script};
 
-const SAVE_RUN: Script = Script(&[RECORDS, include_str!("../scripts/workflow/save_run.lua")]);
+const SAVE_RUN: Script = script!("scripts/workflow/save_run");
 
 pub(crate) enum RunUpdate {
     Progress(Progress),

@@ -1,4 +1,7 @@
--- Follows a script whose result is in `reply`. If the server evicts keys, adds its policy and its id to the reply.
+-- Tries to win the lease. If the server evicts keys, adds its policy and its id to the reply.
+local reply = (function()
+  --#include "attempt.lua"
+end)()
 
 local function info(section, field)
   local text = redis.pcall('INFO', section)

@@ -8,28 +8,30 @@
 --   NO_GROUP    the same, and no term ever did
 --   a number    the lease's remaining time (ms), which is shorter than the leader's
 
-local token = ARGV[2]
-if ARGV[1] == 'lease' then
-  local term = redis.call('HMGET', KEYS[2], 'token', 'holder')
-  local holder = redis.call('GET', KEYS[1])
+local is_by_lease, token, leads_for = ARGV[1] == 'lease', ARGV[2], tonumber(ARGV[3])
+if is_by_lease then
+  local lease, term_key = KEYS[1], KEYS[2]
+  local term = redis.call('HMGET', term_key, 'token', 'holder')
+  local holder = redis.call('GET', lease)
   -- Parking a lease changes the holder and keeps the token.
   if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then
     -- A replica's data may be stale. This write changes nothing, but a replica refuses it.
-    local probe = redis.pcall('HDEL', KEYS[2], '')
+    local probe = redis.pcall('HDEL', term_key, '')
     if type(probe) == 'table' and probe.err:find('READONLY') then return redis.error_reply('READONLY this is a replica') end
     if (tonumber(term[1]) or 0) > tonumber(token) then return false end
     return redis.status_reply(term[1] and 'NO_LEASE' or 'NO_GROUP')
   end
   -- The permission for PTTL is optional.
-  local left = redis.pcall('PTTL', KEYS[1])
-  if type(left) == 'number' and left >= 0 and left < tonumber(ARGV[3]) then return left end
+  local left = redis.pcall('PTTL', lease)
+  if type(left) == 'number' and left >= 0 and left < leads_for then return left end
 else
-  local highest = redis.call('GET', KEYS[1]) or '0'
+  local fence_key = KEYS[1]
+  local highest = redis.call('GET', fence_key) or '0'
   if not highest:match('^%d+$') then
     return redis.error_reply('ERR the fence key holds something other than a token; give the fence a key of its own')
   end
   if tonumber(highest) > tonumber(token) then return false end
-  if highest ~= token then redis.call('SET', KEYS[1], token) end
+  if highest ~= token then redis.call('SET', fence_key, token) end
 end
 
 local replies, at = {}, 4

@@ -1,16 +1,16 @@
 -- Updates an instance's entry in a sharded group's membership record, and reads the live entries.
 -- KEYS: the record. ARGV: the digests that the caller knows, separated by spaces. To write, also the group's name, the
 -- channel, the id, the lifetime (ms; 0 to leave), two digests, and their two texts ('' if they should be stored already).
+--#include "../../../../lua/time.lua"
 
 local key = KEYS[1]
-local known, name, channel, id, lifetime = unpack(ARGV)
+local known, name, channel, id, lifetime, own_names, own_state = unpack(ARGV, 1, 7)
 -- A harmless write: a replica answers READONLY, and a full server lets the script finish.
 local refused = id and redis.pcall('HDEL', key, '')
 if type(refused) == 'table' then return refused end
 
 local function field(which) return redis.call('HMGET', key, which)[1] end
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local now = server_millis()
 
 local members, unused, own, changed = {}, {}, nil, false
 for expires, life, names, state, member in string.gmatch(field('members') or '', '(%d+) (%d+) (%w+) (%w+) ([^\n]+)') do
@@ -35,8 +35,8 @@ if id then
     for at = 6, 7 do
       if ARGV[at + 2] ~= '' then redis.call('HSET', key, ARGV[at], ARGV[at + 2]) end
     end
-    table.insert(members, {id, ARGV[6], ARGV[7], expires = now + lifetime, life = lifetime})
-    changed = changed or own ~= ARGV[6] .. ARGV[7]
+    table.insert(members, {id, own_names, own_state, expires = now + lifetime, life = lifetime})
+    changed = changed or own ~= own_names .. own_state
   end
   local lines, last = {}, now
   for at, it in ipairs(members) do

@@ -1,23 +1,14 @@
 -- Functions that the scripts share. KEYS: lease, term.
+--#include "../../../../lua/time.lua"
+local lease, term_key = unpack(KEYS)
 
 -- Returns an error if this server must not be written to. Every script that writes calls it first. It changes
 -- nothing, but a server that has become a replica answers READONLY here, not "no" from old data. A term key of the
 -- wrong type is found before anything is written. And once a script has written, a server without free memory lets it
 -- finish.
 local function check_write()
-  local result = redis.pcall('HDEL', KEYS[2], '')
+  local result = redis.pcall('HDEL', term_key, '')
   return type(result) == 'table' and result or nil
-end
-
--- A whole number as text. tostring would give 1.79e+15.
-local function text(number)
-  return string.format('%.0f', number)
-end
-
--- The server's clock when this ttl is over, in milliseconds.
-local function time_in(ttl)
-  local now = redis.call('TIME')
-  return now[1] * 1000 + math.floor(now[2] / 1000) + ttl
 end
 
 -- Whether strict mode has parked the lease with this value, so that it has no leader.
@@ -50,12 +41,11 @@ end
 -- The reply that somebody holds the lease, or that it is parked. The term key belongs to an earlier holder if the
 -- present one is a Go instance, and says nothing about a leader if the lease is parked.
 local function held(holder)
-  local term = redis.call('HMGET', KEYS[2], 'holder', 'token', 'replicas', 'longest', 'metadata', 'metadata_by')
-  local left = redis.call('PTTL', KEYS[1])
+  local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'metadata', 'metadata_by')
+  local left = redis.call('PTTL', lease)
   if term[1] ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
   local reply = {'held', holder, left, term[2] or '', term[3] or nil, term[4] or nil}
   -- A leader without metadata leaves its predecessor's in place.
   if term[6] == holder then table.insert(reply, {term[5]}) end
   return reply
 end
-

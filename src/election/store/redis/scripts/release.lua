@@ -1,21 +1,23 @@
 -- Deletes the lease and notifies the followers, if this id holds the lease with this token.
 -- KEYS: lease, term. ARGV: id, token, whether to notify the followers (1 or 0).
+--#include "prelude.lua"
+--#include "term_ended.lua"
 
 local refused = check_write()
 if refused then return refused end
 
 local id, token, notify = unpack(ARGV)
-local holder = redis.call('GET', KEYS[1])
-local term = redis.call('HMGET', KEYS[2], 'token', 'holder', 'until')
+local holder = redis.call('GET', lease)
+local term = redis.call('HMGET', term_key, 'token', 'holder', 'until')
 
 -- A late release of an earlier term has another token, so it cannot end a later term of the same instance.
 if holder and (holder ~= id or term[1] ~= token) then return held(holder) end
 -- In strict mode other instances wait until the recorded expiry. This term has ended, so they need not.
-if term[1] == token and term[2] == id and term[3] then redis.call('HSET', KEYS[2], 'until', '0') end
+if term[1] == token and term[2] == id and term[3] then redis.call('HSET', term_key, 'until', '0') end
 if not holder then return {'vacant'} end
 
-redis.call('DEL', KEYS[1])
+redis.call('DEL', lease)
 pcall(record_end, token)
 -- A user without the right to publish can still release. The followers then notice it later.
-local published = notify == '1' and redis.pcall('PUBLISH', KEYS[1] .. ':wake', token)
+local published = notify == '1' and redis.pcall('PUBLISH', lease .. ':wake', token)
 return {'released', type(published) == 'table' and published.err or nil}

@@ -1,21 +1,22 @@
--- Precedes acquire.lua and takes its last two arguments. store/record.rs has the format.
+-- Records that a term begins. store/record.rs has the format.
+-- Takes two arguments off the end: the group's name and its kind.
+--#include "prelude.lua"
 local kind = table.remove(ARGV)
 local name = table.remove(ARGV)
 
 local function record_term(token, since, id)
   if kind == 'shards' then return end
-  redis.call('HSET', KEYS[2], 'name', name, 'kind', kind)
-  local last = redis.call('HMGET', KEYS[2], 'terms', 'token', 'since', 'holder')
+  redis.call('HSET', term_key, 'name', name, 'kind', kind)
+  local last = redis.call('HMGET', term_key, 'terms', 'token', 'since', 'holder')
   local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
   local function append(...)
     count = count + 1
-    redis.call('HSET', KEYS[2], 'terms', text(count), 'term:' .. count % 50, table.concat({...}, ' '))
+    redis.call('HSET', term_key, 'terms', digits(count), 'term:' .. count % 50, table.concat({...}, ' '))
   end
   -- Older versions record no terms.
-  local newest = redis.call('HMGET', KEYS[2], 'term:' .. count % 50)[1] or ''
+  local newest = redis.call('HMGET', term_key, 'term:' .. count % 50)[1] or ''
   if last[2] and last[3] and last[4] and not is_parked(last[4]) and newest:match('^%d+') ~= last[2] then
     append(last[2], last[3], '- unknown', last[4])
   end
   append(token, since, '- open', id)
 end
-

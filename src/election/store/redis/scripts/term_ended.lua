@@ -1,13 +1,13 @@
--- Precedes release.lua and takes its last argument. store/record.rs has the format.
+-- Records that a term has ended. store/record.rs has the format.
+-- Takes one argument off the end: the reason.
+--#include "prelude.lua"
 local reason = table.remove(ARGV)
 
 local function record_end(token)
-  local count = tonumber(redis.call('HMGET', KEYS[2], 'terms')[1])
+  local count = tonumber(redis.call('HMGET', term_key, 'terms')[1])
   if not count then return end
   local field = 'term:' .. count % 50
-  local since, id = (redis.call('HMGET', KEYS[2], field)[1] or ''):match('^' .. token .. ' (%d+) %- open (.*)$')
+  local since, id = (redis.call('HMGET', term_key, field)[1] or ''):match('^' .. token .. ' (%d+) %- open (.*)$')
   if not since then return end
-  local now = redis.call('TIME')
-  redis.call('HSET', KEYS[2], field, table.concat({token, since, text(now[1] * 1000000 + now[2]), reason, id}, ' '))
+  redis.call('HSET', term_key, field, table.concat({token, since, digits(server_micros()), reason, id}, ' '))
 end
-

@@ -44,14 +44,18 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
     let strictness = strict(ACQUIRES).strict.expect("it is strict");
     let confirm = ScriptCall::ConfirmParked { data_set: "abc".into(), strict: strictness };
     for ((call, operation), script, arguments) in [
-        (call(operation(ACQUIRES)), ACQUIRE, &["me", "5000", "41", "7", "6000", "example", "election"][..]),
+        (
+            call(operation(ACQUIRES)),
+            ACQUIRE,
+            &["me", "5000", "41", "7", "6000", "", "example", "election"][..],
+        ),
         (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
         (call(operation(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
         (call(operation(Action::Look)), LOOK, &[]),
         (
             call(strict(ACQUIRES)),
             ACQUIRE,
-            &["me", "5000", "41", "7", "7000", "3", "6000", "example", "election"],
+            &["me", "5000", "41", "7", "7000", "3", "6000", "", "example", "election"],
         ),
         (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
         (call(strict(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
@@ -272,10 +276,8 @@ fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
         (Action::Look, ScriptCall::Look, 2987),
     ];
     for (action, call, released) in calls {
-        let mut bytes = command(&operation(action), &call).get_packed_command().len();
-        if action == ACQUIRES {
-            bytes += eviction::READ_POLICY.len();
-        }
+        let first = EvictionCheck::default().extend(0, &call, command(&operation(action), &call));
+        let bytes = first.get_packed_command().len();
         assert!(bytes <= released, "{action:?} sends {bytes} bytes");
     }
 }

@@ -1,17 +1,7 @@
+--#include "../../includes/lists.lua"
+
 -- Helpers for the scripts that read the legacy queue.
 local MAX_ENTRIES, MAX_BYTES = 500, 1048576
-
-local function to_map(list)
-  local map = {}
-  for i = 1, #list, 2 do map[list[i]] = list[i + 1] end
-  return map
-end
-
-local function size(fields)
-  local bytes = 0
-  for _, text in ipairs(fields) do bytes = bytes + #text end
-  return bytes
-end
 
 -- Another application may use the name for a key of another type.
 local function is_stream(key) return redis.call('TYPE', key).ok == 'stream' end
@@ -23,7 +13,7 @@ local function scan(stream, after, to, visit)
     -- One by one, since a whole range could be too large.
     local entry = redis.call('XRANGE', stream, '(' .. after, to, 'COUNT', 1)[1]
     if not entry then return false end
-    after, bytes = entry[1], bytes + size(entry[2])
+    after, bytes = entry[1], bytes + size_of(entry[2])
     visit(entry[1], entry[2])
     if bytes >= MAX_BYTES then break end
   end

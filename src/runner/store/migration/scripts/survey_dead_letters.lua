@@ -2,10 +2,15 @@
 -- KEYS: dead letters, their outbox.
 -- ARGV: group.
 -- Returns their number (the stream's length if there is more than one batch), and the number of staged ones.
-local cursor, staged = unpack(redis.call('HMGET', KEYS[2], 'cursor', 'count'))
+--#include "common.lua"
+
+local dead, outbox = KEYS[1], KEYS[2]
+local group = ARGV[1]
+
+local cursor, staged = unpack(redis.call('HMGET', outbox, 'cursor', 'count'))
 local count = 0
 local function visit(_, fields)
-  if (owner(fields) or ARGV[1]) == ARGV[1] then count = count + 1 end
+  if (owner(fields) or group) == group then count = count + 1 end
 end
-if is_stream(KEYS[1]) and scan(KEYS[1], cursor or '0-0', '+', visit) then count = redis.call('XLEN', KEYS[1]) end
+if is_stream(dead) and scan(dead, cursor or '0-0', '+', visit) then count = redis.call('XLEN', dead) end
 return {count, tonumber(staged or 0)}

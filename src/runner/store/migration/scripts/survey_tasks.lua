@@ -3,7 +3,11 @@
 -- ARGV: group, two idle times in ms.
 -- Returns whether the stream has the group, the number of other groups, the numbers of waiting, pending and staged
 -- tasks, and for each idle time the consumers that were active within it.
-local stream, retries = KEYS[1], KEYS[2]
+--#include "common.lua"
+
+local stream, retries, stream_outbox, retries_outbox = unpack(KEYS, 1, 4)
+local group_name, short_idle, long_idle = unpack(ARGV, 1, 3)
+
 if redis.call('EXISTS', unpack(KEYS)) == 0 then return {0, 0, 0, 0, 0, {}, {}} end
 
 local function count_waiting(group)
@@ -27,11 +31,11 @@ local function count_retries()
   return last + 1
 end
 
-local staged = (redis.call('HGET', KEYS[3], 'count') or 0) + (redis.call('HGET', KEYS[4], 'count') or 0)
+local staged = (redis.call('HGET', stream_outbox, 'count') or 0) + (redis.call('HGET', retries_outbox, 'count') or 0)
 if not is_stream(stream) then return {0, 0, count_retries(), 0, staged, {}, {}} end
-local group, others = find_group(stream, ARGV[1])
+local group, others = find_group(stream, group_name)
 if not group then return {0, others, redis.call('XLEN', stream) + count_retries(), 0, staged, {}, {}} end
 return {
   1, others, count_waiting(group) + count_retries(), group.pending, staged,
-  active_consumers(stream, ARGV[1], ARGV[2]), active_consumers(stream, ARGV[1], ARGV[3]),
+  active_consumers(stream, group_name, short_idle), active_consumers(stream, group_name, long_idle),
 }

@@ -1,13 +1,20 @@
 -- Takes one batch out of the legacy queue. On one server it goes straight to the target, on a cluster to the outbox.
--- KEYS[3..]: outbox, source, cancelled tasks (only read for 'tasks'), and the target unless this is a cluster.
--- ARGV[3..]: 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or 'claimed'); whether other groups
+-- KEYS: outbox, source, cancelled tasks (only read for 'tasks'), and the target unless this is a cluster.
+-- ARGV: 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or 'claimed'); whether other groups
 -- use the stream (1 or 0); whether to delete acknowledged entries (1 or 0); for how many ms all consumers must have
 -- been idle; the reclaim delay in ms.
 -- Returns whether there may be more, how many items reached the target, the number and content of a staged batch, and
 -- the messages of the cancelled tasks that were dropped, without their payloads.
-if not leads() then return redis.status_reply('NOTLEADER') end
-local outbox, source, cancelled, target = KEYS[3], KEYS[4], KEYS[5], KEYS[6]
-local kind, group, scope, is_shared, deletes = ARGV[3], ARGV[4], ARGV[5], ARGV[6] == '1', ARGV[7] == '1'
+--#include "../../includes/fence.lua"
+--#include "../../../../lua/time.lua"
+--#include "../../includes/lists.lua"
+--#include "common.lua"
+--#include "append.lua"
+
+local outbox, source, cancelled, target = unpack(KEYS, 1, 4)
+local kind, group, scope, is_shared, deletes = ARGV[1], ARGV[2], ARGV[3], ARGV[4] == '1', ARGV[5] == '1'
+local least_idle, reclaim_delay = ARGV[6], ARGV[7]
+
 local items, dropped = {}, {}
 
 -- Lua cannot pass thousands of fields to XADD, so such an entry keeps them packed in one field.
@@ -29,7 +36,7 @@ function read.tasks()
     info = find_group(source, group)
   end
   -- An instance may have started since the survey.
-  if not info or (others > 0 and scope ~= 'claimed') or #active_consumers(source, group, ARGV[8]) > 0 then return end
+  if not info or (others > 0 and scope ~= 'claimed') or #active_consumers(source, group, least_idle) > 0 then return end
   local delivered, ids, bytes = info['last-delivered-id'], {}, 0
   redis.call('XACK', source, group, '0-0')
   redis.call('XDEL', source, '0-0')
@@ -47,16 +54,16 @@ function read.tasks()
       dropped[#dropped + 1] = (string.match(to_map(fields).payload or '', '^(.-),"payload":') or '{') .. '}'
       return
     end
-    attempts = string.format('%.0f', (attempts or 0) + deliveries)
+    attempts = digits((attempts or 0) + deliveries)
     add_entry(fields, {'retry', (first_id or id) .. ' ' .. attempts .. ' ' .. group})
   end
 
   local abandoned = {}
-  for _, pending in ipairs(redis.call('XPENDING', source, group, 'IDLE', ARGV[9], '-', '+', MAX_ENTRIES)) do
+  for _, pending in ipairs(redis.call('XPENDING', source, group, 'IDLE', reclaim_delay, '-', '+', MAX_ENTRIES)) do
     abandoned[#abandoned + 1] = pending[1]
     local entry = redis.call('XRANGE', source, pending[1], pending[1])[1]
     if entry then
-      bytes = bytes + size(entry[2])
+      bytes = bytes + size_of(entry[2])
       add_task(entry[1], entry[2], pending[4])
     end
     if bytes >= MAX_BYTES then break end
@@ -117,8 +124,7 @@ if target then
   append(kind, target, items)
 elseif #items > 0 then
   -- The clock keeps the numbers growing even if somebody deletes the outbox.
-  local time = redis.call('TIME')
-  number = string.format('%.0f', math.max((number or 0) + 1, time[1] * 1000000 + time[2]))
+  number = digits(math.max((number or 0) + 1, server_micros()))
   batch = cmsgpack.pack(items)
   redis.call('HSET', outbox, 'number', number, 'batch', batch, 'count', #items)
 end

@@ -3,9 +3,20 @@
 -- For 'dead': dead letters, their index. For 'delayed': the set.
 -- ARGV: place, group, cursor (empty at first), the task's id, the score that the id implies ('any' if unknown).
 -- Returns the next cursor (nil at the end) and the task's row, if it was found.
-local place, group, wanted, is_first = ARGV[1], ARGV[2], ARGV[4], ARGV[3] == ''
+--#include "../../../../lua/time.lua"
+--#include "../../includes/ids.lua"
+--#include "../../includes/index.lua"
+--#include "../../includes/streams.lua"
+--#include "../../includes/sets.lua"
+--#include "../../limits/records.lua"
+--#include "../../limits/row.lua"
+
+local place_key, place_index, retries_key, retries_index, limits_key, lanes_key, tasks_key = unpack(KEYS, 1, 7)
+local place, group, from_cursor, wanted, implied_score = unpack(ARGV, 1, 5)
+
+local is_first = from_cursor == ''
 -- For each unfinished scan, its position and its end. The end is fixed at first, so that new tasks do not prolong it.
-local scans = is_first and {} or cmsgpack.unpack(ARGV[3])
+local scans = is_first and {} or cmsgpack.unpack(from_cursor)
 local limit = is_first and SHORT_STREAM or 2000
 
 local function row_if_wanted(stream, id, fields)
@@ -74,32 +85,32 @@ local find = {}
 
 -- One script covers the stream and the retries, since a task moves back and forth between them.
 function find.queue()
-  local queue, retries, index, prefix = queue_stream(KEYS[1], group), KEYS[3], KEYS[4], cmsgpack.pack(wanted)
+  local queue, retries, index, prefix = queue_stream(place_key, group), retries_key, retries_index, cmsgpack.pack(wanted)
   local function matches(member) return string.sub(member, 1, #prefix) == prefix end
   local function lacks_some(from, to)
     return redis.call('ZCOUNT', index, from, to) ~= redis.call('ZCOUNT', retries, from, to)
   end
   local score = redis.call('ZSCORE', index, wanted)
   local function scan_to()
-    local soon = string.format('%.0f', (redis.call('TIME')[1] + 1) * 1000 + SHORT_DELAY)
+    local soon = digits((math.floor(server_millis() / 1000) + 1) * 1000 + SHORT_DELAY)
     -- A score that has not led to the task shows that another version has moved it.
     if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
     return lacks_some(score_at(retries, 0), soon) and soon
   end
-  local limits = limit_records({limits = KEYS[5], lanes = KEYS[6], tasks = KEYS[7]})
+  local limits = limit_records({limits = limits_key, lanes = lanes_key, tasks = tasks_key})
   local limited = limits.task(wanted)
   if limited and limited.fields then return limited_row(limits, limited) end
-  return look_up_entry(queue, KEYS[2], limited and limited.entry) or score and look_up_member('failing', retries, score, prefix)
-    or scan_stream(queue, KEYS[2]) or scan_set('failing', retries, matches, scan_to)
+  return look_up_entry(queue, place_index, limited and limited.entry) or score and look_up_member('failing', retries, score, prefix)
+    or scan_stream(queue, place_index) or scan_set('failing', retries, matches, scan_to)
 end
 
 function find.dead()
-  local dead = dead_letters(KEYS[1], group)
-  return look_up_entry(dead, KEYS[2]) or scan_stream(dead, KEYS[2])
+  local dead = dead_letters(place_key, group)
+  return look_up_entry(dead, place_index) or scan_stream(dead, place_index)
 end
 
 function find.delayed()
-  local key, score, prefix = KEYS[1], ARGV[5], '{"id":"' .. wanted .. '"'
+  local key, score, prefix = place_key, implied_score, '{"id":"' .. wanted .. '"'
   local function matches(member)
     if string.sub(member, 1, #prefix) == prefix then return true end
     -- Other producers may order and space their JSON differently.

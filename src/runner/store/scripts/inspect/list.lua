@@ -2,7 +2,12 @@
 -- KEYS: the stream or sorted set.
 -- ARGV: state, group, cursor (empty at first), most tasks.
 -- Returns the next cursor (nil at the end) and the rows.
-local key, state, group, cursor, limit = KEYS[1], ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+--#include "../../includes/streams.lua"
+--#include "../../includes/sets.lua"
+
+local key = KEYS[1]
+local state, group, cursor, limit = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+
 -- A cursor starts with the end of the list at the first step, so that new tasks do not prolong it.
 local rows, to = {}, nil
 if cursor ~= '' then to, cursor = string.match(cursor, '^(%S+) (.*)$') end
@@ -14,7 +19,7 @@ if state == 'delayed' or state == 'failing' then
 else
   local stream = (state == 'dead' and dead_letters or queue_stream)(key, group)
   -- A pending entry may have been deleted, and can then be newer than all that are left.
-  to = to or later(newest_id(key), stream.delivered or '0-0')
+  to = to or later_id(newest_id(key), stream.delivered or '0-0')
   local function visit(id, fields, pending)
     local _, is_ours = stream.task(id, fields)
     if is_ours then rows[#rows + 1] = entry_row(stream, id, fields, pending) end

@@ -1,11 +1,18 @@
 -- Deletes one step of the tasks in a state, with their index entries.
 -- KEYS: the stream or sorted set, its index (except for delayed tasks), cancelled tasks (except also for dead letters),
--- and those of ended.lua (except for dead letters and the shared delayed tasks).
+-- and the queue's keys (except for dead letters and the shared delayed tasks).
 -- ARGV: state, group, cursor (empty at first), whether to keep what other groups or queues may need (1 or 0),
 -- the queue's name as JSON.
 -- Returns the next cursor (nil at the end), the number of deleted tasks, and the messages of those that may hold a lock.
-local key, index, cancelled, state, group, cursor = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[3]
-if state == 'delayed' then index, cancelled = nil, nil end
+--#include "../../includes/queue_keys.lua"
+--#include "../../includes/lists.lua"
+--#include "../../includes/streams.lua"
+--#include "../../includes/sets.lua"
+--#include "../../includes/ended.lua"
+
+local key, index, cancelled = unpack(KEYS, 1, 3)
+local state, group, cursor, keeps, queue_json = ARGV[1], ARGV[2], ARGV[3], ARGV[4] == '1', ARGV[5]
+
 local LIMIT = 1000
 local removed, indexed, task_ids, messages = {}, {}, {}, {}
 -- Redis rolls nothing back, so a missing permission has to fail before the first deletion.
@@ -26,8 +33,8 @@ end
 local function is_for_other_queue(member)
   local at = string.match(member, ',"time":%d+,()')
   at = at and string.match(member, '^"queue":()', at)
-  if not at then return ARGV[4] == '1' end
-  return string.sub(member, at, at + #ARGV[5] - 1) ~= ARGV[5]
+  if not at then return keeps end
+  return string.sub(member, at, at + #queue_json - 1) ~= queue_json
 end
 
 if state == 'delayed' or state == 'failing' then
@@ -39,7 +46,7 @@ if state == 'delayed' or state == 'failing' then
     if state == 'delayed' and is_for_other_queue(member) then return end
     removed[#removed + 1] = member
     if state == 'failing' then note(unpack_failing(member)) else note('', {}) end
-    if state == 'delayed' and #KEYS > 1 then
+    if state == 'delayed' and queue_keys.stream then
       local id, tag = string.match(member, '^{"id":"([^"]+)","task":".-","time":%d+,"queue":".-",()')
       tag = tag and string.match(member, '^"headers":{"":"(%d+)"', tag)
       if tag then task_ended(id, 'cancelled', tag) end
@@ -53,7 +60,6 @@ else
   -- The cursor starts with the newest id at the first step, for the same reason.
   local to, at = string.match(cursor == '' and newest_id(key) .. ' ' or cursor, '^(%S+) (.*)$')
   local stream = (state == 'dead' and dead_letters or queue_stream)(key, group)
-  local keeps = ARGV[4] == '1'
   if state == 'dead' then
     local last, has_more = walk_stream('XRANGE', key, at == '' and '-' or '(' .. at, to, LIMIT, function(id, fields)
       local task_id, is_ours, has_no_group = stream.task(id, fields)
@@ -85,6 +91,6 @@ else
   drop_passed_mark(stream, index)
   cursor = at and to .. ' ' .. at
 end
-if #KEYS > 2 then finish_ended() end
+if queue_keys.stream then finish_ended() end
 remove('ZREM', cancelled, task_ids)
 return {cursor or false, #task_ids, messages}

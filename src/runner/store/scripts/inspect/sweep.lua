@@ -1,9 +1,14 @@
 -- Checks one batch of an index, and removes the members whose tasks have moved on or ended.
--- KEYS[3..]: the stream or sorted set, its index.
--- ARGV[3..]: 'queue', 'failing' or 'dead'; group; cursor (empty at first).
+-- KEYS: the stream or sorted set, its index.
+-- ARGV: 'queue', 'failing' or 'dead'; group; cursor (empty at first).
 -- Returns the next cursor (nil at the end) and the number of removed members.
-if not leads() then return redis.status_reply('NOTLEADER') end
-local key, index, place, cursor = KEYS[3], KEYS[4], ARGV[3], ARGV[5]
+--#include "../../includes/fence.lua"
+--#include "../../includes/lists.lua"
+--#include "../../includes/streams.lua"
+
+local key, index = KEYS[1], KEYS[2]
+local place, group, cursor = unpack(ARGV, 1, 3)
+
 local LIMIT = 500
 local stale, bytes_left = {}, 1048576
 if place == 'failing' then
@@ -21,7 +26,7 @@ if place == 'failing' then
   end
   cursor = (#found == 2 * LIMIT or bytes_left <= 0) and tostring(rank)
 else
-  local stream = (place == 'dead' and dead_letters or queue_stream)(key, ARGV[4])
+  local stream = (place == 'dead' and dead_letters or queue_stream)(key, group)
   drop_passed_mark(stream, index)
   local found = redis.call('ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, LIMIT)
   for _, member in ipairs(found) do

@@ -1,10 +1,14 @@
 -- Adds delayed tasks that cannot be read to the dead letters.
--- KEYS[3]: dead letters.
--- ARGV[3..]: entry and error of each.
+-- KEYS: dead letters.
+-- ARGV: entry and error of each.
 -- Returns for each its id, or the error with which the server refuses it.
-if not leads() then return redis.status_reply('NOTLEADER') end
+--#include "../../includes/fence.lua"
+
+local dead = KEYS[1]
+
 local ids = {}
-for i = 3, #ARGV, 2 do
-  ids[#ids + 1] = redis.pcall('XADD', KEYS[3], '*', 'delayed', ARGV[i], 'format', 2, 'error', ARGV[i + 1])
+for i = 1, #ARGV, 2 do
+  local entry, why = unpack(ARGV, i, i + 1)
+  ids[#ids + 1] = redis.pcall('XADD', dead, '*', 'delayed', entry, 'format', 2, 'error', why)
 end
 return ids

@@ -1,7 +1,10 @@
 -- Fails if delayed tasks cannot be removed. Checked before they are added elsewhere.
--- KEYS[3]: delayed tasks.
-if not leads() then return redis.status_reply('NOTLEADER') end
+-- KEYS: delayed tasks.
 -- A name that no entry has.
+--#include "../../includes/fence.lua"
+
+local delayed = KEYS[1]
+
 local none = ''
-while redis.call('ZSCORE', KEYS[3], none) do none = none .. '-' end
-return redis.call('ZREM', KEYS[3], none)
+while redis.call('ZSCORE', delayed, none) do none = none .. '-' end
+return redis.call('ZREM', delayed, none)

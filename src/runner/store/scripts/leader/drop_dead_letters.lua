@@ -1,12 +1,18 @@
 -- Deletes one batch of the dead letters that are too old or too many, the oldest first. Spared letters are neither
 -- deleted nor counted towards the limit.
--- KEYS[3..]: dead letters, their index.
--- ARGV[3..]: for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or 0); the id up
+-- KEYS: dead letters, their index.
+-- ARGV: for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or 0); the id up
 -- to which all are spared; the id up to which spared ones are counted; their number.
 -- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new values of
 -- the last three arguments.
-if not leads() then return redis.status_reply('NOTLEADER') end
-local dead, spares, skip_to, counted_to, spared = KEYS[3], ARGV[5] == '1', ARGV[6], ARGV[7], tonumber(ARGV[8])
+--#include "../../includes/fence.lua"
+--#include "../../../../lua/time.lua"
+--#include "../../includes/lists.lua"
+--#include "../../includes/streams.lua"
+
+local dead, index = KEYS[1], KEYS[2]
+local kept_for, most_kept, spares, skip_to, counted_to = ARGV[1], ARGV[2], ARGV[3] == '1', ARGV[4], ARGV[5]
+local spared = tonumber(ARGV[6])
 
 -- Later formats have the field `group` before `error`, or `format` for a delayed task.
 local function is_spared(fields)
@@ -24,13 +30,13 @@ local function scan(after, last, visit)
     if not entry then return false end
     after = entry[1]
     visit(after, entry[2])
-    for _, text in ipairs(entry[2]) do left = left - #text end
+    left = left - size_of(entry[2])
     if left <= 0 then break end
   end
   return true
 end
 
-local excess = redis.call('XLEN', dead) - ARGV[4]
+local excess = redis.call('XLEN', dead) - most_kept
 if spares and excess > spared then
   local has_more = scan(counted_to, function() return '+' end, function(id, fields)
     counted_to = id
@@ -39,7 +45,7 @@ if spares and excess > spared then
   if has_more then return {1, {}, skip_to, counted_to, spared} end
 end
 
-local too_old = string.format('%.0f', math.max(redis.call('TIME')[1] * 1000 - ARGV[3], 0))
+local too_old = digits(math.max(math.floor(server_millis() / 1000) * 1000 - kept_for, 0))
 local ids, tasks, indexed = {}, {}, {}
 local has_more = scan(skip_to, function() return #ids < excess - spared and '+' or too_old end, function(id, fields)
   if is_spared(fields) then
@@ -57,6 +63,6 @@ local has_more = scan(skip_to, function() return #ids < excess - spared and '+' 
 end)
 if #ids > 0 then
   redis.call('XDEL', dead, unpack(ids))
-  redis.pcall('ZREM', KEYS[4], unpack(indexed))
+  redis.pcall('ZREM', index, unpack(indexed))
 end
 return {has_more and 1 or 0, tasks, skip_to, counted_to, spared}

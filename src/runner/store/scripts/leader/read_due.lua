@@ -2,13 +2,16 @@
 -- KEYS: delayed tasks.
 -- ARGV: most entries, most bytes, how many entries to skip.
 -- Returns the server's time in µs, the entries, and the score of the next entry if there is one.
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
+--#include "../../../../lua/time.lua"
+
+local delayed = KEYS[1]
 local most, left, at = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+
+local now = server_micros()
 local due, next = {}, nil
 while not next do
   -- One by one, since a whole range could be too large.
-  local entry, score = unpack(redis.call('ZRANGE', KEYS[1], at, at, 'WITHSCORES'))
+  local entry, score = unpack(redis.call('ZRANGE', delayed, at, at, 'WITHSCORES'))
   if not entry then break end
   left = left - #entry
   if tonumber(score) > now / 1000000 or #due == most or (left < 0 and #due > 0) then
@@ -17,4 +20,4 @@ while not next do
     due[#due + 1], at = entry, at + 1
   end
 end
-return {string.format('%.0f', now), due, next}
+return {digits(now), due, next}

@@ -1,6 +1,9 @@
 -- Removes delayed tasks.
--- KEYS[3]: delayed tasks.
--- ARGV[3..]: entries.
+-- KEYS: delayed tasks.
+-- ARGV: entries.
 -- Returns how many were there.
-if not leads() then return redis.status_reply('NOTLEADER') end
-return redis.call('ZREM', KEYS[3], unpack(ARGV, 3))
+--#include "../../includes/fence.lua"
+
+local delayed = KEYS[1]
+
+return redis.call('ZREM', delayed, unpack(ARGV))

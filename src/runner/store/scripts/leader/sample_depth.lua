@@ -1,10 +1,15 @@
 -- Adds the number of waiting and limited tasks to the history.
--- KEYS[3..]: history, stream, limits.
--- ARGV[3..]: those of backlog.lua.
+-- KEYS: history, stream, limits.
+-- ARGV: the further arguments of `backlog`.
 -- Returns the number of seconds until the next minute.
-if not leads() then return redis.status_reply('NOTLEADER') end
-local counts = backlog({KEYS[4]}, {unpack(ARGV, 3)})
+--#include "../../includes/fence.lua"
+--#include "../../includes/history.lua"
+--#include "../../includes/backlog.lua"
+
+local history, stream, limits_key = unpack(KEYS, 1, 3)
+
+local counts = backlog(stream, unpack(ARGV))
 local open, pending, returned = counts[1], counts[2], counts[6] or 0
-local depth, limits = open - pending + returned, redis.call('HGETALL', KEYS[5])
+local depth, limits = open - pending + returned, redis.call('HGETALL', limits_key)
 for i = 2, #limits, 2 do depth = depth + (string.match(limits[i], '"waiting":(%d+)') or 0) end
-return add_to_history(KEYS[3], 0, 0, depth)
+return add_to_history(history, 0, 0, depth)

@@ -1,6 +1,12 @@
+--#include "../../../../lua/time.lua"
+--#include "../../includes/queue_keys.lua"
+--#include "records.lua"
+--#include "outbox.lua"
+--#include "enqueue.lua"
+
 -- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
 -- by sealing. `added` counts their follow-ups.
-local batches = {marks = KEYS[#KEYS - 1]}
+local batches = {marks = queue_keys.cancelled}
 
 function batches.load(id)
   local json = records.get('batch:' .. id)
@@ -45,8 +51,7 @@ end
 
 -- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
 function batches.mark_cancelled(id, channel)
-  redis.call('ZADD', batches.marks, string.format('%.0f', records.now()), id)
+  redis.call('ZADD', batches.marks, digits(records.now()), id)
   redis.pcall('PEXPIRE', batches.marks, 30 * records.DAY)
   redis.pcall('PUBLISH', channel, id)
 end
-

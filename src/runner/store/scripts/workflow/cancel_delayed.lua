@@ -1,8 +1,13 @@
 -- Removes a delayed task that has a workflow tag.
--- KEYS: the queue's own delayed tasks, and those of ended.lua.
+-- KEYS: the queue's own delayed tasks, and the queue's keys.
 -- ARGV: its member, its id, its tag.
 -- Returns whether it was there.
-if not redis.call('ZSCORE', KEYS[1], ARGV[1]) then return 0 end
-task_ended(ARGV[2], 'cancelled', ARGV[3])
+--#include "../../includes/ended.lua"
+
+local delayed = KEYS[1]
+local member, task_id, tag = unpack(ARGV, 1, 3)
+
+if not redis.call('ZSCORE', delayed, member) then return 0 end
+task_ended(task_id, 'cancelled', tag)
 finish_ended()
-return redis.call('ZREM', KEYS[1], ARGV[1])
+return redis.call('ZREM', delayed, member)

@@ -1,10 +1,19 @@
 -- Applies messages from a queue's outbox, except those that it has applied before.
--- KEYS: those of ended.lua.
+-- KEYS: the queue's keys.
 -- ARGV: that queue; the channel for cancellations; for a single unique task, the key of the lock that it has taken, or
 -- 'duplicate'; the messages.
 -- Returns whether any was new.
+--#include "../../includes/lock_rules.lua"
+--#include "records.lua"
+--#include "enqueue.lua"
+--#include "batches.lua"
+--#include "effects.lua"
+--#include "../../includes/ended.lua"
+
+local source, channel, lock = unpack(ARGV, 1, 3)
+
 workflow.check()
-local received, lock = 'received:' .. ARGV[1], ARGV[3]
+local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
 for i = 4, #ARGV do
   local head, body = cmsgpack.unpack(ARGV[i])
@@ -14,7 +23,7 @@ for i = 4, #ARGV do
     if kind == 'count' then
       batches.count(target, body)
     elseif kind == 'mark' then
-      batches.mark_cancelled(body, ARGV[2])
+      batches.mark_cancelled(body, channel)
     elseif kind == 'unmark' then
       redis.call('ZREM', batches.marks, body)
     elseif lock == 'duplicate' then

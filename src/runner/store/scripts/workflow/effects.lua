@@ -1,3 +1,10 @@
+--#include "../../includes/queue_keys.lua"
+--#include "../../limits/opened.lua"
+--#include "records.lua"
+--#include "outbox.lua"
+--#include "enqueue.lua"
+--#include "batches.lua"
+
 -- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
 local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, runs = {}}
 
@@ -13,14 +20,14 @@ function workflow.check()
   redis.call('ZRANGE', records.expiries, 1, 0)
   local lasts = redis.call('PTTL', records.hash)
   if lasts ~= -1 then redis.call('PEXPIRE', records.hash, math.max(lasts, 1)) end
-  redis.call('XDEL', KEYS[#KEYS], '0-0')
+  redis.call('XDEL', queue_keys.stream, '0-0')
   check_limits()
   redis.call('HSET', records.hash, '', '')
   redis.call('HDEL', records.hash, '')
   records.now()
-  if redis.acl_check_cmd and not redis.acl_check_cmd('XADD', KEYS[#KEYS], '*', '', '') then
+  if redis.acl_check_cmd and not redis.acl_check_cmd('XADD', queue_keys.stream, '*', '', '') then
     -- XADD has no harmless form. This one fails with the server's own error about the permission.
-    redis.call('XADD', KEYS[#KEYS], '0-0', '', '')
+    redis.call('XADD', queue_keys.stream, '0-0', '', '')
   end
   workflow.is_checked = true
 end
@@ -92,4 +99,3 @@ function workflow.commit()
   outbox.commit()
   records.commit()
 end
-

@@ -1,21 +1,25 @@
 -- Deletes the messages that were delivered, and reads the next ones: at most 500, or about 1 MiB.
--- KEYS: those of ended.lua.
+-- KEYS: the queue's keys.
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
+--#include "records.lua"
+--#include "outbox.lua"
+
+local forwarder, after = ARGV[1], ARGV[2]
 
 -- After a script's first write, a server that is out of memory lets it finish.
 redis.call('ZREM', outbox.key, '')
 -- One by one, since a whole range could be too large.
 local function first(from, to) return redis.call('ZRANGE', outbox.key, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
 for i = 3, #ARGV do redis.call('ZREM', outbox.key, first(ARGV[i], ARGV[i]) or '') end
-if (records.get('forwarder') or ARGV[1]) ~= ARGV[1] then return {} end
-local messages, after, bytes_left = {}, ARGV[2], 1048576
+if (records.get('forwarder') or forwarder) ~= forwarder then return {} end
+local messages, bytes_left = {}, 1048576
 while #messages < 500 and bytes_left > 0 do
   local message = first('(' .. after, '+inf')
   if not message then break end
   local _, head = cmsgpack.unpack_one(message)
   head[6], messages[#messages + 1], after, bytes_left = message, head, head[1], bytes_left - #message
 end
-if #messages > 0 then records.put('forwarder', 3000, ARGV[1]) else records.delete('forwarder') end
+if #messages > 0 then records.put('forwarder', 3000, forwarder) else records.delete('forwarder') end
 records.commit()
 return messages

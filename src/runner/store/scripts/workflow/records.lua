@@ -1,13 +1,13 @@
+--#include "../../../../lua/time.lua"
+--#include "../../includes/queue_keys.lua"
+
 -- A queue's records: named values that expire one by one, such as results and batches. They share one hash, since a
 -- script must know its keys in advance. A sorted set has the time at which each expires.
-local records = {hash = KEYS[#KEYS - 4], expiries = KEYS[#KEYS - 3], DAY = 86400000}
+local records = {hash = queue_keys.records, expiries = queue_keys.expiries, DAY = 86400000}
 
 -- In Unix ms.
 function records.now()
-  if not records.micros then
-    local time = redis.call('TIME')
-    records.micros = time[1] * 1000000 + time[2]
-  end
+  records.micros = records.micros or server_micros()
   return math.floor(records.micros / 1000)
 end
 
@@ -19,7 +19,7 @@ end
 -- Keeps a record for this many ms from now. Without a value, it only extends that time.
 function records.put(name, lasts, value)
   if records.was_empty == nil then records.was_empty = redis.call('EXISTS', records.expiries) == 0 end
-  redis.call('ZADD', records.expiries, string.format('%.0f', records.now() + lasts), name)
+  redis.call('ZADD', records.expiries, digits(records.now() + lasts), name)
   if value then redis.call('HSET', records.hash, name, value) end
   records.has_changed = true
 end
@@ -41,7 +41,6 @@ function records.commit()
   if not last[1] then return end
   -- An instance needs a moment to report a batch that never finished.
   local lasts = last[2] - records.now() + (string.find(last[1], '^final:') and 10000 or 0)
-  for _, key in ipairs({records.hash, records.expiries}) do redis.pcall('PEXPIRE', key, string.format('%.0f', lasts)) end
+  for _, key in ipairs({records.hash, records.expiries}) do redis.pcall('PEXPIRE', key, digits(lasts)) end
   if records.was_empty then records.request_upkeep() end
 end
-

@@ -1,29 +1,12 @@
 -- Reading the queue's stream and the dead letters in bounded steps.
+--#include "ids.lua"
+--#include "lists.lua"
 
-local function is_before(id, other)
-  local ms, number = string.match(id, '(%d+)-(%d+)')
-  local other_ms, other_number = string.match(other, '(%d+)-(%d+)')
-  if ms == other_ms then return tonumber(number) < tonumber(other_number) end
-  return tonumber(ms) < tonumber(other_ms)
-end
-
-local function later(id, other) return is_before(id, other) and other or id end
+local function later_id(id, other) return is_before(id, other) and other or id end
 
 local function newest_id(key)
   local entry = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1]
   return entry and entry[1] or '0-0'
-end
-
-local function to_map(list)
-  local map = {}
-  for i = 1, #list, 2 do map[list[i]] = list[i + 1] end
-  return map
-end
-
-local function size_of(fields)
-  local size = 0
-  for i = 1, #fields do size = size + #fields[i] end
-  return size
 end
 
 -- Visits at most `limit` entries or 1 MiB. Returns the last id visited, and whether there may be more.
@@ -113,7 +96,7 @@ local function walk_queue(queue, state, cursor, to, limit, visit)
     end
   end
   if state ~= 'waiting' then return nil end
-  local from = '(' .. later(current == '' and after or '0-0', queue.delivered)
+  local from = '(' .. later_id(current == '' and after or '0-0', queue.delivered)
   local last, has_more = walk_stream('XRANGE', queue.key, from, to, limit, visit)
   return has_more and last .. ' ' or nil
 end

@@ -1,4 +1,4 @@
--- Appends a task to a stream. Every script that adds a task starts with this file.
+-- Appends a task to a stream.
 -- `fields` is a list of names and values, all of which are kept. If `retry` is given, it replaces the field of that name
 -- and comes last, where other scripts expect it.
 -- Returns the entry's id, or the server's error as a table.

@@ -33,4 +33,3 @@ local function with_lock(message, key)
   local name = cjson.encode(string.sub(key, #'taskrunner:unique:' + 1))
   return to and string.sub(message, 1, from) .. name .. string.sub(message, to)
 end
-

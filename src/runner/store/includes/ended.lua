@@ -1,5 +1,8 @@
--- What follows when a task ends. Every script that ends tasks includes this, and has `QueueKeys::ended_keys` last in KEYS.
--- Loading it must run no command: a purge in another slot includes it without those keys, and ends no task.
+-- What follows when a task ends. Every script that ends tasks includes this, and is called by `QueueKeys::eval_ending`.
+-- Loading it must run no command: a purge in another slot includes it without the queue's keys, and ends no task.
+--#include "../limits/hand_over.lua"
+--#include "../limits/opened.lua"
+--#include "../scripts/workflow/effects.lua"
 
 -- The ids of tasks that may have permits; and the lanes, entries and ids of those that may be holders.
 local maybe_limited, holder_lanes, holder_entries, holder_ids = {}, {}, {}, {}
@@ -35,4 +38,3 @@ local function finish_ended()
   for _, id in ipairs(maybe_limited) do opened_limits.task_ended(id) end
   opened_limits.commit()
 end
-

@@ -1,9 +1,10 @@
+--#include "../../../lua/time.lua"
+
 -- Adds queues to the registry or renews them, and returns the server's time in ms and the whole registry.
 -- An entry is `<when it was last used> <when it was last a runner's main queue> <options>`, with times in Unix ms.
 -- `queues` is a JSON list of [name, whether it is the caller's main queue, options or '' to keep the stored ones].
 local function register_queues(key, queues, channel)
-  local time = redis.call('TIME')
-  local now = string.format('%.0f', time[1] * 1000 + math.floor(time[2] / 1000))
+  local now = digits(server_millis())
   for i, queue in ipairs(cjson.decode(queues)) do
     -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
     if i == 1 then redis.call('HDEL', key, '') end

@@ -1,0 +1,11 @@
+//! The Lua scripts of the election and the task queue. This folder knows neither of them.
+//!
+//! `build.rs` assembles the scripts at build time, by the rules in `assemble.rs`.
+
+/// The assembled text of the script at this path within `src`.
+macro_rules! lua {
+    ($($path:literal),+) => {
+        include_str!(concat!(env!("OUT_DIR"), "/lua/", $($path),+))
+    };
+}
+pub(crate) use lua;

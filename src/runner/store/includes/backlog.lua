@@ -1,0 +1,62 @@
+--#include "../../../lua/time.lua"
+--#include "lists.lua"
+
+-- Counts the entries that a group has not acknowledged.
+-- Takes the stream, the group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read
+-- to count them, the consumer that holds the entries that were handed back, and the prefix of those that hold unknown
+-- tasks.
+-- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
+-- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and how
+-- many wait for an instance that knows their task. Ages are in ms.
+local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
+  if redis.call('EXISTS', stream) == 0 then return {0, 0} end
+  local pending, delivered, lag, known = 0, '0-0', nil, 0
+  for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
+    local found = to_map(info)
+    if found.name == group then
+      pending, delivered, lag, known = found.pending, found['last-delivered-id'], found.lag, 1
+    end
+  end
+  local length = redis.call('XLEN', stream)
+  -- A task that is running can have been trimmed from the stream.
+  local open, is_estimate = math.max(length, pending), 0
+  if deletes ~= '1' and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
+    open = pending + length
+  elseif deletes ~= '1' then
+    -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
+    -- counted: one by one, since a whole range could be too large.
+    local new, at, left = 0, delivered, tonumber(most_bytes)
+    while at and left > 0 do
+      local entry = redis.call('XRANGE', stream, '(' .. at, '+', 'COUNT', 1)[1]
+      at = entry and entry[1]
+      if entry then new = new + 1 end
+      left = left - size_of(entry and entry[2] or {})
+    end
+    if at and lag and lag >= new and lag < length then
+      new, is_estimate = lag, 1
+    elseif at then
+      -- The rest is estimated as if entries were added at a constant rate.
+      local info = to_map(redis.call('XINFO', 'STREAM', stream))
+      local function ms(id) return tonumber(string.match(id, '^%d+')) end
+      local first, last = ms(info['first-entry'][1]), ms(info['last-generated-id'])
+      new = new + math.floor(length * (last - ms(at)) / math.max(last - first, 1))
+      is_estimate = 1
+    end
+    open = pending + math.min(new, length)
+  end
+  local now = server_millis()
+  local function age(entry)
+    if not entry then return false end
+    return math.max(now - string.match(entry[1], '^%d+'), 0)
+  end
+  local function first_pending(...)
+    return pending > 0 and redis.call('XPENDING', stream, group, '-', '+', 1, ...)[1]
+  end
+  local returned, unhandled = 0, 0
+  for _, holder in ipairs(pending > 0 and redis.call('XPENDING', stream, group)[4] or {}) do
+    if holder[1] == returned_to then returned = tonumber(holder[2]) end
+    if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
+  end
+  local waiting = first_pending(returned_to) or redis.call('XRANGE', stream, '(' .. delivered, '+', 'COUNT', 1)[1]
+  return {open, pending, age(first_pending() or waiting), known, is_estimate, returned, age(waiting), unhandled}
+end
