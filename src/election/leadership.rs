@@ -184,7 +184,9 @@ impl Leadership {
             let shared = Weak::clone(shared);
             SharedState::new(move |_| {
                 let Some(shared) = shared.upgrade() else { return };
-                shared.end_term();
+                if shared.is_leader() {
+                    shared.end_term();
+                }
                 if !shared.decide(|_| false) {
                     shared.set_lease_until(None);
                 }

@@ -250,7 +250,7 @@ struct Releasing {
     /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
     /// of the grace period.
     overrun_at: Option<Instant>,
-    /// The pause of a step-down. It counts from when the leader work and the guards have ended.
+    /// The pause of a step-down, or of a failure beside a guard. It counts from when the leader work and the guards have ended.
     pause: Duration,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,
@@ -505,6 +505,7 @@ impl Machine {
             needs_verifying: term.verify_at != Instant::NEVER,
             lets_expire: reason == Reason::Silent,
             has_work: term.has_work,
+            pause: if is_failure(reason) && self.is_guarded { self.timing.wait } else { Duration::ZERO },
             overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
@@ -534,6 +535,9 @@ impl Machine {
             term.next = now.at;
             // A pause that passed during the clean-up would give no other instance a chance.
             self.pause_until = self.pause_until.max(now.at + term.pause);
+            if term.reason.is_some_and(is_failure) {
+                self.failed_until = self.pause_until;
+            }
         }
         if let Some(by) = self.stop_by
             && !matches!(self.phase, Phase::Stopped)
@@ -1141,6 +1145,10 @@ impl Releasing {
             error: None,
         }
     }
+}
+
+fn is_failure(reason: Reason) -> bool {
+    matches!(reason, Reason::WorkFailed | Reason::Silent)
 }
 
 /// An operation that was not sent has failed at connecting.

@@ -129,17 +129,17 @@ fn work_saves_a_checkpoint_during_a_handover_but_not_after_it() {
 fn a_guard_lets_a_checkpoint_through_until_it_is_dropped() {
     let server = Server::start();
     let mut connection = connect(&server.url());
-    for builder in
-        [long_lease(&server.url(), "guarded"), Elector::builder(MemoryStore::new(), "guarded").ttl(LONG)]
-    {
-        let elector = builder.start().expect("good options");
-        let term = leads(&elector);
+    let builders =
+        [long_lease(&server.url(), "guarded"), Elector::builder(MemoryStore::new(), "guarded").ttl(LONG)];
+    let electors = builders.map(|it| it.start().expect("good options"));
+    for term in electors.iter().map(leads).chain([Leadership::for_test(1)]) {
         let guard = term.hold_release().expect("it leads");
         let mut save = || {
             Fence::by_lease(&term).exec(&mut connection, &["n"], pipe().incr("n", 1)).map_err(|it| it.kind())
         };
         term.step_down();
         assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
+        term.step_down();
         assert_eq!(save(), Ok(()));
         drop(guard);
         assert_eq!(save(), Err(ErrorKind::NotLeading));

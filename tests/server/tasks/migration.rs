@@ -167,6 +167,24 @@ fn with_the_released_acl_the_leader_finishes_what_is_unfinished_and_what_old_pro
 }
 
 #[test]
+fn a_cancelled_unique_task_leaves_nothing_of_its_lock_when_it_is_migrated() {
+    for is_cluster in [false, true] {
+        let shop = Shop::new(is_cluster, &["shop"]);
+        let unique = r#"{"unique":true,"unique_for":60,"unique_key":"note:1","unique_lock_value":"v","task_name":"note","payload":1}"#;
+        shop.server.command(&["XADD", OLD, "1-0", "payload", unique]);
+        shop.add(2, 2);
+        shop.run("SET taskrunner:unique:note:1 v");
+        shop.run(&format!("ZADD {}:cancelled:shop 1 1-0", if is_cluster { "{default:queue}" } else { OLD }));
+        let (builder, runs) = runner(&shop.url);
+        let runner = builder.start().expect("it starts");
+        assert_eq!(runs.recv_timeout(CAP).expect("it runs").0, 2);
+        wait_for_chores(&runner, &runs);
+        runner.stop(CAP).expect("it stops");
+        assert_eq!(shop.run("KEYS *unique*").list(), []);
+    }
+}
+
+#[test]
 fn migrated_dead_letters_keep_their_age_and_are_requeued_with_their_own_fields() {
     let shop = Shop::new(false, &["shop"]);
     shop.run(&format!("XADD {NEW_DEAD} * payload {} id 9-0 attempts 1 group shop error new", message(9)));

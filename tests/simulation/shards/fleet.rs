@@ -183,7 +183,7 @@ impl Fleet {
             let terms: Vec<_> =
                 running.map(|(name, it)| ((who, Arc::clone(name), it.number), it.token)).collect();
             terms.iter().for_each(|(address, token)| {
-                self.input_at(at, address, Input::WorkReturned { token: *token, has_failed: true })
+                self.input_at(at, address, Input::WorkReturned { token: *token, has_failed: true });
             });
         }
     }

@@ -47,3 +47,14 @@ fn the_lease_is_renewed_for_a_guard_as_soon_as_silent_work_has_returned() {
     scene.at(20, Input::WorkStarted { token: 7 }, &[]).wakes(120, &["demoted 7 silent", "leader none"]);
     scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["renew 7 by 366"]);
 }
+
+#[test]
+fn the_pause_after_failed_work_starts_after_the_clean_up() {
+    let mut scene = guarded();
+    let failed = Input::WorkReturned { token: 7, has_failed: true };
+    scene.at(100, failed, &["demoted 7 lead_ended", "leader none", "renew 7 by 266"]);
+    scene.answer(110, renewed(), &[]).machine.set_guarded(false);
+    scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
+    let activities = [1499, 1500].map(|at| scene.machine.activity(Instant::from_millis(at)));
+    assert_eq!(activities, [ElectionActivity::Failed, ElectionActivity::Contending]);
+}

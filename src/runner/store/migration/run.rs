@@ -20,8 +20,9 @@ impl Migration<'_> {
         survey: &Survey,
         done: &mut Migrated,
     ) -> Result<bool, ChoreError> {
-        let send = |FencedCall { script, keys, arguments, action }: FencedCall<'_>| {
-            fenced.send(connection, keys[0], fenced.eval(script, keys).arg(arguments), || action.to_owned())
+        let send = |FencedCall { script, is_fenced, keys, arguments, action }: FencedCall<'_>| {
+            let mut eval = if is_fenced { fenced.eval(script, keys) } else { script.eval(keys) };
+            fenced.send(connection, keys[0], eval.arg(arguments), || action.to_owned())
         };
         self.transfer(survey, Scope::Owned, done, send)
     }
@@ -73,10 +74,11 @@ impl Migration<'_> {
         connection: &mut BoundedConnection,
         call: &FencedCall<'_>,
     ) -> Result<Value, Error> {
-        let FencedCall { script, keys, arguments, action } = *call;
+        let FencedCall { script, is_fenced, keys, arguments, action } = *call;
         // No group's name contains a control character, so this is not another group's key.
         let unused = if self.is_cluster { beside(keys[0], '\t') } else { format!("{}:\t", keys[0]) };
-        let mut eval = script.eval_behind(scripts::FenceCheck::OnlyWrite { key: &unused }, keys);
+        let fence = scripts::FenceCheck::OnlyWrite { key: &unused };
+        let mut eval = if is_fenced { script.eval_behind(fence, keys) } else { script.eval(keys) };
         eval.arg(arguments);
         connection.send(keys[0], &eval).map_err(|error| Error::call(action, error))
     }

@@ -14,7 +14,7 @@ use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, millis};
 use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::reply::{malformed, unsigned};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::scripts::{Script, UNLOCK, script};
 
 /// What [`Client::migrate`](crate::runner::Client::migrate) added to the group's queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +44,8 @@ pub(super) enum Scope {
 /// A script that the caller sends behind its fence. The first key decides on the cluster slot.
 pub(super) struct FencedCall<'a> {
     pub(super) script: Script,
+    /// False for a script that does not include the fence.
+    pub(super) is_fenced: bool,
     pub(super) keys: &'a [&'a str],
     pub(super) arguments: &'a [&'a [u8]],
     /// For the error, see [`Error::call`].
@@ -53,8 +55,6 @@ pub(super) struct FencedCall<'a> {
 const TAKE: Script = script!("migration/scripts/take");
 const DELIVER: Script = script!("migration/scripts/deliver");
 const CONFIRM: Script = script!("migration/scripts/confirm");
-/// Releases a unique lock. It needs no fence, since it compares the value.
-const UNLOCK: Script = script!("migration/scripts/unlock");
 
 impl Migration<'_> {
     /// Moves a batch each of tasks, retries and dead letters, if the survey allows it, and counts them in `done`.
@@ -92,8 +92,9 @@ impl Migration<'_> {
         send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
     ) -> Result<bool, E> {
         let action = &format!("migrate {source:?} to {target:?}");
-        let mut run =
-            |script, keys: &[&str], arguments: &[&[u8]]| send(FencedCall { script, keys, arguments, action });
+        let mut run = |script, is_fenced, keys: &[&str], arguments: &[&[u8]]| {
+            send(FencedCall { script, is_fenced, keys, arguments, action })
+        };
         let cancelled = self.legacy.cancelled();
         // The outbox comes first: a fence beside the source would lock out the leaders of other groups.
         let mut keys: Vec<&str> =
@@ -106,7 +107,7 @@ impl Migration<'_> {
         let [quiet, reclaim] =
             [self.quiet_period(), self.queue.reclaim_delay].map(|time| millis(time).to_string());
         let arguments = [*kind, &self.own.group, scope, is_shared, deletes, &quiet, &reclaim];
-        let reply = run(TAKE, &keys, &arguments.map(str::as_bytes))?;
+        let reply = run(TAKE, true, &keys, &arguments.map(str::as_bytes))?;
         let (has_more, moved, number, batch, dropped): (
             bool,
             u64,
@@ -116,13 +117,15 @@ impl Migration<'_> {
         ) = FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action, malformed()))?;
         *count += moved;
         for lock in dropped.iter().filter_map(|message| TaskMessage::parse(message).ok()?.lock()) {
-            run(UNLOCK, &[&unique_lock(&lock.name)], &[lock.value.as_bytes()])?;
+            // It needs no fence, since it compares the value.
+            run(UNLOCK, false, &[&unique_lock(&lock.name)], &[lock.value.as_bytes()])?;
         }
         if let Some((number, batch)) = number.zip(batch) {
             let receipt = beside(target, "migrated");
-            let added = run(DELIVER, &[target, &receipt], &[kind.as_bytes(), number.as_bytes(), &batch])?;
+            let added =
+                run(DELIVER, true, &[target, &receipt], &[kind.as_bytes(), number.as_bytes(), &batch])?;
             *count += unsigned(&added).ok_or_else(|| Error::call(action, malformed()))?;
-            run(CONFIRM, &[outbox], &[number.as_bytes()])?;
+            run(CONFIRM, true, &[outbox], &[number.as_bytes()])?;
         }
         Ok(has_more)
     }

@@ -1,13 +1,14 @@
 //! Some hosted servers refuse keys that a script has not declared, and commands with thousands of arguments.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 use std::{fs, io, iter, thread};
 
 use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
 
 use crate::support::cluster::join;
+use crate::support::scripts::lua_files;
 use crate::support::{CAP, Reply, Server, eventually, wait_until};
 
 const END: &str = "the workload has ended";
@@ -34,10 +35,20 @@ fn no_script_builds_a_key_or_takes_one_from_its_arguments() {
     let is_built = |text: &str| text.contains("..") || text.starts_with("ARGV") || text.starts_with('\'');
     let mut checked = 0;
     for path in lua_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
-        let source = fs::read_to_string(&path).expect("a script").replace("redis.pcall(", "redis.call(");
+        let source = fs::read_to_string(&path)
+            .expect("a script")
+            .replace("redis.pcall(", "redis.call(")
+            .replace("=\n  ", "= ");
         let assignments =
             source.lines().filter_map(|line| line.trim().strip_prefix("local ")?.split_once(" = "));
-        let variables = assignments.flat_map(|(names, values)| names.split(", ").zip(values.split(", ")));
+        let variables = assignments.flat_map(|(names, values)| {
+            let values = if values.starts_with("unpack(ARGV") {
+                vec!["ARGV"; names.len()]
+            } else {
+                values.split(", ").collect()
+            };
+            names.split(", ").zip(values)
+        });
         let built: Vec<_> = variables.filter(|(_, value)| is_built(value)).map(|(name, _)| name).collect();
         for call in source.split("redis.call(").skip(1) {
             let mut arguments = call.split([',', ')']).map(str::trim);
@@ -51,14 +62,6 @@ fn no_script_builds_a_key_or_takes_one_from_its_arguments() {
         }
     }
     assert!(checked > 100, "only {checked} calls were found");
-}
-
-fn lua_files(path: &Path) -> Vec<PathBuf> {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flat_map(|entry| lua_files(&entry.expect("an entry").path())).collect(),
-        Err(_) if path.extension().is_some_and(|extension| extension == "lua") => vec![path.to_owned()],
-        Err(_) => Vec::new(),
-    }
 }
 
 fn check_commands(server: &Server, url: &str) {
