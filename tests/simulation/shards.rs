@@ -225,6 +225,20 @@ fn outages_that_hit_every_instance_report_none_and_the_shards_are_shared_again_s
 }
 
 #[test]
+fn an_instance_is_no_longer_reported_once_the_work_fails_on_the_others_too() {
+    let mut fleet = Fleet::new(10);
+    fleet.is_guarded = false;
+    (0..2).for_each(|_| _ = fleet.start(0..6, None));
+    fleet.broken = Some((1..2, MS));
+    fleet.run(20 * TTL);
+    assert_eq!(fleet.reported(), [1]);
+    fleet.broken = Some((0..2, MS));
+    fleet.fail_all_work(MS);
+    fleet.run(TTL);
+    assert_eq!(fleet.reported(), [0; 0]);
+}
+
+#[test]
 fn two_instances_whose_work_fails_are_both_reported() {
     let mut fleet = Fleet::new(9);
     (0..3).for_each(|_| _ = fleet.start(0..12, None));
