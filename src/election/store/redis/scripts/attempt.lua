@@ -28,7 +28,7 @@ local refused = check_write()
 if refused then return refused end
 
 local id, ttl, floor, attempt, own_longest, replicas = unpack(ARGV)
-local strict, longest, parked_id = own_longest ~= nil, own_longest, 'hold/' .. id
+local strict, parked_id = own_longest ~= nil, 'hold/' .. id
 local holder = redis.call('GET', lease)
 if holder then shorten(holder) end
 local is_parked_by_us = strict and holder == parked_id
@@ -55,14 +55,14 @@ if token >= 9007199254740991 then
 end
 
 -- For how long the lease must be parked before an instance can win it, in milliseconds.
-local data_set, parked_for = nil, 0
+local parked_for, data_set, longest = 0
 if strict then
   data_set = read_data_set(replicas)
   if type(data_set) == 'table' then return data_set end
   local is_known = term[4] == data_set
   if is_parked_by_us and is_known then return stand_by(id, ttl, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
-  longest = math.max(tonumber(longest), tonumber(term[7]) or 0)
+  longest = math.max(own_longest, tonumber(term[7]) or 0)
   if is_parked_by_us then
     -- Too few replicas acknowledged the parked lease in time. It is written again for the rest of its time.
     parked_for = redis.call('PTTL', lease)

@@ -2,7 +2,7 @@
 -- Takes two arguments off the end: wait (ms), and the metadata after a '=', or nothing.
 --#include "term_began.lua"
 local metadata = table.remove(ARGV):match('^=(.*)')
-local wait = tonumber(table.remove(ARGV))
+local wait = table.remove(ARGV)
 
 -- Deletes the caller's entry and those that are expired or damaged. With `left`, the lease's PTTL, it writes the
 -- caller's new entry to the first free slot.
