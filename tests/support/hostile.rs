@@ -150,7 +150,7 @@ impl Shared {
                     return self.attack(&mut stream, "");
                 }
                 ("EVAL", Stage::Renewal) if renews => return self.attack(&mut stream, ""),
-                ("EVAL", Stage::Renewal) if words.len() == 11 => {
+                ("EVAL", Stage::Renewal) if words.len() == 13 => {
                     let token = words[7].parse::<u64>().map_err(io::Error::other)? + 1;
                     let token = format!("${}\r\n{token}\r\n", token.to_string().len());
                     stream.write_all(format!("*3\r\n$3\r\nwon\r\n{token}{token}").as_bytes())?;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::chance::Chance;
 use super::checker::{Cause, Checker, Figures};
 use super::instance::Instance;
-use super::plan::{Nanos, Plan, millis};
+use super::plan::{FaultKind, Nanos, Plan, millis};
 use super::replicas::Servers;
 use super::server::Ask;
 use crate::election::key::InstanceId;
@@ -216,7 +216,9 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         trace: traced.then(Vec::new),
     };
     world.begin();
-    let mut end = plan.quiet_at + plan.patience();
+    // The pause of a step-down starts when the work has ended, which other faults can delay.
+    let pauses = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::StepDown(_)));
+    let mut end = plan.quiet_at + pauses.map(|fault| fault.lasts).max().unwrap_or(0) + plan.patience();
     while world.runs_to(end) {
         world.conclude();
         if !world.deposes() {
