@@ -1,15 +1,13 @@
---#include "../../../lua/time.lua"
 --#include "lists.lua"
 
 -- Counts the entries that a group has not acknowledged.
 -- Takes the stream, the group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read
 -- to count them, the consumer that holds the entries that were handed back, and the prefix of those that hold unknown
 -- tasks.
--- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
--- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and how
--- many wait for an instance that knows their task. Ages are in ms.
+-- Returns nil without a stream. `open` has the number of entries, `returned` those that were handed back, and `unhandled`
+-- those that wait for an instance that knows their task.
 local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
-  if redis.call('EXISTS', stream) == 0 then return {0, 0} end
+  if redis.call('EXISTS', stream) == 0 then return nil end
   local pending, delivered, lag, known = 0, '0-0', nil, 0
   for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
     local found = to_map(info)
@@ -44,19 +42,11 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
     end
     open = pending + math.min(new, length)
   end
-  local now = server_millis()
-  local function age(entry)
-    if not entry then return false end
-    return math.max(now - string.match(entry[1], '^%d+'), 0)
-  end
-  local function first_pending(...)
-    return pending > 0 and redis.call('XPENDING', stream, group, '-', '+', 1, ...)[1]
-  end
   local returned, unhandled = 0, 0
   for _, holder in ipairs(pending > 0 and redis.call('XPENDING', stream, group)[4] or {}) do
     if holder[1] == returned_to then returned = tonumber(holder[2]) end
     if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
   end
-  local waiting = first_pending(returned_to) or redis.call('XRANGE', stream, '(' .. delivered, '+', 'COUNT', 1)[1]
-  return {open, pending, age(first_pending() or waiting), known, is_estimate, returned, age(waiting), unhandled}
+  return {open = open, pending = pending, returned = returned, unhandled = unhandled, is_estimate = is_estimate,
+    has_group = known, delivered = delivered}
 end

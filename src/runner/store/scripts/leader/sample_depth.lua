@@ -9,7 +9,7 @@
 local history, stream, limits_key = unpack(KEYS, 1, 3)
 
 local counts = backlog(stream, unpack(ARGV))
-local open, pending, returned = counts[1], counts[2], counts[6] or 0
-local depth, limits = open - pending + returned, redis.call('HGETALL', limits_key)
+local depth = counts and counts.open - counts.pending + counts.returned or 0
+local limits = redis.call('HGETALL', limits_key)
 for i = 2, #limits, 2 do depth = depth + (string.match(limits[i], '"waiting":(%d+)') or 0) end
 return add_to_history(history, 0, 0, depth)
