@@ -250,7 +250,8 @@ struct Releasing {
     /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
     /// of the grace period.
     overrun_at: Option<Instant>,
-    /// The pause of a step-down, or of a failure beside a guard. It counts from when the leader work and the guards have ended.
+    /// How long not to contend once the leader work and the guards have ended. Set by a step-down, and by work that
+    /// fails while a guard exists.
     pause: Duration,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,

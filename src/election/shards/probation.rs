@@ -9,7 +9,7 @@ use crate::election::options::Timing;
 
 /// A probation lasts 2 ttls, and doubles with each repetition up to 2 to this power.
 const MOST_DOUBLINGS: u32 = 7;
-/// Failures that come more than this many ttls after a probation are no repetition.
+/// The count of probations is reset after this many ttls without one.
 const TRIAL_TTLS: u32 = 12;
 
 /// For an instance that sends heartbeats but cannot acquire leases. Reset it when the instance wins one.
@@ -61,8 +61,8 @@ impl WorkProbation {
                 (*until, self.count_since_recovery) = (now.min(*until), 0);
             }
             if now < *until {
-                // An outage that hits all members has a ttl to show. Work that fails slowly looks like a recovery, so it
-                // takes more repetitions.
+                // The report waits for one ttl, in case the other members fail too. Work that fails after more than a ttl
+                // looks like a recovery each time, so it is reported only at the fourth probation.
                 let is_repeated = self.count_since_recovery >= 2 || self.count >= 4;
                 self.is_reported |= is_repeated && now >= *from + timing.ttl;
                 return true;

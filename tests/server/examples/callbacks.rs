@@ -28,7 +28,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .on_promote(move |leadership| {
             started.send(thread::spawn(move || send_invoices(&leadership))).ok();
         })
-        // No other instance is promoted until this has returned.
+        // The lease is released only after this has returned.
         .on_demote(move |_| {
             for job in jobs.try_iter() {
                 job.join().ok();
