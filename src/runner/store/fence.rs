@@ -9,7 +9,7 @@ use redis::{Cmd, Value};
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
-use super::scripts::{FenceCheck, Script};
+use super::script::{FenceCheck, Script};
 use crate::clock::Instant;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::{Error, ErrorKind};

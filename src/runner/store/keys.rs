@@ -114,6 +114,19 @@ impl QueueKeys {
         }
     }
 
+    pub(super) fn stream_index(&self) -> String {
+        self.beside_stream("index")
+    }
+
+    pub(super) fn retries_index(&self) -> String {
+        self.beside_stream("retries-index")
+    }
+
+    /// All groups of the stream share it, like the dead letters.
+    pub(super) fn dead_index(&self) -> String {
+        self.beside_key(&self.dead_letters, "index")
+    }
+
     /// The hash of the queue's recent throughput and depth. It is in the stream's slot.
     pub(super) fn history(&self) -> String {
         self.beside_stream("history")
@@ -179,14 +192,17 @@ impl QueueKeys {
 
     /// The key that a client holds while it requeues this dead letter in several steps.
     pub(super) fn requeue_claim(&self, id: &str) -> String {
-        let (key, suffix) = (&self.dead_letters, format!("requeue:{id}"));
-        if self.is_cluster { beside(key, suffix) } else { format!("{key}:{suffix}") }
+        self.beside_key(&self.dead_letters, format!("requeue:{id}"))
     }
 
     /// A key of this group in the stream's slot.
     pub(super) fn beside_stream(&self, name: &str) -> String {
-        let suffix = format!("{name}:{}", self.group);
-        if self.is_cluster { beside(&self.stream, suffix) } else { format!("{}:{suffix}", self.stream) }
+        self.beside_key(&self.stream, format!("{name}:{}", self.group))
+    }
+
+    /// A key in the same slot as another. Only a cluster needs a hash tag for that.
+    pub(super) fn beside_key(&self, key: &str, suffix: impl Display) -> String {
+        if self.is_cluster { beside(key, suffix) } else { format!("{key}:{suffix}") }
     }
 
     /// The command line that does something with the dead letters, for people.

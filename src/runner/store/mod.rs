@@ -1,84 +1,75 @@
-//! All that the task queue sends to Redis: one typed method for each operation, with its Lua in `scripts/`.
+//! All that the task queue sends to Redis: one typed method for each operation.
+//!
+//! Each subject has a folder, with its Lua beside its Rust, and in `cluster.rs` the steps that only a cluster needs.
+//! `includes/` has the Lua that several subjects share.
 //!
 //! Only this module builds commands, derives keys, decodes replies and knows whether the server is a cluster.
 //! [`QueueStore`] has the operations that anyone may run, and [`FencedStore`] those of the leader. Neither owns a
 //! connection: each thread passes its own.
 
-mod acknowledge;
-mod batch;
-mod cancel;
-mod capacity;
 mod connection;
-mod connection_pool;
-mod consumers;
-mod dead_letters;
-mod declarations;
+mod dead;
 mod delayed;
-mod delayed_sets;
-mod digests;
 mod dispatch;
-mod ended;
 mod fence;
-mod finish;
-mod give_up;
-mod history;
-mod index;
+mod fetch;
 mod inspect;
 mod keys;
 mod limits;
-mod listing;
+mod locks;
 mod migration;
 mod notifications;
 mod pack;
-mod pause;
-mod pending;
-mod poll;
 mod queue;
 mod registry;
 mod reply;
-mod retention;
 mod retries;
 mod schedules;
-mod scripts;
+mod script;
+mod settle;
 mod stats;
-mod summary;
-mod timings;
 mod workflow;
 
 pub use migration::survey::LegacyQueue;
 pub use migration::transfer::Migrated;
 
-pub(crate) use acknowledge::Acknowledged;
-pub(crate) use batch::BatchSizer;
-pub(crate) use capacity::CapacityDecision;
 pub(crate) use connection::BoundedConnection;
-pub(crate) use consumers::read_new;
-pub(crate) use delayed::{MoveResult, MoveTarget, PlannedMove, Postponed};
-pub(crate) use delayed_sets::{DelayedDraft, DueTime};
+pub(crate) use dead::add::{Moved, PendingDeadLetter};
+pub(crate) use dead::retention::PruneCursor;
+pub(crate) use delayed::due::{MoveResult, MoveTarget, PlannedMove, Postponed};
+pub(crate) use delayed::{DelayedDraft, DueTime};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};
-pub(crate) use finish::{FinishRequest, Finished, finished_per_call};
-pub(crate) use give_up::{Moved, PendingDeadLetter};
-pub(crate) use index::SweepCursor;
-pub(crate) use inspect::InspectedQueue;
-pub(crate) use keys::DelayedSet;
-pub(crate) use limits::{Admission, RepairCursor};
+pub(crate) use fetch::pending::{Claim, ClaimedEntry, HeartbeatReply, MAX_IDS};
+pub(crate) use fetch::read_new;
+pub(crate) use fetch::sizer::BatchSizer;
+pub(crate) use inspect::index::SweepCursor;
+pub(crate) use inspect::queue::InspectedQueue;
+pub(crate) use keys::{DelayedSet, QueueKeys};
+pub(crate) use limits::admit::{Admission, RepairCursor};
 pub(crate) use migration::keys::Migration;
 pub(crate) use migration::survey::is_denied;
 pub(crate) use notifications::{Notification, Topic, TopicSubscriber};
-pub(crate) use pending::{Claim, ClaimedEntry, HeartbeatReply, MAX_IDS};
-pub(crate) use poll::PollRequest;
 pub(crate) use queue::{QueueStore, ServerConnections};
 pub(crate) use registry::Registry;
+pub(crate) use registry::poll::PollRequest;
 pub(crate) use reply::{lacks_group, may_lack_group};
-pub(crate) use retention::PruneCursor;
 pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
-pub(crate) use scripts::fits_script;
-pub(crate) use timings::{ReportedTimes, TimingCollection, TimingField};
-pub(crate) use workflow::{BatchChange, EndNotice, EndSubscriber, Forwarder, RecordName, RunUpdate};
+pub(crate) use script::{Script, fits_script, script};
+pub(crate) use settle::acknowledge::Acknowledged;
+pub(crate) use settle::end_runs::{FinishRequest, Finished, finished_per_call};
+pub(crate) use stats::capacity::CapacityDecision;
+pub(crate) use stats::timings::{ReportedTimes, TimingCollection, TimingField};
+pub(crate) use workflow::batches::BatchChange;
+pub(crate) use workflow::outbox::Forwarder;
+pub(crate) use workflow::records::RecordName;
+pub(crate) use workflow::results::{EndNotice, EndSubscriber};
+pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]
-pub(crate) use delayed::{ADD_TASKS, MAX_ENTRIES, MoveReport};
+pub(crate) use delayed::cluster::ADD_TASKS;
 #[cfg(test)]
-pub(crate) use scripts::DELETE_TIMINGS;
+pub(crate) use delayed::due::{MAX_ENTRIES, MoveReport};
+#[cfg(test)]
+pub(crate) use stats::timings::DELETE_TIMINGS;

@@ -2,7 +2,7 @@
 
 /// Values in a row. Writing to memory cannot fail, and all lengths are far below 4 GiB.
 #[derive(Default)]
-pub(super) struct Packer(pub(super) Vec<u8>);
+pub(crate) struct Packer(pub(super) Vec<u8>);
 
 impl Packer {
     /// Begins a list of this many values.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::connection::pool::{Borrower, ConnectionPool};
 use super::connection::{BoundedConnection, USAGE};
-use super::connection_pool::{Borrower, ConnectionPool};
 use super::keys::QueueKeys;
 use crate::election::{self, Leader, RedisStore};
 use crate::runner::error::Error;

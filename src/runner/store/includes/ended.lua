@@ -2,7 +2,7 @@
 -- Loading it must run no command: a purge in another slot includes it without the queue's keys, and ends no task.
 --#include "../limits/hand_over.lua"
 --#include "../limits/opened.lua"
---#include "../scripts/workflow/effects.lua"
+--#include "../workflow/effects.lua"
 
 -- The ids of tasks that may have permits; and the lanes, entries and ids of those that may be holders.
 local maybe_limited, holder_lanes, holder_entries, holder_ids = {}, {}, {}, {}

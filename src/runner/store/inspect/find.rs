@@ -4,10 +4,9 @@ use super::queue::InspectedQueue;
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, Script, script};
 
-const FIND: Script = script!("scripts/inspect/find");
+const FIND: Script = script!("inspect/find");
 
 impl InspectedQueue {
     /// Checks every place at least once, and stops scanning at `deadline`.

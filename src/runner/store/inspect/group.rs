@@ -9,10 +9,9 @@ use crate::log;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::registry::Registry;
-use crate::runner::store::stats::read_instances;
+use crate::runner::store::registry::instances::read_instances;
+use crate::runner::store::{BoundedConnection, QueueStore};
 
 /// How many pages of each queue's running tasks the list of instances reads.
 const RUNNING_PAGES: usize = 10;

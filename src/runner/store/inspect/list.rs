@@ -6,11 +6,10 @@ use sha1::{Digest, Sha1};
 use super::queue::InspectedQueue;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskPage, TaskQuery, TaskState};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::limits::LIST_LIMITED;
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::limits::inspect::LIST_LIMITED;
+use crate::runner::store::{BoundedConnection, Script, script};
 
-const LIST: Script = script!("scripts/inspect/list");
+const LIST: Script = script!("inspect/list");
 
 /// How many calls one page takes at most.
 const MAX_STEPS: usize = 10;

@@ -1,10 +1,10 @@
 //! The inspector's operations. Each works in steps of bounded size, so none keeps the server busy for long.
 
-mod find;
-mod group;
-mod list;
-mod purge;
-mod queue;
-mod row;
-
-pub(crate) use queue::InspectedQueue;
+pub(super) mod find;
+pub(super) mod group;
+pub(super) mod index;
+pub(super) mod list;
+pub(super) mod listing;
+pub(super) mod purge;
+pub(super) mod queue;
+pub(super) mod row;

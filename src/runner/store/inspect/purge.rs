@@ -7,13 +7,13 @@ use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, TaskState, UniqueLock};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::dead_letters::without_cut_payload;
-use crate::runner::store::limits::PURGE_LIMITED;
+use crate::runner::store::dead::letter::without_cut_payload;
+use crate::runner::store::fetch::OTHER_GROUPS;
+use crate::runner::store::limits::inspect::PURGE_LIMITED;
 use crate::runner::store::reply::{bytes, list, malformed};
-use crate::runner::store::scripts::{OTHER_GROUPS, Script, script};
+use crate::runner::store::{BoundedConnection, Script, script};
 
-const PURGE: Script = script!("scripts/inspect/purge");
+const PURGE: Script = script!("inspect/purge");
 
 /// For how many call limits a step keeps releasing locks despite failures.
 const RELEASE_CALL_LIMITS: u32 = 10;

@@ -3,9 +3,8 @@
 use crate::runner::error::Error;
 use crate::runner::model::TaskState;
 use crate::runner::settings::Queue;
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::registry::Registry;
+use crate::runner::store::{BoundedConnection, QueueStore};
 
 pub(crate) struct InspectedQueue {
     pub(crate) store: QueueStore,

@@ -9,9 +9,9 @@ use crate::redis::CallError;
 use crate::runner::model::{
     DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,
 };
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::dead_letters::{delayed, task_id, task_name, without_cut_payload};
-use crate::runner::store::limits::parse_limit;
+use crate::runner::store::BoundedConnection;
+use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};
+use crate::runner::store::limits::inspect::parse_limit;
 use crate::runner::store::reply::{bytes, list, lossy, malformed, text, unsigned};
 
 /// What one call of a script has read.

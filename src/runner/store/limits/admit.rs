@@ -6,10 +6,8 @@ use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Entry, LaneList, RETRY_FIELD, Retried};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{bytes, malformed};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const START: Script = script!("limits/start");
 const TIMERS: Script = script!("limits/timers");

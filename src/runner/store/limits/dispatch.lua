@@ -3,7 +3,7 @@
 -- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
 -- unique, the value of its lock and for how many ms that lasts.
 -- Returns each task's id, or nil if its lock is held.
---#include "../includes/lock_rules.lua"
+--#include "../locks/rules.lua"
 --#include "rules.lua"
 
 local stream = KEYS[1]

@@ -7,13 +7,10 @@ use redis::{Cmd, Value};
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, FIELD, PreparedTask, millis};
-use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::dispatch::{MAX_BYTES_IN_PART, duplicate, entry_id, error_of_later};
-use crate::runner::store::keys::QueueKeys;
 use crate::runner::store::pack::Packer;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{list, malformed};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
 const DISPATCH: Script = script!("limits/dispatch");
 
@@ -77,7 +74,7 @@ fn next_part(
 
 impl QueueKeys {
     /// The command that adds these tasks with these messages. On a cluster, the caller takes their unique locks.
-    pub(in crate::runner::store) fn add_limited(&self, tasks: &[(&PreparedTask, &str)]) -> Cmd {
+    pub(crate) fn add_limited(&self, tasks: &[(&PreparedTask, &str)]) -> Cmd {
         let (mut values, mut keys) = (Packer::default(), vec![self.stream.clone()]);
         values.list(tasks.len());
         for (task, message) in tasks {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::runner::model::LimitInfo;
 use crate::runner::store::reply::{pairs, text};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{Script, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
 pub(crate) const PURGE_LIMITED: Script = script!("limits/purge");

@@ -24,17 +24,13 @@
 //!
 //! `hand_over.lua` and `moved.lua` decode records by position, so change them together with `records.lua`.
 
-mod admit;
-mod dispatch;
-mod inspect;
-
-pub(crate) use admit::{Admission, RepairCursor};
-pub(super) use inspect::{LIST_LIMITED, PURGE_LIMITED, parse_limit, parse_limits};
+pub(super) mod admit;
+pub(super) mod dispatch;
+pub(super) mod inspect;
 
 use redis::Cmd;
 
-use super::keys::QueueKeys;
-use super::scripts::Script;
+use super::{QueueKeys, Script};
 
 impl QueueKeys {
     /// It exists while any limit is in use.

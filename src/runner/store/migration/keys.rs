@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use crate::runner::settings::Queue;
-use crate::runner::store::keys::{QueueKeys, beside};
-use crate::runner::store::queue::QueueStore;
-use crate::runner::store::stats::INSTANCE_LASTS;
+use crate::runner::store::registry::instances::INSTANCE_LASTS;
+use crate::runner::store::{QueueKeys, QueueStore};
 
 /// The migration of one group. All its progress is stored in Redis.
 #[derive(Debug)]
@@ -36,8 +35,7 @@ impl<'a> Migration<'a> {
         let (own, queue, is_cluster) = (&store.keys, &store.options, store.keys.is_cluster);
         let legacy = QueueKeys::new(&own.group, "default", "queue", is_cluster);
         let part = |kind, source: String, target| {
-            let suffix = format!("migration:{}", own.group);
-            let outbox = if is_cluster { beside(&source, suffix) } else { format!("{source}:{suffix}") };
+            let outbox = own.beside_key(&source, format!("migration:{}", own.group));
             Part { kind, source, target, outbox }
         };
         (queue.is_own(&own.group) && own.stream != legacy.stream).then(|| Self {

@@ -4,6 +4,6 @@
 //! itself when ownership is clear, and a client does so on request. No other code touches the legacy queue's keys.
 
 pub(super) mod keys;
-mod run;
+pub(super) mod run;
 pub(super) mod survey;
 pub(super) mod transfer;

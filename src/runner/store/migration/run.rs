@@ -6,10 +6,8 @@ use super::keys::Migration;
 use super::survey::Survey;
 use super::transfer::{FencedCall, Migrated, Scope};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::fence::{ChoreError, FencedStore};
-use crate::runner::store::keys::beside;
-use crate::runner::store::scripts;
+use crate::runner::store::script::FenceCheck;
+use crate::runner::store::{BoundedConnection, ChoreError, FencedStore};
 
 impl Migration<'_> {
     /// Moves one batch of what clearly belongs to the group. Returns whether there is more.
@@ -76,8 +74,8 @@ impl Migration<'_> {
     ) -> Result<Value, Error> {
         let FencedCall { script, is_fenced, keys, arguments, action } = *call;
         // No group's name contains a control character, so this is not another group's key.
-        let unused = if self.is_cluster { beside(keys[0], '\t') } else { format!("{}:\t", keys[0]) };
-        let fence = scripts::FenceCheck::OnlyWrite { key: &unused };
+        let unused = self.own.beside_key(keys[0], '\t');
+        let fence = FenceCheck::OnlyWrite { key: &unused };
         let mut eval = if is_fenced { script.eval_behind(fence, keys) } else { script.eval(keys) };
         eval.arg(arguments);
         connection.send(keys[0], &eval).map_err(|error| Error::call(action, error))

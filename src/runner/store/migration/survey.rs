@@ -9,11 +9,10 @@ use redis::{Cmd, FromRedisValue, cmd};
 use super::keys::Migration;
 use crate::runner::error::{Error, counted};
 use crate::runner::model::millis;
-use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::keys::{quoted, replication};
+use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::malformed;
-use crate::runner::store::scripts::{Script, script};
-use crate::runner::store::stats::read_instances;
+use crate::runner::store::{BoundedConnection, Script, script};
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
 ///
@@ -62,9 +61,9 @@ pub(crate) struct Survey {
     pub(super) has_staged: bool,
 }
 
-const SURVEY_TASKS: Script = script!("migration/scripts/survey_tasks");
-const SURVEY_DEAD_LETTERS: Script = script!("migration/scripts/survey_dead_letters");
-const MAY_ACCESS: Script = script!("migration/scripts/may_access");
+const SURVEY_TASKS: Script = script!("migration/survey_tasks");
+const SURVEY_DEAD_LETTERS: Script = script!("migration/survey_dead_letters");
+const MAY_ACCESS: Script = script!("migration/may_access");
 
 /// All groups share the Go version's host records, so a record says nothing about a consumer that is idle this long.
 const GO_CONSUMER_LASTS: Duration = Duration::from_secs(10 * 60);

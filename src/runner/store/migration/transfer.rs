@@ -13,8 +13,9 @@ use super::survey::Survey;
 use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, millis};
 use crate::runner::store::keys::{beside, unique_lock};
+use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{malformed, unsigned};
-use crate::runner::store::scripts::{Script, UNLOCK, script};
+use crate::runner::store::{Script, script};
 
 /// What [`Client::migrate`](crate::runner::Client::migrate) added to the group's queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,9 +53,9 @@ pub(super) struct FencedCall<'a> {
     pub(super) action: &'a str,
 }
 
-const TAKE: Script = script!("migration/scripts/take");
-const DELIVER: Script = script!("migration/scripts/deliver");
-const CONFIRM: Script = script!("migration/scripts/confirm");
+const TAKE: Script = script!("migration/take");
+const DELIVER: Script = script!("migration/deliver");
+const CONFIRM: Script = script!("migration/confirm");
 
 impl Migration<'_> {
     /// Moves a batch each of tasks, retries and dead letters, if the survey allows it, and counts them in `done`.

@@ -8,13 +8,11 @@ use super::records::RecordName;
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
-use crate::runner::store::connection::BoundedConnection;
 use crate::runner::store::pack::Packer;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{list, malformed, text, texts};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
-const CHANGE_BATCH: Script = script!("scripts/workflow/change_batch");
+const CHANGE_BATCH: Script = script!("workflow/change_batch");
 
 pub(crate) enum BatchChange {
     /// With its final task.

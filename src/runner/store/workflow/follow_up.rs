@@ -17,7 +17,7 @@ impl PreparedTask {
     }
 
     /// Writes a follow-up of a task in queue `from`. If it needs keys outside that queue's slot, it is for the outbox.
-    pub(in crate::runner::store) fn pack_follow_up(&self, from: &str, packer: &mut Packer) {
+    pub(crate) fn pack_follow_up(&self, from: &str, packer: &mut Packer) {
         if *self.queue == *from && self.lock.is_none() {
             return self.pack_fields(packer.list(1));
         }

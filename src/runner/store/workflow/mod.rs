@@ -1,15 +1,8 @@
 //! Follow-ups, batches, results and checkpoints. Their scripts are in `scripts/workflow`.
 
-mod batches;
-mod follow_up;
-mod outbox;
-mod records;
-mod requeue;
-mod results;
-mod runs;
-
-pub(crate) use batches::BatchChange;
-pub(crate) use outbox::Forwarder;
-pub(crate) use records::RecordName;
-pub(crate) use results::{EndNotice, EndSubscriber};
-pub(crate) use runs::RunUpdate;
+pub(super) mod batches;
+pub(super) mod follow_up;
+pub(super) mod outbox;
+pub(super) mod records;
+pub(super) mod results;
+pub(super) mod runs;

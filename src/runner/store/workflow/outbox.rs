@@ -15,15 +15,13 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::dispatch::LockRequest;
 use crate::runner::store::keys::unique_lock;
-use crate::runner::store::queue::QueueStore;
+use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{bytes, list, malformed, text, texts, unsigned};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
-const READ_OUTBOX: Script = script!("scripts/workflow/read_outbox");
-const DELIVER: Script = script!("scripts/workflow/deliver");
+const READ_OUTBOX: Script = script!("workflow/read_outbox");
+const DELIVER: Script = script!("workflow/deliver");
 
 /// How long a target is skipped after it has failed.
 const SKIP_FOR: Duration = Duration::from_secs(4);
@@ -171,7 +169,7 @@ impl QueueStore {
     }
 
     /// Forwards what a client's call has left in the outbox, since the queue may have no instance to do it.
-    pub(in crate::runner::store) fn forward_for_client(&self, connection: &mut BoundedConnection) {
+    pub(crate) fn forward_for_client(&self, connection: &mut BoundedConnection) {
         let warn =
             |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
         let key = self.keys.outbox();

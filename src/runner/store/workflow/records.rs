@@ -6,13 +6,11 @@ use redis::{Value, cmd};
 
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::{bytes, lossy, texts};
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
-const READ: Script = script!("scripts/workflow/read_record");
-const PRUNE: Script = script!("scripts/workflow/prune");
+const READ: Script = script!("workflow/read_record");
+const PRUNE: Script = script!("workflow/prune");
 const PRUNED_AT_ONCE: usize = 1000;
 
 /// The name of a record, from the id of its task or batch.

@@ -8,13 +8,12 @@ use super::records::RecordName;
 use crate::redis::{CallError, PubSubEvent, Subscription};
 use crate::runner::error::Error;
 use crate::runner::model::{Completion, DelayedMessage, Tag};
-use crate::runner::store::connection::{BoundedConnection, USAGE};
-use crate::runner::store::queue::QueueStore;
+use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::malformed;
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 use crate::runner::threads::StopSignal;
 
-const CANCEL_DELAYED: Script = script!("scripts/workflow/cancel_delayed");
+const CANCEL_DELAYED: Script = script!("delayed/cancel");
 
 /// A subscription to the results and finished batches of one queue.
 pub(crate) struct EndSubscriber {
@@ -54,7 +53,7 @@ impl QueueStore {
     }
 
     /// The command that cancels a delayed task in this set, and replies 1 if it was there. It also stores the result.
-    pub(in crate::runner::store) fn cancel_delayed_command(&self, set: &str, member: &[u8]) -> Cmd {
+    pub(crate) fn cancel_delayed_command(&self, set: &str, member: &[u8]) -> Cmd {
         if set != self.keys.delayed
             && let Ok(task) = DelayedMessage::parse(member)
             && let Some(tag) = task.headers.get(Tag::HEADER)

@@ -5,12 +5,10 @@ use redis::{Value, cmd};
 use super::records::RecordName;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Progress, SavedRun};
-use crate::runner::store::connection::BoundedConnection;
-use crate::runner::store::queue::QueueStore;
 use crate::runner::store::reply::text;
-use crate::runner::store::scripts::{Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
-const SAVE_RUN: Script = script!("scripts/workflow/save_run");
+const SAVE_RUN: Script = script!("workflow/save_run");
 
 pub(crate) enum RunUpdate {
     Progress(Progress),

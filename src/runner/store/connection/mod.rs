@@ -1,0 +1,267 @@
+//! One thread's way to the server. Every call has a timeout, and only the store can send commands.
+
+pub(super) mod digests;
+pub(super) mod pool;
+
+use std::borrow::Borrow;
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, iter};
+
+use redis::{Cmd, Value, cmd};
+use rustix::io::Errno;
+
+use self::pool::{Borrower, ConnectionPool, stopping};
+use super::reply::unsigned;
+use crate::clock::Instant;
+use crate::redis::{CallError, Connection, Deadline, ErrorClass, Outcome, Reply, Request, Usage};
+use crate::runner::model::millis;
+use crate::runner::threads::StopSignal;
+
+/// What the task queue needs of its connections.
+pub(in crate::runner::store) static USAGE: Usage = Usage {
+    // One value of the longest that a server keeps (512 MiB), or many smaller ones.
+    longest_reply: 1 << 30,
+    rights: &[
+        (
+            "can't run this command",
+            "the server does not say which one: the scripts of the task queue need the commands that the guide's page on Redis names",
+        ),
+        ("channel", "the user needs the channels &taskrunner:*"),
+        (
+            " key",
+            "the user needs the keys ~taskrunner:*, ~{taskrunner:* and those of the queue, ~PREFIX:QUEUE*",
+        ),
+    ],
+};
+
+/// A connection on which every call ends within the call limit, or as soon as the task runner stops.
+#[derive(Debug)]
+pub(crate) struct BoundedConnection {
+    pool: Arc<ConnectionPool>,
+    /// With the most connections that its kind may use at once.
+    borrower: (Borrower, u32),
+    stop: Arc<StopSignal>,
+    call_limit: Duration,
+    /// No call goes on after this.
+    deadline: Instant,
+    /// Since when the system has refused every descriptor for a connection.
+    refused_since: Option<Instant>,
+}
+
+impl BoundedConnection {
+    /// Each call borrows a connection from the pool. `stop` ends the calls.
+    pub(in crate::runner::store) fn new(
+        pool: Arc<ConnectionPool>,
+        borrower: (Borrower, u32),
+        stop: &Arc<StopSignal>,
+        call_limit: Duration,
+    ) -> Self {
+        Self {
+            pool,
+            borrower,
+            stop: Arc::clone(stop),
+            call_limit,
+            deadline: Instant::NEVER,
+            refused_since: None,
+        }
+    }
+
+    /// Whether the system has refused a descriptor for this long.
+    pub(crate) fn is_refused_for(&self, time: Duration) -> bool {
+        self.refused_since.is_some_and(|since| since.elapsed() >= time)
+    }
+
+    /// Sets a deadline for all further calls together.
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+    }
+
+    /// Lets all the calls of `body` share one call limit.
+    pub(in crate::runner::store) fn as_one_call<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.deadline;
+        self.set_deadline(Instant::now() + self.remaining());
+        let result = body(self);
+        self.deadline = before;
+        result
+    }
+
+    pub(crate) fn call_limit(&self) -> Duration {
+        self.call_limit
+    }
+
+    /// How long the next call may take.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.call_limit.min(self.deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Sends a command about this key, and returns its reply.
+    pub(in crate::runner::store) fn send(&mut self, key: &str, command: &Cmd) -> Reply {
+        self.send_after(key, &[], command).pop().expect("one reply for each command")
+    }
+
+    /// Like [`send_all`](Self::send_all), where the last command may be a large script.
+    pub(in crate::runner::store) fn send_after(
+        &mut self,
+        key: &str,
+        before: &[Cmd],
+        last: &Cmd,
+    ) -> Vec<Reply> {
+        let (pool, limit) = (Arc::clone(&self.pool), self.call_limit);
+        self.as_one_call(|connection| {
+            let short = pool.digests.shorten(last, key, |probe| connection.send_within(limit, key, probe));
+            let mut replies = connection.send_all(key, before.iter().chain([short.as_ref().unwrap_or(last)]));
+            if short.is_some() && replies.pop_if(|reply| pool.digests.needs_text(reply)).is_some() {
+                replies.push(connection.send_within(limit, key, last));
+            }
+            replies
+        })
+    }
+
+    /// Like [`send`](Self::send), with another time limit.
+    pub(in crate::runner::store) fn send_within(
+        &mut self,
+        limit: Duration,
+        key: &str,
+        command: &Cmd,
+    ) -> Reply {
+        let stop = Arc::clone(&self.stop);
+        self.send_until(&stop, limit, key, command)
+    }
+
+    /// Like [`send`](Self::send), for a command that blocks: with another stop signal and time limit.
+    pub(in crate::runner::store) fn send_until(
+        &mut self,
+        stop: &StopSignal,
+        limit: Duration,
+        key: &str,
+        command: &Cmd,
+    ) -> Reply {
+        self.call(stop, limit, &Request::one(key, command)).pop().expect("one reply for each command")
+    }
+
+    /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each.
+    pub(in crate::runner::store) fn send_all(
+        &mut self,
+        key: &str,
+        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
+    ) -> Vec<Reply> {
+        self.send_all_within(self.call_limit, key, commands)
+    }
+
+    /// Like [`send_all`](Self::send_all), with another time limit.
+    pub(in crate::runner::store) fn send_all_within(
+        &mut self,
+        limit: Duration,
+        key: &str,
+        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
+    ) -> Vec<Reply> {
+        let mut request = Request::about(key);
+        commands.into_iter().for_each(|command| request.add(command.borrow()));
+        let stop = Arc::clone(&self.stop);
+        self.call(&stop, limit, &request)
+    }
+
+    /// Sends a request, and does something else while the server works. The call limit does not count that time.
+    pub(in crate::runner::store) fn send_and<T>(
+        &mut self,
+        request: &Request,
+        meanwhile: impl FnOnce() -> T,
+    ) -> (Vec<Reply>, T) {
+        let (stop, mut meanwhile, mut done) = (Arc::clone(&self.stop), Some(meanwhile), None);
+        let replies = self.with_connection(&stop, self.call_limit, request, |connection, deadline| {
+            let sent = connection.begin(request, deadline);
+            let left = deadline.remaining().unwrap_or_default();
+            done = meanwhile.take().map(|meanwhile| meanwhile());
+            let waker = connection.waker();
+            // If the task runner was stopped meanwhile, no time is left.
+            let deadline =
+                stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
+            connection.finish(request, sent, &deadline)
+        });
+        (
+            replies,
+            meanwhile
+                .map(|meanwhile| meanwhile())
+                .or(done)
+                .expect("it is called before or after the request"),
+        )
+    }
+
+    /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. A nil
+    /// reply means that nothing was written.
+    pub(in crate::runner::store) fn send_durably(
+        &mut self,
+        limit: Duration,
+        request: &Request,
+        replicas: u32,
+    ) -> Vec<Reply> {
+        self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
+            // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
+            let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
+            let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
+            let (mut replies, confirmed) = connection.call_and_wait(request, wait.as_ref(), deadline);
+            if let Err(error) = check_replicas(confirmed, replicas) {
+                let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
+                written.for_each(|reply| *reply = Err(error.clone()));
+            }
+            replies
+        })
+    }
+
+    fn call(&mut self, stop: &StopSignal, limit: Duration, request: &Request) -> Vec<Reply> {
+        self.with_connection(stop, limit, request, |connection, deadline| connection.call(request, deadline))
+    }
+
+    /// Borrows a connection for `send`. The limit includes the wait for it.
+    fn with_connection(
+        &mut self,
+        stop: &StopSignal,
+        limit: Duration,
+        request: &Request,
+        send: impl FnOnce(&mut Connection, &Deadline) -> Vec<Reply>,
+    ) -> Vec<Reply> {
+        if request.len() == 0 {
+            return Vec::new();
+        }
+        let end = self.deadline.min(Instant::now() + limit);
+        let replies = self.pool.lend(self.borrower, stop, end).and_then(|mut loan| {
+            let left = end.saturating_duration_since(Instant::now());
+            let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+            let replies = send(&mut loan.connection, &deadline);
+            loan.keep(&self.stop);
+            Ok(replies)
+        });
+        self.note(replies.unwrap_or_else(|error| vec![Err(error); request.len()]))
+    }
+
+    /// Notes whether the system refused a descriptor.
+    fn note(&mut self, replies: Vec<Reply>) -> Vec<Reply> {
+        match replies.first() {
+            Some(Err(error)) if lacks_descriptor(error) => {
+                self.refused_since.get_or_insert_with(Instant::now);
+            }
+            _ => self.refused_since = None,
+        }
+        replies
+    }
+}
+
+/// Checks the reply to WAIT, if one was sent.
+fn check_replicas(confirmed: Option<Reply>, needed: u32) -> Result<(), CallError> {
+    let cause = match confirmed.transpose().map(|count| count.as_ref().and_then(unsigned).unwrap_or(0)) {
+        Ok(count) if count >= needed.into() => return Ok(()),
+        Ok(count) => format!("{count} of {needed} replicas confirmed it in time"),
+        Err(error) => error.to_string(),
+    };
+    let message = format!("the primary has it, but a failover could lose it: {cause}");
+    Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, message))
+}
+
+/// Whether the process, or the system, has too many open files.
+fn lacks_descriptor(error: &CallError) -> bool {
+    let causes = iter::successors(error.source(), |&error| error.source());
+    let errno = causes.filter_map(|cause| Errno::from_io_error(cause.downcast_ref::<io::Error>()?)).next();
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE))
+}

@@ -1,0 +1,184 @@
+//! The connections that the threads of one runner or client share. Each call borrows one.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use super::digests::ScriptDigests;
+use crate::clock::Instant;
+use crate::redis::{CallError, Connection, Endpoint, Usage};
+use crate::runner::threads::StopSignal;
+
+/// How often a waiting caller checks its stop signal.
+const STOP_CHECK: Duration = Duration::from_millis(50);
+/// How long callers make do with the open connections after the server has refused another one.
+const GROWTH_PAUSE: Duration = Duration::from_secs(1);
+
+/// Who borrows a connection. Each kind has its own limit, so that a flood of dispatches cannot hold up heartbeats.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Borrower {
+    Runner,
+    Client,
+}
+
+/// Opens connections as they are needed, and serves waiting callers in order.
+#[derive(Debug)]
+pub(crate) struct ConnectionPool {
+    endpoint: Endpoint,
+    usage: &'static Usage,
+    state: Mutex<Connections>,
+    pub(super) digests: ScriptDigests,
+}
+
+#[derive(Debug, Default)]
+struct Connections {
+    /// With the time of their last use, the most recent last.
+    idle: Vec<(Connection, Instant)>,
+    /// How many each kind of borrower has.
+    lent: [u32; 2],
+    /// Each caller, with the limit of its kind.
+    waiting: VecDeque<(Thread, Borrower, u32)>,
+    refused_at: Option<Instant>,
+}
+
+/// A borrowed connection. It is closed unless the borrower calls [`keep`](Self::keep).
+pub(crate) struct Loan<'a> {
+    pub(crate) connection: Connection,
+    permit: LoanPermit<'a>,
+}
+
+/// Counts a borrower until it is dropped.
+struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
+
+impl ConnectionPool {
+    pub(crate) fn new(endpoint: &Endpoint, usage: &'static Usage) -> Self {
+        Self { endpoint: endpoint.clone(), usage, state: Mutex::default(), digests: ScriptDigests::default() }
+    }
+
+    /// Borrows a connection. If this kind of borrower already has `limit` of them, waits for most of the time until `end`.
+    pub(crate) fn lend(
+        &self,
+        (borrower, limit): (Borrower, u32),
+        stop: &StopSignal,
+        end: Instant,
+    ) -> Result<Loan<'_>, CallError> {
+        // A command that is sent at the last moment would time out with an unknown outcome.
+        let now = Instant::now();
+        let (last_start, mut refusal) = (now + end.saturating_duration_since(now) / 4 * 3, None);
+        while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, last_start) {
+            let (idle, is_additional) = (state.idle.pop(), state.lent != [0; 2]);
+            state.lent[borrower as usize] += 1;
+            wake_next(state);
+            let permit = LoanPermit(self, borrower);
+            match self.open(idle.map(|(idle, _)| idle), is_additional, stop, end) {
+                Ok(connection) => return Ok(Loan { connection, permit }),
+                Err(error) if !is_additional || Instant::now() >= end => return Err(error),
+                // The server may be at `maxclients`, while the open connections work.
+                Err(error) => (self.lock().refused_at, refusal) = (Some(Instant::now()), Some(error)),
+            }
+        }
+        if stop.is_set() {
+            return Err(stopping());
+        }
+        let what =
+            "every connection stayed busy for most of the call limit; the server is slow or unreachable";
+        Err(refusal.unwrap_or_else(|| CallError::not_sent(what)))
+    }
+
+    /// Closes the connections that have been idle for this long, as long as more than `keep` are open.
+    pub(crate) fn close_idle(&self, idle_for: Duration, keep: u32) {
+        let mut state = self.lock();
+        let keep = keep.saturating_sub(state.lent.iter().sum());
+        let surplus = state.idle.len().saturating_sub(keep as usize);
+        let stale = state.idle[..surplus].iter().take_while(|(_, used)| used.elapsed() >= idle_for).count();
+        state.idle.drain(..stale);
+    }
+
+    /// An additional connection is opened at once, so that its caller can use another one if that fails.
+    fn open(
+        &self,
+        idle: Option<Connection>,
+        is_additional: bool,
+        stop: &StopSignal,
+        end: Instant,
+    ) -> Result<Connection, CallError> {
+        let mut connection =
+            idle.map_or_else(|| self.endpoint.connection(self.usage), Ok).map_err(|error| {
+                CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
+            })?;
+        if is_additional && !connection.is_open() {
+            let deadline = stop.deadline(end.saturating_duration_since(Instant::now()), &connection.waker());
+            connection.open(&*deadline.ok_or_else(stopping)?)?;
+        }
+        Ok(connection)
+    }
+
+    /// Returns `None` if `end` or the stop comes first.
+    fn wait_for_turn(
+        &self,
+        borrower: Borrower,
+        limit: u32,
+        stop: &StopSignal,
+        end: Instant,
+    ) -> Option<MutexGuard<'_, Connections>> {
+        let (mut state, id) = (self.lock(), thread::current().id());
+        state.waiting.push_back((thread::current(), borrower, limit));
+        loop {
+            let is_next = state.next_caller().is_some_and(|next| next.id() == id);
+            let left = end.saturating_duration_since(Instant::now());
+            if is_next || left.is_zero() || stop.is_set() {
+                state.waiting.retain(|(thread, ..)| thread.id() != id);
+                return is_next.then_some(state);
+            }
+            drop(state);
+            thread::park_timeout(left.min(STOP_CHECK));
+            state = self.lock();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Connections> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connections {
+    /// The caller that has waited longest among those that can be served now.
+    fn next_caller(&self) -> Option<&Thread> {
+        let may_open =
+            || self.lent == [0; 2] || self.refused_at.is_none_or(|at| at.elapsed() >= GROWTH_PAUSE);
+        let next = self.waiting.iter().find(|(_, borrower, limit)| self.lent[*borrower as usize] < *limit)?;
+        (!self.idle.is_empty() || may_open()).then_some(&next.0)
+    }
+}
+
+impl Loan<'_> {
+    /// Returns the connection to the pool, unless `stop` is set.
+    pub(crate) fn keep(self, stop: &StopSignal) {
+        let mut state = self.permit.0.lock();
+        // Checked under the lock, so that no connection is added after a stop has closed them all.
+        if !stop.is_set() {
+            // One that has lost its socket comes last in line: the server may not accept a new one.
+            let at = if self.connection.is_open() { state.idle.len() } else { 0 };
+            state.idle.insert(at, (self.connection, Instant::now()));
+        }
+    }
+}
+
+impl Drop for LoanPermit<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.lent[self.1 as usize] -= 1;
+        wake_next(state);
+    }
+}
+
+fn wake_next(state: MutexGuard<'_, Connections>) {
+    let next = state.next_caller().cloned();
+    drop(state);
+    next.iter().for_each(Thread::unpark);
+}
+
+pub(crate) fn stopping() -> CallError {
+    CallError::not_sent("the task runner is being stopped")
+}

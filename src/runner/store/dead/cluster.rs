@@ -1,0 +1,94 @@
+//! Dead letters that no script can move: those on a cluster, and those with too many fields.
+
+use redis::{Value, cmd};
+
+use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
+use crate::redis::CallError;
+use crate::runner::model::{Entry, FIELD, RETRY_FIELD, Requeued, millis};
+use crate::runner::store::inspect::index::{index_entry, index_member};
+use crate::runner::store::locks::{LockRequest, UNLOCK};
+use crate::runner::store::reply::{list, lossy, text};
+use crate::runner::store::{BoundedConnection, QueueKeys};
+
+/// Requeues a dead letter in several steps: on a cluster, where the keys can be on different nodes, and for a task with
+/// too many fields for a script. Skips it if another client is doing the same.
+pub(super) fn requeue_by_copy(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    entry: &Entry,
+    done: &mut Requeued,
+) -> Result<(), CallError> {
+    let (claim, value) = (keys.requeue_claim(&entry.id), rand::random::<u64>());
+    // Long enough for this call and the five of the copy.
+    let lasts = millis(6 * connection.call_limit());
+    let copied =
+        match connection.send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts)) {
+            Ok(Value::Nil) => return Ok(()),
+            Ok(_) => copy_and_delete(connection, keys, entry, done),
+            Err(error) => Err(error),
+        };
+    // If this fails, the claim expires.
+    connection.send(&claim, &UNLOCK.eval_with(&[&claim], &[value])).ok();
+    copied
+}
+
+/// Adds a task to the queue, and then deletes its dead letter. If the process dies in between, the next attempt adds the
+/// task again.
+fn copy_and_delete(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    entry: &Entry,
+    done: &mut Requeued,
+) -> Result<(), CallError> {
+    // Once more, since it may have been cut, or requeued by another client.
+    let reply = connection
+        .send(&keys.dead_letters, cmd("XRANGE").arg(&keys.dead_letters).arg(&*entry.id).arg(&*entry.id))?;
+    let Some(entry) = &list(reply).and_then(|mut found| Entry::from_value(found.pop()?)) else {
+        return Ok(());
+    };
+    let mut own = own_fields(entry).to_vec();
+    if let Some(NeededLock { stored, keys, lasts }) = needed_lock(entry, keys) {
+        // If the task is not added, the lock stays until it expires, or until the next attempt, which recognises its value.
+        let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
+        let Some(taken) = request.take(connection, connection.call_limit())? else {
+            done.duplicates.push(entry.id.to_string());
+            return Ok(());
+        };
+        if let Some((_, message)) = own.iter_mut().find(|(field, _)| field == FIELD.as_bytes()) {
+            *message = taken.lock.put_into(&lossy(message)).into_owned().into_bytes();
+        }
+    }
+    if let (Some(delayed), true) = (delayed(entry), own.is_empty()) {
+        let key = delayed_set(delayed, keys);
+        connection.send(&key, cmd("ZADD").arg(&key).arg(0).arg(delayed))?;
+    } else {
+        let mut add = cmd("XADD");
+        add.arg(&keys.stream).arg("*");
+        own.iter().for_each(|(field, value)| _ = add.arg(field).arg(value));
+        let id = connection.send(&keys.stream, add.arg(RETRY_FIELD).arg(retry_field(entry, keys)))?;
+        index_entry(
+            connection,
+            &keys.stream,
+            &keys.stream_index(),
+            &task_id(entry),
+            text(&id).unwrap_or_default(),
+        );
+    }
+    delete_letters(connection, keys, [entry])?;
+    done.tasks += 1;
+    Ok(())
+}
+
+/// Deletes dead letters and their index entries. The reply is the number of letters.
+pub(super) fn delete_letters<'a>(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> Result<Value, CallError> {
+    let (ids, members): (Vec<_>, Vec<_>) =
+        entries.into_iter().map(|entry| (&*entry.id, index_member(&task_id(entry), &entry.id))).unzip();
+    let deleted = connection.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(ids))?;
+    // If this fails, the leader sweeps them.
+    connection.send(&keys.dead_letters, cmd("ZREM").arg(keys.dead_index()).arg(members)).ok();
+    Ok(deleted)
+}

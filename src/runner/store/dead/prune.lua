@@ -1,0 +1,68 @@
+-- Deletes one batch of the dead letters that are too old or too many, the oldest first. Spared letters are neither
+-- deleted nor counted towards the limit.
+-- KEYS: dead letters, their index.
+-- ARGV: for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or 0); the id up
+-- to which all are spared; the id up to which spared ones are counted; their number.
+-- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new values of
+-- the last three arguments.
+--#include "../includes/fence.lua"
+--#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
+--#include "../includes/streams.lua"
+
+local dead, index = KEYS[1], KEYS[2]
+local kept_for, most_kept, spares, skip_to, counted_to = ARGV[1], ARGV[2], ARGV[3] == '1', ARGV[4], ARGV[5]
+local spared = tonumber(ARGV[6])
+
+-- Later formats have the field `group` before `error`, or `format` for a delayed task.
+local function is_spared(fields)
+  if not spares or fields[#fields - 1] ~= 'error' then return false end
+  local before = fields[#fields - 3]
+  return before == 'attempts' or (fields[1] == 'delayed' and fields[3] ~= 'format' and before ~= 'group')
+end
+
+-- Visits at most 500 letters or 1 MB, up to the id that `last` returns. Returns whether the batch was full.
+local function scan(after, last, visit)
+  local left = 1048576
+  for _ = 1, 500 do
+    -- One by one, since a whole range could be too large.
+    local entry = redis.call('XRANGE', dead, '(' .. after, last(), 'COUNT', 1)[1]
+    if not entry then return false end
+    after = entry[1]
+    visit(after, entry[2])
+    left = left - size_of(entry[2])
+    if left <= 0 then break end
+  end
+  return true
+end
+
+local excess = redis.call('XLEN', dead) - most_kept
+if spares and excess > spared then
+  local has_more = scan(counted_to, function() return '+' end, function(id, fields)
+    counted_to = id
+    if is_spared(fields) then spared = spared + 1 end
+  end)
+  if has_more then return {1, {}, skip_to, counted_to, spared} end
+end
+
+local too_old = digits(math.max(math.floor(server_millis() / 1000) * 1000 - kept_for, 0))
+local ids, tasks, indexed = {}, {}, {}
+local has_more = scan(skip_to, function() return #ids < excess - spared and '+' or too_old end, function(id, fields)
+  if is_spared(fields) then
+    skip_to = id
+    return
+  end
+  local name = ''
+  for i = 1, #fields, 2 do
+    local key = ({payload = 'task_name', delayed = 'task'})[fields[i]]
+    -- The name comes before the payload, which could have such a text, too.
+    if key then name = string.match(fields[i + 1], '"' .. key .. '":%s*"([^"]*)"') or '' end
+  end
+  indexed[#indexed + 1] = dead_letters(dead).task(id, fields) .. ' ' .. id
+  ids[#ids + 1], tasks[#tasks + 1] = id, string.sub(name, 1, 100)
+end)
+if #ids > 0 then
+  redis.call('XDEL', dead, unpack(ids))
+  redis.pcall('ZREM', index, unpack(indexed))
+end
+return {has_more and 1 or 0, tasks, skip_to, counted_to, spared}

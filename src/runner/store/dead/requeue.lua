@@ -1,0 +1,65 @@
+-- Moves dead letters back to the queue, or to the delayed tasks if they come from there. The server copies them, so that
+-- large ones do not have to be sent.
+-- KEYS: dead letters, stream, the group's delayed tasks, the indexes of the first two, the queue's own delayed tasks,
+-- then both keys of each unique lock.
+-- ARGV, seven for each: its id; its task's id; how many of its values the task had in the queue, which come first (0 for
+-- a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock, for how many
+-- ms that lasts, and the key that its message names (all empty if it has no lock).
+-- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
+-- there; or the error with which the server refuses it, in which case it stays, too.
+--#include "../includes/index.lua"
+--#include "../includes/append_task.lua"
+--#include "../locks/rules.lua"
+
+local dead, stream, shared_delayed, dead_index, stream_index, own_delayed = unpack(KEYS, 1, 6)
+
+-- Redis rolls nothing back, so the removal is tried first, with an id that no entry has: a missing right fails here. And
+-- after a script's first write, a server that is out of memory lets it finish.
+redis.call('XDEL', dead, '0-0')
+
+-- Makes the message among these fields name another lock. Returns whether that was possible.
+local function rename_lock(fields, lock)
+  for i = 1, #fields, 2 do
+    if fields[i] == 'payload' then
+      fields[i + 1] = with_lock(fields[i + 1], lock)
+      return fields[i + 1] ~= nil
+    end
+  end
+end
+
+local unindexed, moved = {}, {}
+local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
+  local entry = redis.call('XRANGE', dead, id, id)[1]
+  if not entry then return 'gone' end
+  local fields = entry[2]
+  local added
+  if own == 0 then
+    -- It is due at once.
+    added = redis.pcall('ZADD', retry == own_delayed and own_delayed or shared_delayed, 0, fields[2])
+  else
+    local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
+    if lock_at then
+      if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'held' end
+      local taken = redis.pcall('SET', lock, value, 'PX', lasts)
+      if taken.err then return taken end
+    end
+    added = append_task(stream, {unpack(fields, 1, own)}, retry)
+    if lock and type(added) == 'table' then redis.call('DEL', lock) end
+  end
+  if type(added) == 'table' then return added end
+  redis.call('XDEL', dead, id)
+  unindexed[#unindexed + 1] = task_id .. ' ' .. id
+  if own > 0 then moved[#moved + 1], moved[#moved + 2] = task_id, added end
+  return 'requeued'
+end
+
+local outcomes, next_lock = {}, 7
+for i = 1, #ARGV, 7 do
+  local id, task_id, own, retry, value, lasts, named = unpack(ARGV, i, i + 6)
+  local lock_at = nil
+  if value ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
+  outcomes[#outcomes + 1] = requeue(id, task_id, tonumber(own), retry, lock_at, value, lasts, named)
+end
+if #unindexed > 0 then redis.pcall('ZREM', dead_index, unpack(unindexed)) end
+index_entries(stream_index, stream, moved)
+return outcomes

@@ -1,0 +1,236 @@
+//! Reading the delayed tasks that are due, and moving them to the stream or the dead letters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::Value;
+
+use crate::runner::error::{Error, counted};
+use crate::runner::model::{UniqueLock, millis};
+use crate::runner::store::connection::USAGE;
+use crate::runner::store::reply::{bytes, list, malformed, text};
+use crate::runner::store::{
+    BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
+};
+
+const MOVE_DUE: Script = script!("delayed/move_due");
+const READ_DUE: Script = script!("delayed/read_due");
+const POSTPONE: Script = script!("delayed/postpone");
+/// How many entries one call reads. Moving one takes up to nine arguments, and a command must have fewer than 3,000.
+pub(crate) const MAX_ENTRIES: usize = 320;
+
+/// Entries that are due, as many as fit into one call.
+#[derive(Debug, PartialEq)]
+pub(crate) struct DueEntries {
+    pub(crate) entries: Vec<Vec<u8>>,
+    /// How long until the next entry after them is due.
+    pub(crate) next: Option<Duration>,
+}
+
+/// An entry, and where to move it.
+pub(crate) struct PlannedMove {
+    pub(crate) entry: Vec<u8>,
+    pub(crate) source: DelayedSet,
+    /// The entry's queue, if that is not the one whose chore has read it.
+    pub(crate) other_queue: Option<Arc<QueueStore>>,
+    /// As JSON, or empty.
+    pub(crate) headers: String,
+    /// The field with which the task keeps its id. Every group of the stream runs it.
+    pub(crate) retry: String,
+    pub(crate) target: MoveTarget,
+}
+
+pub(crate) enum MoveTarget {
+    /// The task's message, and the unique lock that it needs and for how long.
+    Stream { message: String, lock: Option<(UniqueLock, Duration)> },
+    /// Why the entry cannot be read.
+    DeadLetters(String),
+}
+
+impl PlannedMove {
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self.target, MoveTarget::DeadLetters(_))
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        let (MoveTarget::Stream { message: text, .. } | MoveTarget::DeadLetters(text)) = &self.target;
+        self.entry.len() + text.len() + self.headers.len()
+    }
+
+    pub(crate) fn lock(&self) -> Option<&(UniqueLock, Duration)> {
+        match &self.target {
+            MoveTarget::Stream { lock, .. } => lock.as_ref(),
+            MoveTarget::DeadLetters(_) => None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MoveResult {
+    Moved,
+    /// Another task holds its lock, and so it was dropped.
+    Duplicate,
+    /// It was cancelled, or moved before.
+    Gone,
+    /// It stays.
+    Refused,
+}
+
+/// The result of each move, and why the first one was refused.
+#[derive(Debug)]
+pub(crate) struct MoveReport {
+    pub(crate) results: Vec<MoveResult>,
+    pub(crate) error: Option<Error>,
+    /// The error may concern only the node of one lock, so other tasks can still be moved.
+    pub(crate) is_error_isolated: bool,
+}
+
+impl MoveReport {
+    /// How many entries stay.
+    pub(crate) fn left(&self) -> usize {
+        self.results.iter().filter(|result| **result == MoveResult::Refused).count()
+    }
+}
+
+/// A delayed task that was too large to move in time.
+pub(crate) struct Postponed {
+    /// In bytes.
+    pub(crate) size: i64,
+    /// Its first bytes, which identify it.
+    pub(crate) beginning: Vec<u8>,
+    pub(crate) is_dead_letter: bool,
+}
+
+impl QueueStore {
+    /// Reads entries that are due by the server's clock, after skipping the first ones.
+    pub(crate) fn read_due(
+        &self,
+        connection: &mut BoundedConnection,
+        (set, skipped): (DelayedSet, usize),
+        max_bytes: usize,
+    ) -> Result<DueEntries, Error> {
+        let key = &self.keys.delayed_set(set);
+        let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
+        let eval = READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]);
+        let reply = connection.send(key, &eval).map_err(failed)?;
+        parse_due(reply).ok_or_else(|| failed(malformed()))
+    }
+}
+
+impl FencedStore<'_> {
+    /// Moves entries that all have the same source and target. After an error of the call, each of them may have been moved.
+    pub(crate) fn move_entries(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
+        if self.keys().is_cluster {
+            return self.move_on_cluster(connection, moves);
+        }
+        let keys = self.keys();
+        let locks = moves.iter().filter_map(PlannedMove::lock);
+        let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
+        let source = source_key(keys, moves);
+        let index = keys.stream_index();
+        // Only the keys that are needed, since the user may lack access to others.
+        let all = [&source, target_key(keys, moves), &index].into_iter().chain(&locks).map(String::as_str);
+        let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
+        for PlannedMove { entry, retry, headers, target, .. } in moves {
+            let (kind, text, lock) = match target {
+                MoveTarget::Stream { message, lock: None } => ("plain", message, None),
+                MoveTarget::Stream { message, lock: Some(lock) } => ("unique", message, Some(lock)),
+                MoveTarget::DeadLetters(why) => ("dead", why, None),
+            };
+            eval.arg(kind).arg(entry).arg(text).arg(retry);
+            match lock {
+                Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
+                None => eval.arg("").arg(""),
+            };
+            eval.arg(headers);
+        }
+        let failed = |error| Error::call(moving(keys, moves), error);
+        let reply = self.send(connection, &source, &eval, || moving(keys, moves))?;
+        let replies = list(reply).filter(|replies| replies.len() == moves.len());
+        let mut error = None;
+        let results = replies.ok_or_else(|| failed(malformed()))?.into_iter().map(|reply| match reply {
+            Value::ServerError(refused) => {
+                error.get_or_insert_with(|| failed(USAGE.refused(&refused)));
+                Some(MoveResult::Refused)
+            }
+            reply => match text(&reply)? {
+                "moved" => Some(MoveResult::Moved),
+                "held" => Some(MoveResult::Duplicate),
+                _ => Some(MoveResult::Gone),
+            },
+        });
+        let results = results.collect::<Option<_>>().ok_or_else(|| failed(malformed()))?;
+        Ok(MoveReport { results, error, is_error_isolated: false })
+    }
+
+    /// Postpones the first due task after `skipped` by `pause`, if it exceeds `max_bytes`. If its beginning is in
+    /// `too_often`, it becomes a dead letter instead.
+    pub(crate) fn postpone(
+        &self,
+        connection: &mut BoundedConnection,
+        (set, skipped): (DelayedSet, usize),
+        max_bytes: usize,
+        pause: Duration,
+        why: &str,
+        too_often: Vec<Vec<u8>>,
+    ) -> Result<Option<Postponed>, ChoreError> {
+        let (delayed, dead_letters) = (&self.keys().delayed_set(set), &self.keys().dead_letters);
+        // On a cluster the keys can be on different nodes, so it is postponed again and again.
+        let given_up = if self.keys().is_cluster { Vec::new() } else { too_often };
+        // A user without access to the dead letters can still postpone entries.
+        let keys: &[&str] = if given_up.is_empty() { &[delayed] } else { &[delayed, dead_letters] };
+        let mut eval = self.eval(POSTPONE, keys);
+        let micros = pause.as_micros().to_string();
+        eval.arg(skipped).arg(max_bytes).arg(micros).arg(why).arg(given_up);
+        let action = || format!("postpone a delayed task in {delayed:?}");
+        let reply = self.send(connection, delayed, &eval, action)?;
+        let mut parts = list(reply).unwrap_or_default().into_iter();
+        let (Some(Value::Int(size)), Some(beginning)) = (parts.next(), parts.next().and_then(bytes)) else {
+            return Ok(None);
+        };
+        Ok(Some(Postponed { size, beginning, is_dead_letter: parts.next().is_some() }))
+    }
+}
+
+fn parse_due(reply: Value) -> Option<DueEntries> {
+    let mut parts = list(reply)?.into_iter();
+    let now_micros = text(&parts.next()?)?.parse::<u64>().ok()?;
+    let entries = list(parts.next()?)?.into_iter().map(bytes).collect::<Option<_>>()?;
+    let next = match parts.next() {
+        None | Some(Value::Nil) => None,
+        Some(Value::Double(score)) => Some(score),
+        Some(score) => Some(text(&score)?.parse::<f64>().ok()?),
+    };
+    // An infinite score is never due, and a negative one is.
+    let until = |score: f64| {
+        Duration::try_from_secs_f64(score.max(0.0))
+            .map_or(Duration::MAX, |due| due.saturating_sub(Duration::from_micros(now_micros)))
+    };
+    Some(DueEntries { entries, next: next.map(until) })
+}
+
+/// The key of the set that these entries come from.
+pub(super) fn source_key(keys: &QueueKeys, moves: &[PlannedMove]) -> String {
+    keys.delayed_set(moves.first().map(|planned| planned.source).unwrap_or_default())
+}
+
+/// The key of the stream that these entries go to.
+pub(super) fn target_key<'a>(keys: &'a QueueKeys, moves: &[PlannedMove]) -> &'a String {
+    match moves.first().is_some_and(PlannedMove::is_unreadable) {
+        true => &keys.dead_letters,
+        false => &keys.stream,
+    }
+}
+
+/// The action for errors, see [`Error::call`].
+pub(super) fn moving(keys: &QueueKeys, moves: &[PlannedMove]) -> String {
+    let (tasks, target) = (counted(moves.len(), "delayed task"), target_key(keys, moves));
+    match moves.first().is_some_and(PlannedMove::is_unreadable) {
+        true => format!("move {tasks} that cannot be read to the stream {target:?} (this is tried again)"),
+        false => format!("move {tasks} to the stream {target:?}"),
+    }
+}

@@ -1,0 +1,123 @@
+//! Which sorted set holds a delayed task, and adding and removing tasks there.
+
+pub(super) mod cluster;
+pub(super) mod due;
+
+use std::time::Duration;
+
+use super::dispatch::{dispatching, send_in_parts};
+use super::registry::Registry;
+use super::reply::{int, text, unexpected};
+use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use crate::redis::Reply;
+use crate::runner::error::Error;
+use crate::runner::model::AnyTask;
+
+const DISPATCH_DELAYED: Script = script!("delayed/dispatch");
+
+/// When a delayed task is due, by the server's clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DueTime {
+    /// Since the Unix epoch.
+    At(Duration),
+    After(Duration),
+}
+
+/// A delayed task's entry, without the two parts that depend on its due time.
+pub(crate) struct DelayedDraft {
+    /// From the random part of the id up to the value of `time`.
+    pub(crate) before_time: String,
+    pub(crate) after_time: String,
+}
+
+impl DelayedDraft {
+    /// The entry, as the script writes it. The id is a version 8 UUID that begins with the due time, so that the task
+    /// can be found without a scan.
+    pub(crate) fn entry(&self, due_micros: u64) -> String {
+        let (ms, Self { before_time, after_time }) = (due_micros / 1000, self);
+        let head = format!(r#"{{"id":"{:08x}-{:04x}-8{:03x}-"#, ms >> 16, ms & 0xffff, due_micros % 1000);
+        format!("{head}{before_time}{}{after_time}", due_micros.div_ceil(1_000_000))
+    }
+}
+
+impl QueueStore {
+    /// The set for a new task without headers. An older leader moves the whole shared set to its own stream, so only the
+    /// group's single main queue may use that. While no runner is registered, the client's main queue is taken for it.
+    pub(crate) fn set_for_plain_tasks(&self, registry: &Registry, is_clients_main: bool) -> DelayedSet {
+        let is_shared = match registry.main_queues()[..] {
+            [] => {
+                is_clients_main
+                    && self.options.may_have_older_leader(&self.keys.group)
+                    && self.uses_shared_set(registry)
+            }
+            [only] => only == &*self.name,
+            _ => false,
+        };
+        if is_shared { DelayedSet::Shared } else { DelayedSet::Own }
+    }
+
+    /// The keys that hold this queue's delayed tasks.
+    pub(crate) fn delayed_sets(&self, registry: &Registry) -> Vec<String> {
+        let shared = self.uses_shared_set(registry).then(|| self.keys.delayed.clone());
+        shared.into_iter().chain([self.keys.own_delayed()]).collect()
+    }
+
+    fn uses_shared_set(&self, registry: &Registry) -> bool {
+        match &registry.past_main_queues()[..] {
+            [] => {
+                self.options.may_have_older_leader(&self.keys.group)
+                    || registry.names().all(|name| name == &*self.name)
+            }
+            main_queues => main_queues.contains(&&*self.name),
+        }
+    }
+
+    /// Whether the queue has delayed tasks that an older leader does not move.
+    pub(crate) fn has_own_delayed(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        self.is_nonzero(connection, "EXISTS", &[self.keys.own_delayed()])
+    }
+
+    /// Adds delayed tasks of one name. Returns for each its due time in Unix µs and its entry, or why it was not added.
+    pub(crate) fn dispatch_delayed(
+        &self,
+        connection: &mut BoundedConnection,
+        replicas: u32,
+        task: &AnyTask,
+        (set, due): (DelayedSet, DueTime),
+        drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
+    ) -> Vec<Result<(u64, String), Error>> {
+        let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
+        let (mode, time) = match due {
+            DueTime::At(time) => ("at", time),
+            DueTime::After(delay) => ("after", delay),
+        };
+        // Rounded up, since a task must not run early.
+        let micros = time.as_nanos().div_ceil(1000).to_string();
+        let wakes_all = if set == DelayedSet::Own { "1" } else { "0" };
+        let commands = drafts.map(|draft| {
+            let draft = draft?;
+            let arguments = [mode, &micros, &draft.before_time, &draft.after_time, &channel, wakes_all];
+            Ok((DISPATCH_DELAYED.eval_with(&[&key], &arguments), draft.after_time.len(), draft))
+        });
+        send_in_parts(connection, replicas, task, &key, commands, |draft, reply: Reply| {
+            let due = reply.and_then(|reply| {
+                text(&reply).and_then(|due| due.parse().ok()).ok_or_else(|| unexpected(&reply))
+            });
+            due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(task), error))
+        })
+    }
+
+    /// Removes this entry from the delayed tasks. Returns whether it was there.
+    pub(crate) fn remove_delayed_entry(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &str,
+    ) -> Result<bool, Error> {
+        let mut remove = |key: &str| {
+            let reply = connection.send(key, &self.cancel_delayed_command(key, entry.as_bytes()));
+            let removed = reply.and_then(|reply| int(&reply).ok_or_else(|| unexpected(&reply)));
+            removed.map(|count| count > 0).map_err(|error| Error::call("cancel a delayed task", error))
+        };
+        Ok(remove(&self.keys.delayed)? || remove(&self.keys.own_delayed())?)
+    }
+}

@@ -1,0 +1,107 @@
+//! The stream's consumer group: creating it, reading new entries, and deleting consumers.
+
+pub(super) mod pause;
+pub(super) mod pending;
+pub(super) mod sizer;
+
+use std::time::Duration;
+
+use redis::{Value, cmd};
+
+use super::reply::{list, malformed, pairs, text, unexpected, unsigned};
+use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::model::{Entry, millis};
+use crate::runner::threads::StopSignal;
+
+pub(crate) const OTHER_GROUPS: Script = script!("fetch/other_groups");
+const CREATE_GROUP: Script = script!("fetch/create_group");
+const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
+const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
+
+impl QueueStore {
+    /// Creates the consumer group. Returns `false` if it already exists.
+    pub(crate) fn create_group(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let QueueKeys { stream, group, .. } = &self.keys;
+        match connection.send(stream, &CREATE_GROUP.eval_with(&[stream], &[group])) {
+            Ok(_) => Ok(true),
+            Err(error) if error.to_string().contains("BUSYGROUP") => Ok(false),
+            Err(error) => {
+                Err(Error::call(format!("create the group {group:?} of the stream {stream:?}"), error))
+            }
+        }
+    }
+
+    /// Deletes a consumer, unless it has pending entries.
+    pub(crate) fn delete_consumer(
+        &self,
+        connection: &mut BoundedConnection,
+        consumer: &str,
+    ) -> Result<(), CallError> {
+        let keys = &self.keys;
+        let delete = DELETE_CONSUMER.eval_with(&[&keys.stream], &[keys.group.as_str(), consumer]);
+        connection.send(&keys.stream, &delete).map(drop)
+    }
+}
+
+impl FencedStore<'_> {
+    /// Deletes consumers that have no pending entries and have been idle for this long. Returns how many.
+    pub(crate) fn delete_idle_consumers(
+        &self,
+        connection: &mut BoundedConnection,
+        idle: Duration,
+    ) -> Result<u64, ChoreError> {
+        let keys = self.keys();
+        let mut eval = self.eval(DELETE_IDLE_CONSUMERS, &[&keys.stream]);
+        eval.arg(&keys.group).arg(millis(idle));
+        let action = || format!("delete idle consumers of the stream {:?}", keys.stream);
+        let deleted = self.send(connection, &keys.stream, &eval, action)?;
+        Ok(unsigned(&deleted).unwrap_or(0))
+    }
+}
+
+/// Reads up to `count` undelivered entries from each of these queues, waiting up to `block` for the first. There must be
+/// at least one queue, and [may be several](QueueStore::reads_queues_together).
+pub(crate) fn read_new(
+    queues: &[&QueueStore],
+    connection: &mut BoundedConnection,
+    consumer: &str,
+    count: u32,
+    block: Option<Duration>,
+    stopping: &StopSignal,
+) -> Result<Vec<Vec<Entry>>, CallError> {
+    let keys = &queues[0].keys;
+    let mut read = cmd("XREADGROUP");
+    read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
+    if let Some(block) = block {
+        read.arg("BLOCK").arg(millis(block));
+    }
+    read.arg("STREAMS");
+    queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
+    queues.iter().for_each(|_| _ = read.arg(">"));
+    // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
+    // command after later ones from another connection, such as those that return entries.
+    let reply = match block {
+        Some(block) => connection.send_until(stopping, block + connection.call_limit(), &keys.stream, &read),
+        None => connection.send(&keys.stream, &read),
+    };
+    let streams = match reply? {
+        // RESP3, and RESP2.
+        Value::Map(streams) => Some(streams),
+        Value::Array(streams) => streams.into_iter().map(|stream| pairs(stream)?.pop()).collect(),
+        Value::Nil => Some(Vec::new()),
+        other => return Err(unexpected(&other)),
+    };
+    streams.and_then(|streams| by_queue(queues, streams)).ok_or_else(malformed)
+}
+
+/// The reply leaves out the streams that have no entries.
+fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
+    let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
+    for (stream, entries) in streams {
+        let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
+        all[index] = list(entries)?.into_iter().map(Entry::from_delivery).collect::<Option<_>>()?;
+    }
+    Some(all)
+}

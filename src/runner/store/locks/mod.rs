@@ -1,0 +1,86 @@
+//! The locks of unique tasks. A lock is not in its stream's slot, so on a cluster it needs calls of its own.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+
+use super::keys::{LOCK_PREFIX, unique_lock};
+use super::reply::{list, malformed, text};
+use super::{BoundedConnection, QueueStore, Script, script};
+use crate::redis::{CallError, Reply};
+use crate::runner::model::{UniqueLock, millis};
+
+const TAKE_LOCK: Script = script!("locks/take");
+pub(crate) const UNLOCK: Script = script!("locks/release");
+
+/// A unique lock that is taken in a step of its own, because a cluster can have it on another node than the stream.
+pub(crate) struct LockRequest<'a> {
+    /// See [`QueueKeys::lock_keys`].
+    pub(super) keys: [String; 2],
+    pub(super) value: &'a str,
+    pub(super) lasts: Duration,
+    /// The leader takes locks even on a full server, since only running the tasks frees its memory.
+    pub(super) ignores_maxmemory: bool,
+}
+
+pub(super) struct TakenLock {
+    /// The lock that the task's message must name.
+    pub(super) lock: UniqueLock,
+    /// False if an earlier attempt had taken it.
+    pub(super) was_free: bool,
+}
+
+impl LockRequest<'_> {
+    /// Returns `None` if another task holds the lock. It is safe to repeat.
+    pub(super) fn take(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: Duration,
+    ) -> Result<Option<TakenLock>, CallError> {
+        let [shared, scoped] = &self.keys;
+        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
+        eval.arg(self.value).arg(millis(self.lasts)).arg(u8::from(self.ignores_maxmemory));
+        match list(connection.send_within(limit, shared, &eval)?).as_deref() {
+            Some([]) => Ok(None),
+            Some([key, is_own]) => {
+                let name = text(key).and_then(|key| key.strip_prefix(LOCK_PREFIX)).ok_or_else(malformed)?;
+                let lock = UniqueLock { name: name.to_owned(), value: self.value.to_owned() };
+                Ok(Some(TakenLock { lock, was_free: *is_own == Value::Int(0) }))
+            }
+            _ => Err(malformed()),
+        }
+    }
+
+    /// Releases whichever key was taken.
+    pub(super) fn release(&self, connection: &mut BoundedConnection, limit: Duration) -> Reply {
+        let [shared, scoped] = &self.keys;
+        connection.send_within(limit, shared, &UNLOCK.eval_with(&[shared, scoped], &[self.value]))
+    }
+}
+
+impl QueueStore {
+    /// How many locks one call of [`Self::release_locks`] can release.
+    pub(crate) fn locks_per_call(&self) -> usize {
+        if self.keys.is_cluster { 1 } else { usize::MAX }
+    }
+
+    /// Releases the locks of unique tasks. `locks` must not be empty.
+    pub(crate) fn release_locks(
+        &self,
+        connection: &mut BoundedConnection,
+        locks: &[UniqueLock],
+    ) -> Confirmations {
+        confirmations(connection.send_all(&unique_lock(&locks[0].name), locks.iter().map(release_command)))
+    }
+}
+
+pub(super) fn release_command(lock: &UniqueLock) -> Cmd {
+    UNLOCK.eval_with(&[&unique_lock(&lock.name)], &[&lock.value])
+}
+
+/// The result of each command of a pipeline, in order.
+pub(crate) type Confirmations = std::iter::Map<std::vec::IntoIter<Reply>, fn(Reply) -> Result<(), CallError>>;
+
+pub(super) fn confirmations(replies: Vec<Reply>) -> Confirmations {
+    replies.into_iter().map(|reply| reply.map(drop))
+}

@@ -1,0 +1,44 @@
+--#include "../includes/lists.lua"
+
+-- Helpers for the scripts that read the legacy queue.
+local MAX_ENTRIES, MAX_BYTES = 500, 1048576
+
+-- Another application may use the name for a key of another type.
+local function is_stream(key) return redis.call('TYPE', key).ok == 'stream' end
+
+-- Visits one batch of the entries after an id, up to another id. Returns whether it stopped because the batch was full.
+local function scan(stream, after, to, visit)
+  local bytes = 0
+  for _ = 1, MAX_ENTRIES do
+    -- One by one, since a whole range could be too large.
+    local entry = redis.call('XRANGE', stream, '(' .. after, to, 'COUNT', 1)[1]
+    if not entry then return false end
+    after, bytes = entry[1], bytes + size_of(entry[2])
+    visit(entry[1], entry[2])
+    if bytes >= MAX_BYTES then break end
+  end
+  return true
+end
+
+-- Returns the XINFO of a consumer group, or nil, and the number of other groups.
+local function find_group(stream, name)
+  local found, others = nil, 0
+  for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
+    info = to_map(info)
+    if info.name == name then found = info else others = others + 1 end
+  end
+  return found, others
+end
+
+-- Returns the names of the consumers that were active in the last `ms`.
+local function active_consumers(stream, group, ms)
+  local names = {}
+  for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', stream, group)) do
+    info = to_map(info)
+    if info.idle < tonumber(ms) then names[#names + 1] = info.name end
+  end
+  return names
+end
+
+-- The group that wrote a dead letter. Format 1 does not record it.
+local function owner(fields) return fields[#fields - 3] == 'group' and fields[#fields - 2] or nil end

@@ -1,0 +1,172 @@
+//! Failed tasks: storing them until their next attempt, and moving them back to the stream.
+
+pub(super) mod cluster;
+
+use std::time::Duration;
+
+use redis::{Value, cmd};
+
+use self::cluster::extend_locks;
+use super::keys::unique_lock;
+use super::reply::{texts, unsigned};
+use super::script::FenceCheck;
+use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
+use crate::runner::error::{Error, counted};
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, RETRY_FIELD, Retried, UniqueLock, millis};
+
+const SCHEDULE_RETRIES: Script = script!("retries/schedule");
+const MOVE_RETRIES: Script = script!("retries/move_due");
+
+/// How many bytes an entry may have that is sent back to the server instead of being copied there.
+const MAX_SENT_BYTES: usize = 4096;
+/// How many bytes of entries one call stores. A single entry can have more.
+const MAX_STORED_BYTES: usize = 1 << 20;
+/// Each takes up to nine arguments, and some hosted servers refuse commands with a few thousand.
+const MAX_RETRIES: usize = 300;
+
+/// A failed task to be run again after a delay.
+pub(crate) struct RetryRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    pub(crate) consumer: &'a str,
+    pub(crate) delay: Duration,
+    pub(crate) counts: &'a Counts,
+    /// The lock of a unique task, and how long it must last from now.
+    pub(crate) lock: Option<&'a (UniqueLock, Duration)>,
+    pub(crate) error: &'a str,
+}
+
+impl RetryRequest<'_> {
+    /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
+    /// followed by the counts.
+    fn member(&self, group: &str, sent: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+        let (first_id, counts) = (self.entry.task_id(), self.counts.to_field());
+        let retried = Retried { first_id, attempts: self.counts.stored_attempts(), group }.to_field();
+        let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
+        let values = sent.iter().flat_map(|(field, value)| [&**field, value]).chain(last.map(str::as_bytes));
+        // Writing to memory cannot fail, and all lengths are far below 4 GiB. Lua reads strings, not binary values.
+        let mut member = Vec::with_capacity(512);
+        let write = |member: &mut Vec<u8>, value: &[u8]| {
+            rmp::encode::write_str_len(member, value.len() as u32).ok();
+            member.extend_from_slice(value);
+        };
+        write(&mut member, first_id.as_bytes());
+        rmp::encode::write_array_len(&mut member, values.clone().count() as u32).ok();
+        values.for_each(|value| write(&mut member, value));
+        write(&mut member, self.error.as_bytes());
+        member
+    }
+}
+
+/// How many of these entries fit into one call of [`QueueStore::schedule_retries`]: at least one.
+pub(crate) fn retries_per_call<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        bytes += entry.size();
+        bytes <= MAX_STORED_BYTES
+    };
+    entries.take(MAX_RETRIES).take_while(fits).count().max(1)
+}
+
+impl QueueStore {
+    /// Whether any failed task waits for its next attempt.
+    pub(crate) fn has_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let key = self.keys.retries();
+        let exists = connection.send(&key, cmd("EXISTS").arg(&key));
+        Ok(exists.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
+    }
+
+    /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that had been
+    /// deleted. A lock that cannot be extended is passed to `report`, and fails nothing.
+    pub(crate) fn schedule_retries<'a>(
+        &self,
+        connection: &mut BoundedConnection,
+        retries: impl ExactSizeIterator<Item = RetryRequest<'a>> + Clone,
+        report: impl Fn(Error),
+    ) -> Result<Vec<String>, Error> {
+        let keys = &self.keys;
+        let is_cluster = self.keys.is_cluster;
+        if is_cluster {
+            extend_locks(connection, retries.clone().filter_map(|retry| retry.lock), report);
+        }
+        // On a cluster the locks can be on other nodes.
+        let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
+        let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
+        let all = [
+            keys.stream.clone(),
+            keys.retries(),
+            keys.cancelled(),
+            keys.stream_index(),
+            keys.retries_index(),
+        ];
+        let all: Vec<_> = all.into_iter().chain(locks).collect();
+        let mut eval =
+            keys.eval_ending(SCHEDULE_RETRIES, &all.iter().map(String::as_str).collect::<Vec<_>>());
+        let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
+        let channel = if is_soon { keys.retries_channel() } else { String::new() };
+        eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(channel);
+        for retry in retries.clone() {
+            let entry = retry.entry;
+            eval.arg(&*entry.id)
+                .arg(retry.consumer)
+                .arg(entry.deliveries)
+                .arg(millis(retry.delay).max((!retry.delay.is_zero()).into()));
+            // Sending a small entry is faster than copying it.
+            match entry.task_fields() {
+                fields if entry.size() <= MAX_SENT_BYTES => {
+                    eval.arg(retry.member(&keys.group, fields)).arg(0)
+                }
+                fields => eval.arg(retry.member(&keys.group, &[])).arg(2 * fields.len()),
+            };
+            match lock(&retry) {
+                Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
+                None => eval.arg("").arg(""),
+            };
+        }
+        let action = || {
+            let tasks = counted(retries.len(), "failed task");
+            format!("keep {tasks} of the stream {:?} for the next attempt", keys.stream)
+        };
+        let reply = connection.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+        Ok(texts(reply))
+    }
+
+    /// Moves a batch of due retries to the stream without a fence, which is safe because the move is atomic. Returns
+    /// whether more are due.
+    pub(crate) fn move_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let next = move_due(&self.keys, |keys, action| {
+            let mut eval = MOVE_RETRIES.eval_behind(FenceCheck::None, keys);
+            connection.send(&self.keys.stream, eval.arg(0)).map_err(|error| Error::call(action(), error))
+        })?;
+        Ok(next == Some(Duration::ZERO))
+    }
+}
+
+impl FencedStore<'_> {
+    /// Moves a batch of due retries to the stream. Returns the time until the next one, if it is due `within` this
+    /// time.
+    pub(crate) fn move_retries(
+        &self,
+        connection: &mut BoundedConnection,
+        within: Duration,
+    ) -> Result<Option<Duration>, ChoreError> {
+        move_due(self.keys(), |keys, action| {
+            let mut eval = self.eval(MOVE_RETRIES, keys);
+            self.send(connection, &self.keys().stream, eval.arg(millis(within)), action)
+        })
+    }
+}
+
+/// Gives `send` the script's keys and the action for its error, and decodes the time until the next retry.
+fn move_due<E>(
+    keys: &QueueKeys,
+    send: impl FnOnce(&[&str], &dyn Fn() -> String) -> Result<Value, E>,
+) -> Result<Option<Duration>, E> {
+    let (retries, stream) = (keys.retries(), &keys.stream);
+    let action = || format!("move failed tasks from {retries:?} back to the stream {stream:?}");
+    Ok(unsigned(&send(
+        &[&retries, stream, &keys.retries_index(), &keys.stream_index(), &keys.limit_tasks()],
+        &action,
+    )?)
+    .map(Duration::from_millis))
+}

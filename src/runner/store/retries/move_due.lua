@@ -1,0 +1,61 @@
+-- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
+-- or 1 MB.
+-- KEYS: retries, stream, the index of each, and the records of limited tasks.
+-- ARGV: for how many ms to look ahead.
+-- Returns after how many ms the next one is due, or nil if none is due within that time.
+--#include "../includes/fence.lua"
+--#include "../../../lua/time.lua"
+--#include "../includes/index.lua"
+--#include "../includes/append_task.lua"
+--#include "../limits/moved.lua"
+
+local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
+local ahead = ARGV[1]
+
+-- Redis rolls nothing back, so the removal is tried first, with a name that no task has: a missing right fails here. And
+-- after a script's first write, a server that is out of memory lets it finish: only running the tasks frees its memory.
+redis.call('ZREM', retries, '')
+local now = server_millis()
+local function due_by(time, count, ...)
+  return redis.call('ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
+end
+local task_ids, moved, is_indexed, has_limited = {}, {}, nil, nil
+local function add(task)
+  local id, fields = cmsgpack.unpack(task)
+  local entry_id = type(id) == 'string' and append_task(stream, fields)
+  assert(type(entry_id) == 'string')
+  if has_limited == nil then has_limited = redis.pcall('EXISTS', limited_tasks) == 1 end
+  if has_limited then record_entry(limited_tasks, id, entry_id) end
+  if is_indexed == nil then is_indexed = redis.pcall('EXISTS', retries_index) == 1 or is_longer(stream, LONG_STREAM) end
+  if not is_indexed then return end
+  local count = #task_ids + 1
+  task_ids[count], moved[2 * count - 1], moved[2 * count] = id, id, entry_id
+end
+local function finish(result)
+  if #task_ids > 0 then redis.pcall('ZREM', retries_index, unpack(task_ids)) end
+  index_entries(stream_index, stream, moved)
+  return result
+end
+local count, tasks_left, bytes_left = 1, 500, 1048576
+while tasks_left > 0 and bytes_left > 0 do
+  local tasks, bytes = due_by(now, math.min(count, tasks_left)), 0
+  if #tasks == 0 then
+    -- Tasks that are due later are not read: that takes long if they are large.
+    local due = due_by(now + ahead, 1, 'WITHSCORES')[2]
+    return finish(due and due - now)
+  end
+  for i, task in ipairs(tasks) do
+    -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
+    local added = pcall(add, task) or append_task(stream, {'payload', task})
+    if type(added) == 'table' then
+      redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
+      return finish(added)
+    end
+    bytes = bytes + #task
+  end
+  redis.call('ZREM', retries, unpack(tasks))
+  tasks_left, bytes_left = tasks_left - #tasks, bytes_left - bytes
+  -- Several are read at once only after small ones, since a whole range could be too large.
+  count = bytes < 32768 and math.min(2 * count, 16) or 1
+end
+return finish(0)

@@ -1,0 +1,67 @@
+//! The Lua scripts of the task queue, and the commands that run them. They are sent with EVAL, like those of the lease,
+//! unless they are [large and frequent](super::digests).
+
+use redis::{Cmd, ToRedisArgs, cmd};
+
+use crate::runner::model::Entry;
+
+/// The most values that a script passes to one command. Lua's stack has room for 8000.
+const MAX_UNPACKED: usize = 4000;
+
+/// An assembled script.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Script(pub(crate) &'static str);
+
+/// The script at this path within the store, without `.lua`.
+macro_rules! script {
+    ($path:literal) => {
+        $crate::runner::store::Script($crate::lua::lua!("runner/store/", $path, ".lua"))
+    };
+}
+pub(crate) use script;
+
+/// What a script that includes `fence.lua` checks first.
+#[derive(Clone, Copy)]
+pub(super) enum FenceCheck<'a> {
+    /// That the term holds this lease.
+    Lease { lease: &'a str, term: &'a str, id: &'a str, token: &'a str },
+    /// That this key has no higher token.
+    Token { key: &'a str, token: &'a str },
+    /// Nothing, so any instance may run the script.
+    None,
+    /// Nothing, but it deletes this unused key: after a script's first write, a server that is out of memory lets it
+    /// finish.
+    OnlyWrite { key: &'a str },
+}
+
+impl Script {
+    /// The command that runs a script which includes `fence.lua`. Arguments can be added to it.
+    pub(super) fn eval_behind(self, fence: FenceCheck<'_>, keys: &[&str]) -> Cmd {
+        let (fence_keys, arguments) = match fence {
+            FenceCheck::Lease { lease, term, id, token } => ([lease, term], ["lease", id, token]),
+            FenceCheck::Token { key, token } => ([key; 2], ["token", "", token]),
+            FenceCheck::None => ([keys[0]; 2], ["none", "", ""]),
+            FenceCheck::OnlyWrite { key } => ([key; 2], ["write", "", ""]),
+        };
+        self.eval_with(&[&fence_keys, keys].concat(), &arguments)
+    }
+
+    /// The command that runs the script on these keys. Arguments can be added to it.
+    pub(super) fn eval(self, keys: &[&str]) -> Cmd {
+        let mut eval = cmd("EVAL");
+        eval.arg(self.0).arg(keys.len()).arg(keys);
+        eval
+    }
+
+    /// The command that runs the script on these keys with these arguments.
+    pub(super) fn eval_with(self, keys: &[&str], arguments: &[impl ToRedisArgs]) -> Cmd {
+        let mut eval = self.eval(keys);
+        eval.arg(arguments);
+        eval
+    }
+}
+
+/// Whether a script can copy all fields of this entry.
+pub(crate) fn fits_script(entry: &Entry) -> bool {
+    2 * entry.fields.len() <= MAX_UNPACKED
+}

@@ -1,7 +1,0 @@
--- Returns the server's time in ms, and the registry.
--- KEYS: registry.
---#include "../includes/register_queues.lua"
-
-local registry = KEYS[1]
-
-return register_queues(registry, '[]')

@@ -1,0 +1,86 @@
+//! Acknowledging and deleting the entries of tasks that have ended, and releasing their locks.
+
+use std::sync::Arc;
+
+use redis::{Cmd, Value, cmd};
+
+use crate::redis::CallError;
+use crate::runner::model::{Entry, UniqueLock};
+use crate::runner::store::inspect::index::index_member;
+use crate::runner::store::locks::{Confirmations, confirmations, release_command};
+use crate::runner::store::{BoundedConnection, QueueStore};
+
+/// The results of the commands that were sent along with an acknowledgement.
+pub(crate) struct Acknowledged {
+    /// `None` if no deletion was requested.
+    pub(crate) deleted: Option<Result<(), CallError>>,
+    /// One for each lock, or none if the locks must be released separately.
+    pub(crate) unlocked: Confirmations,
+}
+
+impl QueueStore {
+    /// Acknowledges entries. The same round trip deletes them if asked to, and releases `locks` where possible. The
+    /// tasks in `ended` are removed from the index, and from the cancelled ones: this instance may not have heard of
+    /// them all.
+    pub(crate) fn acknowledge<'a>(
+        &self,
+        connection: &mut BoundedConnection,
+        ids: impl Iterator<Item = &'a str> + Clone,
+        deletes: bool,
+        locks: impl Iterator<Item = &'a UniqueLock>,
+        ended: impl Iterator<Item = &'a Entry> + Clone,
+    ) -> Result<Acknowledged, CallError> {
+        let keys = &self.keys;
+        let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
+        if deletes {
+            commands.push(with_ids(cmd("XDEL").arg(&keys.stream), ids));
+        }
+        if !keys.is_cluster {
+            commands.extend(locks.map(release_command));
+        }
+        let confirmed = commands.len();
+        let moved =
+            ended.clone().filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id)));
+        let moved = Vec::from_iter(moved);
+        if !moved.is_empty() {
+            // If this fails, the leader sweeps them.
+            commands.push(cmd("ZREM").arg(keys.stream_index()).arg(moved).take());
+        }
+        let cancelled = keys.cancelled();
+        commands.push(cmd("EXISTS").arg(&cancelled).take());
+        let mut replies = connection.send_all(&keys.stream, &commands);
+        let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
+        replies.truncate(confirmed);
+        let mut replies = confirmations(replies);
+        replies.next().transpose()?;
+        if has_cancelled {
+            // An id that stays there does no harm, and expires.
+            connection
+                .send(&cancelled, &with_ids(cmd("ZREM").arg(&cancelled).arg(""), ended.map(Entry::task_id)))
+                .ok();
+        }
+        let deleted = if deletes { replies.next() } else { None };
+        Ok(Acknowledged { deleted, unlocked: replies })
+    }
+
+    /// Checks that this connection can acknowledge, with an id that no entry has.
+    pub(crate) fn check_acknowledge(&self, connection: &mut BoundedConnection) -> Result<(), CallError> {
+        let keys = &self.keys;
+        connection.send(&keys.stream, cmd("XACK").arg(&keys.stream).arg(&keys.group).arg("0-0")).map(drop)
+    }
+
+    /// Deletes entries from the stream.
+    pub(crate) fn delete_entries(
+        &self,
+        connection: &mut BoundedConnection,
+        ids: &[Arc<str>],
+    ) -> Result<(), CallError> {
+        let stream = &self.keys.stream;
+        connection.send(stream, &with_ids(cmd("XDEL").arg(stream), ids.iter().map(|id| &**id))).map(drop)
+    }
+}
+
+fn with_ids<'a>(command: &mut Cmd, ids: impl Iterator<Item = &'a str>) -> Cmd {
+    ids.for_each(|id| _ = command.arg(id));
+    command.take()
+}

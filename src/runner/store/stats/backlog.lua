@@ -1,0 +1,52 @@
+--#include "../includes/lists.lua"
+
+-- Counts the entries that a group has not acknowledged.
+-- Takes the stream, the group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read
+-- to count them, the consumer that holds the entries that were handed back, and the prefix of those that hold unknown
+-- tasks.
+-- Returns nil without a stream. `open` has the number of entries, `returned` those that were handed back, and `unhandled`
+-- those that wait for an instance that knows their task.
+local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
+  if redis.call('EXISTS', stream) == 0 then return nil end
+  local pending, delivered, lag, known = 0, '0-0', nil, 0
+  for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
+    local found = to_map(info)
+    if found.name == group then
+      pending, delivered, lag, known = found.pending, found['last-delivered-id'], found.lag, 1
+    end
+  end
+  local length = redis.call('XLEN', stream)
+  -- A task that is running can have been trimmed from the stream.
+  local open, is_estimate = math.max(length, pending), 0
+  if deletes ~= '1' and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
+    open = pending + length
+  elseif deletes ~= '1' then
+    -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
+    -- counted: one by one, since a whole range could be too large.
+    local new, at, left = 0, delivered, tonumber(most_bytes)
+    while at and left > 0 do
+      local entry = redis.call('XRANGE', stream, '(' .. at, '+', 'COUNT', 1)[1]
+      at = entry and entry[1]
+      if entry then new = new + 1 end
+      left = left - size_of(entry and entry[2] or {})
+    end
+    if at and lag and lag >= new and lag < length then
+      new, is_estimate = lag, 1
+    elseif at then
+      -- The rest is estimated as if entries were added at a constant rate.
+      local info = to_map(redis.call('XINFO', 'STREAM', stream))
+      local function ms(id) return tonumber(string.match(id, '^%d+')) end
+      local first, last = ms(info['first-entry'][1]), ms(info['last-generated-id'])
+      new = new + math.floor(length * (last - ms(at)) / math.max(last - first, 1))
+      is_estimate = 1
+    end
+    open = pending + math.min(new, length)
+  end
+  local returned, unhandled = 0, 0
+  for _, holder in ipairs(pending > 0 and redis.call('XPENDING', stream, group)[4] or {}) do
+    if holder[1] == returned_to then returned = tonumber(holder[2]) end
+    if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
+  end
+  return {open = open, pending = pending, returned = returned, unhandled = unhandled, is_estimate = is_estimate,
+    has_group = known, delivered = delivered}
+end

@@ -1,0 +1,25 @@
+-- Counts the entries that a group has not acknowledged, and finds the oldest.
+-- KEYS: stream.
+-- ARGV: the further arguments of `backlog`.
+-- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
+-- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and how
+-- many wait for an instance that knows their task. Ages are in ms.
+--#include "../../../lua/time.lua"
+--#include "backlog.lua"
+
+local stream = KEYS[1]
+local group, returned_to = ARGV[1], ARGV[4]
+
+local counts = backlog(stream, unpack(ARGV))
+if not counts then return {0, 0} end
+local now = server_millis()
+local function age(entry)
+  if not entry then return false end
+  return math.max(now - string.match(entry[1], '^%d+'), 0)
+end
+local function first_pending(...)
+  return counts.pending > 0 and redis.call('XPENDING', stream, group, '-', '+', 1, ...)[1]
+end
+local waiting = first_pending(returned_to) or redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
+return {counts.open, counts.pending, age(first_pending() or waiting), counts.has_group, counts.is_estimate,
+  counts.returned, age(waiting), counts.unhandled}

@@ -1,0 +1,57 @@
+--#include "../../../lua/time.lua"
+--#include "../includes/queue_keys.lua"
+--#include "records.lua"
+--#include "outbox.lua"
+--#include "enqueue.lua"
+
+-- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
+-- by sealing. `added` counts their follow-ups.
+local batches = {marks = queue_keys.cancelled}
+
+function batches.load(id)
+  local json = records.get('batch:' .. id)
+  return json and cjson.decode(json)
+end
+
+-- Stores an unfinished batch, and finishes it if all its tasks have ended.
+function batches.save(id, batch)
+  local name, final = 'batch:' .. id, 'final:' .. id
+  if not batch.members or batch.succeeded + batch.dead + batch.cancelled < batch.members + batch.added then
+    local lasts = (batch.members and 30 or 1) * records.DAY
+    records.put(final, lasts)
+    return records.put(name, lasts, cjson.encode(batch))
+  end
+  -- Without a count of its members, more of them may still be waiting.
+  local unmarks = batch.is_cancelled and not batch.is_uncounted
+  local other_queues = unmarks and batch.marked or {}
+  batch.is_finished, batch.marked = true, nil
+  local task = not batch.is_abandoned and records.get(final)
+  if task then
+    task = cmsgpack.unpack(task)
+    table.insert(task, #task, 'finished_batch')
+    table.insert(task, #task, cjson.encode(batch))
+    batch.final_task_id = enqueue(task)
+  end
+  if unmarks then redis.call('ZREM', batches.marks, id) end
+  for _, queue in ipairs(other_queues) do outbox.add('unmark', queue, id) end
+  records.delete(final)
+  records.put(name, records.DAY, cjson.encode(batch))
+  records.announce(name)
+end
+
+-- Adds to a batch's counts. Returns false if this queue does not have it.
+function batches.count(id, counts)
+  local batch = batches.load(id)
+  if batch and not batch.is_finished then
+    for name, count in pairs(counts) do batch[name] = batch[name] + count end
+    batches.save(id, batch)
+  end
+  return batch
+end
+
+-- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
+function batches.mark_cancelled(id, channel)
+  redis.call('ZADD', batches.marks, digits(records.now()), id)
+  redis.pcall('PEXPIRE', batches.marks, 30 * records.DAY)
+  redis.pcall('PUBLISH', channel, id)
+end

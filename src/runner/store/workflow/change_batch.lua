@@ -1,0 +1,33 @@
+-- Opens, seals, cancels or abandons a batch. Each is safe to repeat.
+-- KEYS: the queue's keys.
+-- ARGV: the action; the batch's id; its final task to open it, or its number of members to seal or abandon it (empty if
+-- unknown); the channel for cancellations; the group's other queues.
+-- Returns 'done', 'finished' if it had finished before, or 'missing'.
+--#include "records.lua"
+--#include "outbox.lua"
+--#include "batches.lua"
+--#include "effects.lua"
+--#include "../includes/ended.lua"
+
+local action, id, detail, channel = unpack(ARGV, 1, 4)
+
+workflow.check()
+local batch = batches.load(id)
+if action == 'open' and not batch then
+  batch = {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
+  records.put('final:' .. id, records.DAY, detail)
+end
+if not batch then return 'missing' end
+if batch.is_finished then return 'finished' end
+if (action == 'seal' or action == 'abandon') and not batch.members then
+  batch.members, batch.is_abandoned = tonumber(detail) or 0, action == 'abandon' or nil
+  batch.is_uncounted = detail == '' or nil
+end
+if action == 'cancel' or batch.is_abandoned then
+  batch.is_cancelled, batch.marked = true, {unpack(ARGV, 5)}
+  batches.mark_cancelled(id, channel)
+  for _, queue in ipairs(batch.marked) do outbox.add('mark', queue, id) end
+end
+batches.save(id, batch)
+finish_ended()
+return 'done'

@@ -1,0 +1,41 @@
+-- Applies messages from a queue's outbox, except those that it has applied before.
+-- KEYS: the queue's keys.
+-- ARGV: that queue; the channel for cancellations; for a single unique task, the key of the lock that it has taken, or
+-- 'duplicate'; the messages.
+-- Returns whether any was new.
+--#include "../locks/rules.lua"
+--#include "records.lua"
+--#include "enqueue.lua"
+--#include "batches.lua"
+--#include "effects.lua"
+--#include "../includes/ended.lua"
+
+local source, channel, lock = unpack(ARGV, 1, 3)
+
+workflow.check()
+local received = 'received:' .. source
+local before, last = tonumber(records.get(received)) or 0, nil
+for i = 4, #ARGV do
+  local head, body = cmsgpack.unpack(ARGV[i])
+  local number, kind, target = unpack(head)
+  if tonumber(number) > before then
+    last = number
+    if kind == 'count' then
+      batches.count(target, body)
+    elseif kind == 'mark' then
+      batches.mark_cancelled(body, channel)
+    elseif kind == 'unmark' then
+      redis.call('ZREM', batches.marks, body)
+    elseif lock == 'duplicate' then
+      workflow.ended(nil, 'cancelled', body)
+    else
+      if lock ~= '' then body[2] = with_lock(body[2], lock) end
+      enqueue(body)
+    end
+  end
+end
+finish_ended()
+-- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
+records.put(received, 7 * records.DAY, last)
+records.commit()
+return last and 1 or 0

@@ -1,0 +1,12 @@
+--#include "../includes/queue_keys.lua"
+--#include "../limits/rules.lua"
+--#include "../limits/opened.lua"
+
+-- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields, and then its lanes,
+-- which are empty unless it has limits.
+local function enqueue(task)
+  local lanes = table.remove(task)
+  if lanes == '' then return redis.call('XADD', queue_keys.stream, '*', unpack(task)) end
+  opened_limits = opened_limits or open_limits(queue_keys.stream)
+  return opened_limits.add(task, lanes)
+end

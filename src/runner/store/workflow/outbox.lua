@@ -1,0 +1,23 @@
+--#include "../../../lua/time.lua"
+--#include "../includes/queue_keys.lua"
+--#include "records.lua"
+
+-- Messages for other queues, in order. outbox.rs explains how they get there.
+local outbox = {key = queue_keys.outbox}
+
+function outbox.add(kind, target, body, batch, lock)
+  if not outbox.last then
+    -- The clock keeps the numbers rising after a failover has lost the last one.
+    records.now()
+    outbox.last = math.max(tonumber(records.get('sent')) or 0, records.micros)
+  end
+  outbox.last = outbox.last + 1
+  local number = digits(outbox.last)
+  redis.call('ZADD', outbox.key, number, cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body))
+end
+
+function outbox.commit()
+  if not outbox.last then return end
+  records.put('sent', 7 * records.DAY, digits(outbox.last))
+  records.request_upkeep()
+end
