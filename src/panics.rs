@@ -1,7 +1,8 @@
-//! Calls user code and returns its panic as an error.
+//! Containing panics: in user code, and in threads that held a lock.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Calls user code. If it panics, returns the panic's message.
 pub(crate) fn caught<T>(call: impl FnOnce() -> T) -> Result<T, String> {
@@ -11,6 +12,12 @@ pub(crate) fn caught<T>(call: impl FnOnce() -> T) -> Result<T, String> {
         catch_unwind(AssertUnwindSafe(|| drop(panic))).unwrap_or_else(std::mem::forget);
         message
     })
+}
+
+/// Locks a mutex, even if a thread has panicked while holding it. That panic is reported where it happened, and must not
+/// spread to the threads that renew leases and acknowledge tasks.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn message_of(panic: &(dyn Any + Send)) -> String {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
@@ -21,6 +21,7 @@ use super::status::{Inspection, Status};
 use super::store::{IntoLeaseStore, Lookups};
 use crate::clock::Instant;
 use crate::log;
+use crate::panics::locked;
 
 /// How much longer a call may take than the time limits that it adds up: a busy machine wakes threads late.
 pub(super) const SLACK: Duration = Duration::from_millis(500);
@@ -403,7 +404,7 @@ impl Elector {
     }
 
     fn threads(&self) -> MutexGuard<'_, ElectorThreads> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.threads)
     }
 
     /// The id of this instance. It is the lease's value while this instance holds the lease.

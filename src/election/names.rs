@@ -1,8 +1,9 @@
 //! Warns about names that look like another name.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use crate::log;
+use crate::panics::locked;
 
 /// How many names are remembered as reported. Further ones are reported on every use.
 const REMEMBERED: usize = 256;
@@ -13,7 +14,7 @@ const REMEMBERED: usize = 256;
 pub(crate) fn warn_if_odd(what: &str, name: &str) {
     static REPORTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let Some(oddity) = oddity(name) else { return };
-    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reported = locked(&REPORTED);
     if reported.iter().any(|it| it == name) {
         return;
     }

@@ -1,6 +1,6 @@
 //! Work that a group does once in each period, whichever of its instances asks first.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, thread};
 
@@ -17,6 +17,7 @@ use super::store::{
 };
 use crate::clock::Instant;
 use crate::log;
+use crate::panics::locked;
 
 /// How long one call to the store may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -223,7 +224,7 @@ impl PeriodicRun {
     }
 
     fn execute(&self, action: Action) -> Result<Answer, CallError> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = locked(&self.session);
         let (id, ttl) = (InstanceId::default(), Duration::ZERO);
         let operation =
             LeaseOperation { group: self.group.clone(), id, ttl, action, strict: None, reason: None };

@@ -1,12 +1,13 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use redis::ServerError;
 
 use super::server::Address;
 use crate::log;
+use crate::panics::locked;
 
 /// How many slots a cluster has.
 const SLOTS: u16 = 16384;
@@ -74,7 +75,7 @@ impl ClusterMap {
     }
 
     fn learned(&self) -> MutexGuard<'_, Learned> {
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.learned)
     }
 }
 

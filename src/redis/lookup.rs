@@ -10,12 +10,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread;
 
 use super::deadline::Deadline;
 use super::error::CallError;
 use crate::log;
+use crate::panics::locked;
 
 /// While there is an earlier result, a look-up gets this part of the time left: the rest is for using that result.
 const PARTS: usize = 2;
@@ -172,7 +173,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
     }
 
     fn state(&self) -> MutexGuard<'_, LookupState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
@@ -238,7 +239,7 @@ impl Names {
     }
 
     fn lookup(&self, host: &str, port: u16) -> Result<Addresses, CallError> {
-        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_name = locked(&self.by_name);
         let name = (host.to_owned(), port);
         if by_name.len() >= MAX_NAMES && !by_name.contains_key(&name) {
             let idle = by_name.iter().find(|(_, lookup)| !lookup.is_running()).map(|(name, _)| name.clone());

@@ -1,7 +1,7 @@
 //! Sentinels, and which server is the primary according to them.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
@@ -16,6 +16,7 @@ use super::server_error::{is_unknown_command, shortened};
 use super::stream::Closer;
 use crate::clock::Instant;
 use crate::log;
+use crate::panics::locked;
 
 /// How long a silent Sentinel is not asked if the others are enough: a failover pays for it once, and one that answers
 /// again is soon asked again.
@@ -62,7 +63,7 @@ impl Sentinels {
         &self,
         start: impl Fn(usize) -> io::Result<Poller>,
     ) -> io::Result<Arc<Vec<Poller>>> {
-        let mut running = self.pollers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = locked(&self.pollers);
         if let Some(pollers) = running.upgrade() {
             return Ok(pollers);
         }
@@ -131,7 +132,7 @@ impl Sentinels {
     }
 
     fn tracker(&self) -> MutexGuard<'_, PrimaryTracker> {
-        self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.tracker)
     }
 
     /// The numbers of all Sentinels, the silent ones last.
@@ -150,11 +151,11 @@ impl Sentinels {
 
 impl Sentinel {
     fn silent_since(&self) -> Option<Instant> {
-        *self.silent_since.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.silent_since)
     }
 
     fn set_silent_since(&self, since: Option<Instant>) {
-        *self.silent_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        *locked(&self.silent_since) = since;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.
@@ -42,9 +43,9 @@ impl StopSignal {
     /// Sets the signal and ends all calls in progress.
     pub(crate) fn set(&self) {
         self.is_set.store(true, Ordering::Release);
-        lock(&self.sender).take();
+        locked(&self.sender).take();
         let now = Instant::now();
-        lock(&self.calls).drain(..).filter_map(|call| call.upgrade()).for_each(|call| call.shorten(now));
+        locked(&self.calls).drain(..).filter_map(|call| call.upgrade()).for_each(|call| call.shorten(now));
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -65,7 +66,7 @@ impl StopSignal {
     /// The deadline of a call, which the signal shortens. `None` if the signal is already set.
     pub(crate) fn deadline(&self, limit: Duration, waker: &Waker) -> Option<Arc<Deadline>> {
         let deadline = Arc::new(Deadline::new(Instant::now() + limit, waker));
-        let mut calls = lock(&self.calls);
+        let mut calls = locked(&self.calls);
         // Checked under the lock, so that `set` cannot miss this call.
         if self.is_set() {
             return None;
@@ -118,7 +119,7 @@ impl Default for Threads {
 impl Threads {
     /// Spawns a thread, whose name has at most 15 bytes. Fails after [`join`](Self::join).
     pub(crate) fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         if state.is_closed {
             return Err(Error::stopped());
         }
@@ -144,7 +145,7 @@ impl Threads {
     /// thread is neither waited for nor counted.
     pub(crate) fn join(&self, grace: &GracePeriod) -> usize {
         let threads = {
-            let mut state = lock(&self.state);
+            let mut state = locked(&self.state);
             state.is_closed = true;
             // Taken out, so that the wait holds no lock.
             std::mem::take(&mut state.threads)
@@ -162,13 +163,9 @@ impl Threads {
                 running += 1;
             }
         }
-        lock(&self.state).threads.append(&mut left);
+        locked(&self.state).threads.append(&mut left);
         running
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// How long a stop waits for threads. Another thread can shorten it during the wait.
@@ -190,7 +187,7 @@ impl GracePeriod {
 
     /// Ends it at `end`, if that is earlier.
     pub(crate) fn shorten(&self, end: Instant) {
-        let mut current = lock(&self.end);
+        let mut current = locked(&self.end);
         *current = (*current).min(end);
         drop(current);
         // If the channel is full, the waiting thread is about to look anyway.
@@ -200,7 +197,7 @@ impl GracePeriod {
     /// Waits until a channel disconnects on which nothing is ever sent. Returns whether it has.
     fn wait_for(&self, ended: &Receiver<()>) -> bool {
         loop {
-            let end = *lock(&self.end);
+            let end = *locked(&self.end);
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return ended.try_recv().is_err_and(|error| error.is_disconnected());
@@ -296,7 +293,7 @@ mod tests {
         let long = GracePeriod::of(CAP);
         thread::scope(|scope| {
             let waits = scope.spawn(|| threads.join(&long));
-            while !lock(&threads.state).is_closed {
+            while !locked(&threads.state).is_closed {
                 thread::sleep(Duration::from_millis(1));
             }
             let from = Instant::now();

@@ -9,7 +9,7 @@ use crate::support::{Reply, Server};
 #[test]
 fn the_server_loads_every_script() {
     let (server, paths) = (Server::start(), lua_files(Path::new(ASSEMBLED)));
-    assert!(["renew.lua", "finish.lua"].iter().all(|name| paths.iter().any(|path| path.ends_with(name))));
+    assert!(["renew.lua", "end_runs.lua"].iter().all(|name| paths.iter().any(|path| path.ends_with(name))));
     for path in paths {
         let reply = server.command(&["SCRIPT", "LOAD", &fs::read_to_string(&path).expect("readable")]);
         assert!(matches!(&reply, Reply::Text(digest) if digest.len() == 40), "{}: {reply:?}", path.display());

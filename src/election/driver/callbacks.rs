@@ -1,6 +1,6 @@
 //! The user's callbacks, which a thread of their own calls.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
@@ -11,7 +11,7 @@ use crate::election::event::{Demotion, Event, Reason};
 use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::election::status::Leader;
-use crate::panics::caught;
+use crate::panics::{caught, locked};
 
 /// The error callback's name in errors.
 pub(crate) const ON_ERROR: &str = "on_error";
@@ -73,7 +73,7 @@ impl CallbackGuard {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(u64, ReleaseGuard)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Leader work: the user's code that runs only while its instance leads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
@@ -11,7 +11,7 @@ use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::election::error::{Error, ErrorKind};
 use crate::election::key::Group;
 use crate::election::leadership::Leadership;
-use crate::panics::caught;
+use crate::panics::{caught, locked};
 
 /// What leader work returns. The `?` operator makes one of any error.
 ///
@@ -121,7 +121,7 @@ impl LeaderWork {
     }
 
     fn threads(&self) -> MutexGuard<'_, Vec<Thread>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.threads)
     }
 }
 

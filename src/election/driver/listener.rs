@@ -1,7 +1,7 @@
 //! The thread that receives release notifications. They only save time: without it, takeovers come at the lease's end.
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
@@ -12,6 +12,7 @@ use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::store::{Listener, ListenerEvent};
 use crate::log;
+use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Waker};
 
 /// The first pause after the connection was lost. It doubles with each further failure.
@@ -47,12 +48,12 @@ impl Wait {
     /// Begins a wait without end. Changes that are sent from now on interrupt it.
     fn begin(&self) -> Deadline {
         let deadline = Deadline::new(Instant::NEVER, &self.waker);
-        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = deadline.clone();
+        *locked(&self.deadline) = deadline.clone();
         deadline
     }
 
     fn interrupt(&self) {
-        self.deadline.lock().unwrap_or_else(PoisonError::into_inner).shorten(Instant::now());
+        locked(&self.deadline).shorten(Instant::now());
     }
 }
 

@@ -3,8 +3,8 @@
 mod cluster;
 mod spread;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use crossbeam_channel::bounded;
@@ -18,6 +18,7 @@ use crate::election::options::{Options, Timing};
 use crate::election::store::sealed::Open;
 use crate::election::store::{LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
+use crate::panics::locked;
 use crate::rounds::rounds;
 use crate::server::wait::{CAP, wait_until};
 use crate::server::{Admin, Server};
@@ -65,7 +66,7 @@ impl Rigged {
     }
 
     fn rig(&self, fault: impl Into<Option<Fault>>) {
-        *self.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault.into();
+        *locked(&self.fault) = fault.into();
     }
 
     fn wait_until_caught(&self) {
@@ -104,7 +105,7 @@ impl Listener for RiggedListener {
 
 impl Session for RiggedSession {
     fn execute(&mut self, batch: &[LeaseOperation], budget: &Deadline) -> Vec<Result<Answer, CallError>> {
-        let fault = self.store.fault.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let fault = locked(&self.store.fault).take();
         match fault {
             None => self.memory.execute(batch, budget),
             Some(Fault::Stuck(freed)) => {

@@ -1,12 +1,13 @@
 //! Keeps recurring errors from flooding the log.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::election::error::{Error, ErrorKind, Operation};
 use crate::log::{self, WarningLimit};
+use crate::panics::locked;
 
 /// Errors that come closer together belong to one outage of the store.
 const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
@@ -28,12 +29,12 @@ impl Warnings {
     }
 
     pub(super) fn log_as(&self, kind: Kind, message: &impl Display) {
-        let warning = self.0.lock().unwrap_or_else(PoisonError::into_inner).count(kind, Instant::now());
+        let warning = locked(&self.0).count(kind, Instant::now());
         log::repeated(warning, message);
     }
 
     /// Makes the next error count as new.
     pub(super) fn reset(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).reset();
+        locked(&self.0).reset();
     }
 }

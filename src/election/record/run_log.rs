@@ -1,6 +1,6 @@
 //! Writes a job's runs and due times to its group's record.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
@@ -13,6 +13,7 @@ use crate::election::leadership::Leadership;
 use crate::election::store::record::{KEPT, RawRecord, RecordSession, ring_field};
 use crate::election::store::sealed::Open;
 use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
+use crate::panics::locked;
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
@@ -220,7 +221,7 @@ impl RunLog {
     }
 
     fn session(&self) -> MutexGuard<'_, Box<dyn RecordSession>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.session)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::election::event::{Demotion, Event};
 use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::log;
-use crate::panics::caught;
+use crate::panics::{caught, locked};
 
 /// How many errors the queue holds, and how long it can be before whole terms are skipped.
 const BACKLOG: usize = 256;
@@ -151,6 +151,6 @@ impl CallQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingCalls> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.pending)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
@@ -22,6 +22,7 @@ use crate::election::options::Timing;
 use crate::election::status::Leader;
 use crate::election::store::{IntoLeaseStore, Lookups};
 use crate::log;
+use crate::panics::locked;
 
 /// The longest shard name, in bytes.
 const LONGEST_NAME: usize = 256;
@@ -348,7 +349,7 @@ impl Shards {
             work.ended().iter().for_each(|ended| wait("the leader work", ended, until));
             work.join_ended();
         }
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = locked(&self.threads);
         threads.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
         running.extend(vec!["the look-up of a name"; self.lookups.iter().map(Lookups::running).sum()]);
         running
@@ -390,7 +391,7 @@ impl Shards {
     }
 
     fn lock_names(&self) -> MutexGuard<'_, BTreeSet<Arc<str>>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.names)
     }
 }
 

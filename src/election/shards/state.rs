@@ -1,7 +1,7 @@
 //! The state of an instance, which the coordinator and the user's threads share.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::balancer::Holders;
 use crate::clock::Instant;
@@ -10,6 +10,7 @@ use crate::election::error::Error;
 use crate::election::leadership::SharedState;
 use crate::election::measurements::Measurements;
 use crate::election::status::Status;
+use crate::panics::locked;
 
 /// The state of one instance of a sharded group.
 #[derive(Clone, Debug)]
@@ -34,7 +35,7 @@ pub(super) struct SharedShards(Arc<Mutex<ShardsState>>);
 
 impl SharedShards {
     pub(super) fn lock(&self) -> MutexGuard<'_, ShardsState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

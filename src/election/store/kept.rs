@@ -1,7 +1,8 @@
 //! Sessions for one-off calls such as `inspect`. A monitor's store keeps them open between calls; others do not.
 
+use crate::panics::locked;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::{fmt, io};
 
 /// How many idle sessions of each kind stay open.
@@ -51,7 +52,7 @@ impl<S: ?Sized> Drop for LentSession<'_, S> {
 
 impl<S: ?Sized> IdleSessions<S> {
     fn lock(&self) -> MutexGuard<'_, Vec<Box<S>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

@@ -5,7 +5,7 @@ mod record;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
@@ -16,6 +16,7 @@ use super::{Answer, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session
 use crate::clock::Instant;
 use crate::election::key::Group;
 use crate::election::term::LONGEST_TOKEN;
+use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]
@@ -103,7 +104,7 @@ impl MemoryStore {
 
     fn lock(&self) -> MutexGuard<'_, MemoryState> {
         // Nothing panics under this lock, so a poisoned one holds consistent data.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
@@ -382,7 +383,7 @@ impl ReleaseQueue {
     const MOST_RELEASES: usize = 64;
 
     fn releases(&self) -> MutexGuard<'_, VecDeque<(String, u64)>> {
-        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.releases)
     }
 
     fn push(&self, lease: &str, token: u64) {

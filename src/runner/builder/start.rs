@@ -53,7 +53,7 @@ impl Builder {
         let monitored = monitored_queues(&tasks, &stores)?;
 
         let (callbacks, events) = CallbackQueue::new();
-        let (stopping, ending) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
+        let (stopping, exiting) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
         let wakeups = Wakeups::default();
         let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
         let (queues, settlements_received): (Vec<_>, Vec<_>) = served
@@ -71,7 +71,7 @@ impl Builder {
             settings: Arc::clone(&settings),
             tasks: Arc::clone(&tasks),
             callbacks: callbacks.clone(),
-            ending: Arc::clone(&ending),
+            exiting: Arc::clone(&exiting),
             wakeups: wakeups.clone(),
             policy: self.policy.map(Arc::from),
             policy_thread,
@@ -80,7 +80,7 @@ impl Builder {
                 || self.callbacks.long_queue.is_some(),
             identity: Arc::clone(&identity),
         };
-        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&ending));
+        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting));
 
         let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
         let elector = match self.election {
@@ -137,7 +137,7 @@ impl Builder {
                 id,
                 stopping,
                 interrupting,
-                ending,
+                exiting,
                 pool: Pool::default(),
                 wakeups,
                 counters,
@@ -150,11 +150,11 @@ impl Builder {
         let instance = &runner.instance;
         let callbacks = self.callbacks;
         runner.threads.callbacks.spawn("tr-events", move || callbacks.run(&events))?;
-        let ending = Arc::clone(&instance.ending);
-        runner.threads.callbacks.spawn("tr-closures", move || run_keys(&ending))?;
+        let exiting = Arc::clone(&instance.exiting);
+        runner.threads.callbacks.spawn("tr-closures", move || run_keys(&exiting))?;
         if has_policy {
-            let ending = Arc::clone(&instance.ending);
-            runner.threads.callbacks.spawn("tr-policy", move || run_policy(&ending))?;
+            let exiting = Arc::clone(&instance.exiting);
+            runner.threads.callbacks.spawn("tr-policy", move || run_policy(&exiting))?;
         }
         execute::resize_pool(instance, instance.settings.workers)?;
 
@@ -303,7 +303,7 @@ fn spawn_connected(
     body: impl FnOnce(&Arc<Instance>, &mut BoundedConnection) + Send + 'static,
 ) -> Result<(), Error> {
     let call_limit = instance.settings.call_limit;
-    let mut connection = instance.store.connection(&instance.ending, call_limit);
+    let mut connection = instance.store.connection(&instance.exiting, call_limit);
     spawn(instance, threads, name, is_vital, move |instance| body(instance, &mut connection))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Receiver;
@@ -11,14 +11,15 @@ use super::handle::Client;
 use super::test_queue::TestRun;
 use crate::clock::Instant;
 use crate::election::Elector;
+use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Effects;
-use crate::runner::shared::held::{HeldEntry, TaskRun};
+use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 
 /// What a running task can find out about its run.
 pub struct Context {
-    pub(crate) entry: HeldEntry,
+    pub(crate) entry: FetchedEntry,
     pub(crate) scope: Arc<TaskScope>,
     /// Parsed on first use.
     pub(crate) headers: OnceLock<BTreeMap<String, String>>,
@@ -157,7 +158,7 @@ impl Context {
     }
 
     pub(crate) fn workflow(&self) -> MutexGuard<'_, RunWorkflow> {
-        self.workflow.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.workflow)
     }
 
     /// The error says why the task should end, if it should.

@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::test_queue::TestQueue;
 use super::workflow::listener::EndListener;
 use crate::clock::Instant;
 use crate::election::{self, RedisStore};
+use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, TasksByName, by_name};
 use crate::runner::settings::{Queue, Settings};
@@ -177,7 +178,7 @@ impl Client {
     ///
     /// [`Permanent`](ErrorKind::Permanent) for an invalid name.
     pub fn for_queue(&self, name: &str) -> Result<Self, Error> {
-        let others = || self.0.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = || locked(&self.0.others);
         if let Some(destination) = others().get(name) {
             return Ok(Self(Arc::clone(&self.0), Arc::clone(destination)));
         }
@@ -255,8 +256,8 @@ impl Client {
         connection: &mut BoundedConnection,
         limit: Duration,
     ) -> Result<Arc<Registry>, Error> {
-        let registered = || self.1.registered.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = || self.0.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let registered = || locked(&self.1.registered);
+        let known = || locked(&self.0.registry);
         if registered().is_none_or(|at| at.elapsed() >= REGISTER_EVERY) {
             let registry = store.register(connection, limit)?;
             if !registry.is_empty() {

@@ -1,12 +1,13 @@
 //! Reading all the groups on a server over shared connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::handle::Client;
 use crate::clock::Instant;
 use crate::election::{self, GroupKeyList, GroupKind, GroupStatus, RedisStore};
+use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Stats;
 use crate::runner::settings::{Queue, Settings};
@@ -72,7 +73,7 @@ impl Monitor {
 
     /// Scans for groups, unless a slow scan was recent.
     fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
-        let last_scan = || self.scanned.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_scan = || locked(&self.scanned);
         let began = Instant::now();
         if let Some((keys, expires)) = &*last_scan()
             && began < *expires

@@ -9,7 +9,7 @@ use super::handle::Client;
 use super::test_queue::TestRun;
 use crate::clock::Instant;
 use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Tag, millis};
-use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 
 /// For unit tests of the functions that run tasks.
 ///
@@ -32,7 +32,7 @@ impl Context {
         let task = task.into();
         let entry = Entry { id: "1-0".into(), fields: Vec::new(), deliveries: 1, has_waited: false };
         let batch = EntryBatch::new(&"test".into(), vec![entry], Duration::ZERO);
-        let entry = HeldEntry { batch, index: 0 };
+        let entry = FetchedEntry { batch, index: 0 };
         entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
         let client = Client::for_test(Arc::default());
         let queue = task.queue().unwrap_or(client.queue_name()).into();

@@ -3,7 +3,7 @@
 mod workflow;
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use serde::de::DeserializeOwned;
@@ -12,11 +12,12 @@ use serde_json::value::RawValue;
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, Cancellation, Completion, DelayedMessage, PreparedTask, Tag, TaskMessage,
 };
-use crate::runner::shared::held::HeldEntry;
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::duplicate;
 
 /// Every task that was dispatched, in order. None is ever removed, so an index identifies a task. Then every
@@ -64,7 +65,7 @@ enum State {
     Delayed,
     /// For its first attempt, or for the next one.
     Waiting,
-    Running(HeldEntry),
+    Running(FetchedEntry),
     Ended,
 }
 
@@ -213,7 +214,7 @@ impl TestQueue {
     }
 
     /// Begins an attempt. Returns false if the task no longer waits.
-    pub(super) fn begin(&self, index: usize, entry: &HeldEntry) -> bool {
+    pub(super) fn begin(&self, index: usize, entry: &FetchedEntry) -> bool {
         let task = &mut self.tasks()[index];
         let waits = matches!(task.state, State::Waiting);
         if waits {
@@ -243,7 +244,7 @@ impl TestQueue {
     }
 
     fn tasks(&self) -> MutexGuard<'_, Vec<DispatchedTask>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

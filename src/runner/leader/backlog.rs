@@ -95,7 +95,7 @@ impl BacklogReader {
         }
         errors
             .into_iter()
-            .filter(|_| !chores.ending.is_set())
+            .filter(|_| !chores.exiting.is_set())
             .for_each(|error| chores.callbacks.report(error));
         total.is_estimate |= !self.0.is_empty();
         total.predicted_wait = total.predicted_wait.max(predicted_wait(average, total.length, total.workers));

@@ -28,13 +28,13 @@ impl ClosureThread {
     /// Also returns the thread's body, which runs until the signal is set or the handle is dropped.
     pub(crate) fn new() -> (Self, impl FnOnce(&StopSignal) + Send) {
         let (jobs, received) = bounded::<ClosureJob>(1);
-        let body = move |ending: &StopSignal| loop {
+        let body = move |exiting: &StopSignal| loop {
             select! {
                 recv(received) -> job => match job {
                     Ok(job) => job(),
                     Err(_) => return,
                 },
-                recv(ending.receiver()) -> _ => return,
+                recv(exiting.receiver()) -> _ => return,
             }
         };
         (Self { jobs, first_wait: FIRST_WAIT }, body)

@@ -112,7 +112,7 @@ impl RefusedKind {
 
     /// The server refused them, in an attempt that began at `began`. Reports this once in a pass.
     fn report(&mut self, chores: &Chores, began: Instant, error: Error) {
-        if self.refused(began, Instant::now()) && !chores.ending.is_set() {
+        if self.refused(began, Instant::now()) && !chores.exiting.is_set() {
             chores.callbacks.report(error);
         }
     }

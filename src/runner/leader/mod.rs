@@ -45,7 +45,7 @@ impl Chores {
     /// Does the chores until the term ends. If the system refuses a connection, this instance steps down: another one may get
     /// one.
     pub(crate) fn run(&self, leadership: &Leadership) {
-        let mut connection = self.store.connection(&self.ending, self.settings.call_limit);
+        let mut connection = self.store.connection(&self.exiting, self.settings.call_limit);
         let times = RunTimes::default();
         thread::scope(|scope| {
             self.run_term(
@@ -91,8 +91,8 @@ impl Chores {
             published: PublishedCapacity::default(),
             migrator: Migrator::default(),
         };
-        let Self { settings, wakeups, callbacks, ending, .. } = self;
-        let mut chores = ChoreLoop { chores: TermState::chores(settings), wakeups, callbacks, ending };
+        let Self { settings, wakeups, callbacks, exiting, .. } = self;
+        let mut chores = ChoreLoop { chores: TermState::chores(settings), wakeups, callbacks, exiting };
         while leadership.is_valid() && !state.main.connection.is_refused_for(CONNECT_LIMIT) {
             chores.run_all_due(&mut state);
             if !matches!(chores.wait(leadership.lost()), WakeReason::Chore) {

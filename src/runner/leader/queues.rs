@@ -230,11 +230,11 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
 
 /// Does the chores of one queue, until it is forgotten or `alive` disconnects.
 fn run(chores: &Chores, store: &QueueStore, leadership: &Leadership, times: &RunTimes, alive: &Receiver<()>) {
-    let Chores { settings, callbacks, ending, .. } = chores;
+    let Chores { settings, callbacks, exiting, .. } = chores;
     let (term, wakeups) = (LeaderTerm::new(chores, store, leadership), chores.wakeups.branch());
-    let mut connection = store.connection(ending, settings.call_limit);
+    let mut connection = store.connection(exiting, settings.call_limit);
     let mut state = QueueChores::new(&term, &mut connection, times);
-    let mut chores = ChoreLoop { chores: QueueChores::chores(), wakeups: &wakeups, callbacks, ending };
+    let mut chores = ChoreLoop { chores: QueueChores::chores(), wakeups: &wakeups, callbacks, exiting };
     chores
         .chores
         .push(Chore::new(Instant::now(), QueueChores::keep_registered).woken_by(Topic::QueuesChanged));

@@ -22,7 +22,7 @@ pub(crate) struct Chores {
     pub(crate) tasks: Arc<TasksByName<AnyTask>>,
     pub(crate) callbacks: CallbackQueue,
     /// Ends the chores when the task runner stops.
-    pub(crate) ending: Arc<StopSignal>,
+    pub(crate) exiting: Arc<StopSignal>,
     pub(crate) policy: Option<Arc<CapacityPolicy>>,
     pub(crate) policy_thread: ClosureThread,
     /// Computes the unique keys of delayed tasks.

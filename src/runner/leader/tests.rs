@@ -86,8 +86,8 @@ impl Leader {
         let elector = Elector::builder(MemoryStore::new(), "group").start().expect("it starts");
         let leadership = elector.wait_for_leadership(CAP).expect("it leads");
         let store = open(&server.url());
-        let ending = Arc::<StopSignal>::default();
-        let connection = store.connection(&ending, CAP);
+        let exiting = Arc::<StopSignal>::default();
+        let connection = store.connection(&exiting, CAP);
         let queue = Queue::new("tests", "queue");
         let key = |key: &String| match key.as_str() {
             "panic" => panic!("no key"),
@@ -110,7 +110,7 @@ impl Leader {
             settings: Arc::new(Settings { queue, ..Settings::default() }),
             tasks: Arc::new(by_name(tasks).expect("good tasks")),
             callbacks,
-            ending,
+            exiting,
             wakeups: Wakeups::default(),
             policy: policy.map(Arc::from),
             policy_thread,
@@ -153,7 +153,7 @@ impl Leader {
         server.command(&[&["ACL", "SETUSER", "few", "reset", "on", ">few"], rights].concat());
         let url = server.url().replace("redis://", "redis://few:few@");
         self.chores.store = open(&url);
-        self.connection = self.chores.store.connection(&self.chores.ending, CAP);
+        self.connection = self.chores.store.connection(&self.chores.exiting, CAP);
     }
 
     /// Moves what is due.

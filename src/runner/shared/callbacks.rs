@@ -2,14 +2,14 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use crate::clock::Instant;
 use crate::log::{self, WarningLimit};
-use crate::panics::caught;
+use crate::panics::{caught, locked};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Measurement;
 
@@ -88,7 +88,7 @@ impl CallbackQueue {
             // Each is another task.
             ErrorKind::Lost => log::warn!("{error}"),
             kind => {
-                let warning = lock(&self.warnings).count((kind, task.cloned()), Instant::now());
+                let warning = locked(&self.warnings).count((kind, task.cloned()), Instant::now());
                 log::repeated(warning, &error);
             }
         }
@@ -97,14 +97,14 @@ impl CallbackQueue {
 
     /// Adds an event, without waiting.
     pub(crate) fn send(&self, event: CallbackEvent) {
-        if let Some(Err(TrySendError::Full(_))) = lock(&self.sender).as_ref().map(|to| to.try_send(event)) {
+        if let Some(Err(TrySendError::Full(_))) = locked(&self.sender).as_ref().map(|to| to.try_send(event)) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Takes no more events. The callbacks still get those that wait.
     pub(crate) fn close(&self) {
-        lock(&self.sender).take();
+        locked(&self.sender).take();
     }
 
     /// How many events were dropped because the callbacks were slow.
@@ -117,8 +117,4 @@ impl fmt::Debug for CallbackQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CallbackQueue").field("dropped", &self.dropped()).finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -54,9 +54,9 @@ impl<S> Chore<S> {
 pub(crate) struct ChoreLoop<'a, S> {
     pub(crate) chores: Vec<Chore<S>>,
     pub(crate) wakeups: &'a Wakeups,
-    /// Gets the errors of the chores, until `ending` is set.
+    /// Gets the errors of the chores, until `exiting` is set.
     pub(crate) callbacks: &'a CallbackQueue,
-    pub(crate) ending: &'a StopSignal,
+    pub(crate) exiting: &'a StopSignal,
 }
 
 /// Why [`ChoreLoop::wait`] returned.
@@ -89,15 +89,15 @@ impl<S> ChoreLoop<'_, S> {
         let mut select = Select::new();
         // These come first, so that each has the index of its chore.
         self.chores.iter().for_each(|chore| _ = select.recv(wakeup(chore)));
-        let (ending, received) = (select.recv(self.ending.receiver()), select.recv(other));
+        let (exiting, received) = (select.recv(self.exiting.receiver()), select.recv(other));
         let Ok(ready) = select.select_timeout(next.saturating_duration_since(Instant::now())) else {
             return WakeReason::Chore;
         };
         // A selected operation must be completed, even if its result does not matter.
         match ready.index() {
             index if index == received => WakeReason::Received(ready.recv(other).ok()),
-            index if index == ending => {
-                ready.recv(self.ending.receiver()).ok();
+            index if index == exiting => {
+                ready.recv(self.exiting.receiver()).ok();
                 WakeReason::Ending
             }
             index => {
@@ -120,7 +120,7 @@ impl<S> ChoreLoop<'_, S> {
             Ok(next) => timer.succeeded(next),
             Err(ChoreError::NotLeader) => timer.postpone(Instant::now() + NOT_LEADER_PAUSE),
             Err(ChoreError::Failed(error)) => {
-                if !self.ending.is_set() {
+                if !self.exiting.is_set() {
                     self.callbacks.report(error);
                 }
                 timer.failed(Instant::now());

@@ -2,6 +2,6 @@
 
 pub(crate) mod callbacks;
 pub(crate) mod chores;
-pub(crate) mod held;
+pub(crate) mod fetched;
 pub(crate) mod timings;
 pub(crate) mod wakeups;

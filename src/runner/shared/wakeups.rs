@@ -1,10 +1,11 @@
 //! Passes notifications from the thread that listens to the threads that run chores.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
+use crate::panics::locked;
 use crate::runner::store::Topic;
 use crate::runner::threads::StopSignal;
 
@@ -53,14 +54,14 @@ impl Wakeups {
 
     pub(crate) fn wake(&self, topic: Topic) {
         self.of(topic).wake();
-        let mut branches = self.branches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut branches = locked(&self.branches);
         branches.retain(|branch| branch.upgrade().inspect(|branch| branch.wake(topic)).is_some());
     }
 
     /// Wakeups for another thread that waits for the same topics. Unlike a clone, it takes none away from this one.
     pub(crate) fn branch(&self) -> Arc<Self> {
         let branch = Arc::default();
-        self.branches.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&branch));
+        locked(&self.branches).push(Arc::downgrade(&branch));
         branch
     }
 

@@ -48,23 +48,21 @@ pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor};
 pub(crate) use migration::keys::Migration;
-pub(crate) use migration::survey::is_denied;
-pub(crate) use notifications::{Notification, Topic, TopicSubscriber};
+pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};
 pub(crate) use registry::Registry;
 pub(crate) use registry::poll::PollRequest;
-pub(crate) use reply::{lacks_group, may_lack_group};
+pub(crate) use reply::{is_denied, lacks_group, may_lack_group};
 pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use script::{Script, fits_script, script};
 pub(crate) use settle::acknowledge::Acknowledged;
-pub(crate) use settle::end_runs::{FinishRequest, Finished, finished_per_call};
+pub(crate) use settle::end_runs::{EndRequest, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
 pub(crate) use stats::timings::{ReportedTimes, TimingCollection, TimingField};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;
 pub(crate) use workflow::records::RecordName;
-pub(crate) use workflow::results::{EndNotice, EndSubscriber};
 pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]

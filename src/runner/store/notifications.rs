@@ -1,4 +1,4 @@
-//! The Pub/Sub messages that make a chore run before its timer is due.
+//! The Pub/Sub messages that make a chore run before its timer is due, or tell a caller that its result is ready.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use super::connection::USAGE;
 use super::keys::DelayedSet;
 use super::queue::QueueStore;
 use crate::redis::{CallError, PubSubEvent, Subscription};
+use crate::runner::backoff::Backoff;
 use crate::runner::error::Error;
 use crate::runner::threads::StopSignal;
 
@@ -47,31 +48,33 @@ impl Topic {
     ];
     /// Those with a channel for each queue.
     const PER_QUEUE: [Self; 3] = [Self::TaskCancelled, Self::LimitTimerSet, Self::UpkeepNeeded];
+
+    /// The topic of a channel of [`QueueStore::subscriber`], by its position.
+    pub(crate) fn of_channel(position: usize) -> Option<Self> {
+        Self::ALL.into_iter().chain(Self::PER_QUEUE.into_iter().cycle()).nth(position)
+    }
 }
 
 /// What a subscriber has received.
 pub(crate) enum Notification {
     /// The subscription has begun, or begun again, so earlier messages may have been missed.
     Subscribed,
-    Message(Topic),
+    /// With the position of its channel.
+    Message(usize, String),
+    Failed(CallError),
+    /// Nothing came in time.
+    Nothing,
 }
 
-/// A subscription to every topic of an instance's queues.
-pub(crate) struct TopicSubscriber {
+/// A subscription that opens on first use.
+pub(crate) struct Subscriber {
     subscription: Subscription,
-    /// In the order of [`Topic::ALL`], followed by those of [`Topic::PER_QUEUE`] for each other queue.
     channels: Vec<String>,
 }
 
-/// The longest single wait for a message.
-const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
-
 impl QueueStore {
-    /// A subscription for this queue and these others, which opens on first use.
-    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<TopicSubscriber, Error> {
-        let subscription = self.redis.endpoint().subscription(&USAGE);
-        let subscription =
-            subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
+    /// A subscription to every topic of this queue and these others.
+    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<Subscriber, Error> {
         let channels = Topic::ALL.map(|topic| match topic {
             Topic::DelayedAdded => self.keys.delayed_channel(DelayedSet::Shared),
             Topic::OwnDelayedAdded => self.keys.delayed_channel(DelayedSet::Own),
@@ -88,28 +91,55 @@ impl QueueStore {
         let others = queues.iter().filter(|queue| queue.name != self.name).flat_map(|queue| {
             [queue.keys.cancel_channel(), queue.keys.limits_channel(), queue.keys.upkeep_channel()]
         });
-        let channels = channels.into_iter().chain(others).collect();
-        Ok(TopicSubscriber { subscription, channels })
+        self.subscribe(channels.into_iter().chain(others).collect())
+    }
+
+    /// A subscription to this queue's results and finished batches. Each message is the name of a record.
+    pub(crate) fn result_subscriber(&self) -> Result<Subscriber, Error> {
+        let mut subscriber = self.subscribe(vec![self.keys.ended_channel()])?;
+        subscriber.subscription.stay_with(&self.keys.stream);
+        Ok(subscriber)
+    }
+
+    fn subscribe(&self, channels: Vec<String>) -> Result<Subscriber, Error> {
+        let refused = |error| Error::system("a descriptor for a connection", error);
+        Ok(Subscriber {
+            subscription: self.redis.endpoint().subscription(&USAGE).map_err(refused)?,
+            channels,
+        })
     }
 }
 
-impl TopicSubscriber {
-    /// Waits for the next notification. Returns `None` once `stop` is set.
-    pub(crate) fn next(&mut self, stop: &StopSignal) -> Result<Option<Notification>, CallError> {
-        while let Some(deadline) = stop.deadline(LISTEN_LIMIT, &self.subscription.waker()) {
-            match self.subscription.next(&self.channels, &deadline)? {
-                PubSubEvent::Subscribed => return Ok(Some(Notification::Subscribed)),
-                PubSubEvent::Message { channel, .. } => {
-                    let topics = Topic::ALL.into_iter().chain(Topic::PER_QUEUE.into_iter().cycle());
-                    if let Some((_, topic)) =
-                        self.channels.iter().zip(topics).find(|(name, _)| **name == channel)
-                    {
-                        return Ok(Some(Notification::Message(topic)));
-                    }
+impl Subscriber {
+    /// Calls `handle` at least once in each `interval`, until it returns false or `stop` is set. Reconnects after a
+    /// failure, with a backoff.
+    pub(crate) fn listen(
+        &mut self,
+        stop: &StopSignal,
+        interval: Duration,
+        mut handle: impl FnMut(Notification) -> bool,
+    ) {
+        let mut backoff = Backoff::default();
+        while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
+            let (mut pause, event) = (Duration::ZERO, self.subscription.next(&self.channels, &deadline));
+            let notification = match event {
+                Ok(PubSubEvent::Subscribed) => {
+                    backoff.reset();
+                    Notification::Subscribed
                 }
-                PubSubEvent::Nothing => {}
+                Ok(PubSubEvent::Message { channel, payload }) => {
+                    let position = self.channels.iter().position(|name| *name == channel);
+                    position.map_or(Notification::Nothing, |at| Notification::Message(at, payload))
+                }
+                Ok(PubSubEvent::Nothing) => Notification::Nothing,
+                Err(error) => {
+                    pause = backoff.next();
+                    Notification::Failed(error)
+                }
+            };
+            if stop.is_set() || !handle(notification) || !pause.is_zero() && stop.wait(pause) {
+                return;
             }
         }
-        Ok(None)
     }
 }

@@ -16,6 +16,14 @@ pub(crate) fn lacks_group(error: &CallError) -> bool {
     error.to_string().contains("NOGROUP")
 }
 
+/// Whether the ACL refused a call, or a command in its script. The wording depends on the server's version.
+pub(crate) fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string);
+    causes.any(|cause| {
+        ["NOPERM", "can't run this command", "ACL failure"].iter().any(|words| cause.contains(words))
+    })
+}
+
 /// The error for a reply of another kind than the command's.
 pub(super) fn unexpected(reply: &Value) -> CallError {
     let mut shown = format!("{reply:?}");
@@ -78,6 +86,11 @@ pub(super) fn list(value: Value) -> Option<Vec<Value>> {
     }
 }
 
+/// The values of a list that has exactly this many.
+pub(super) fn array<const N: usize>(value: Value) -> Option<[Value; N]> {
+    list(value)?.try_into().ok()
+}
+
 /// The strings of a list. Other values are left out.
 pub(super) fn texts<C: FromIterator<String>>(value: Value) -> C {
     list(value).unwrap_or_default().iter().filter_map(text).map(str::to_owned).collect()
@@ -101,7 +114,7 @@ pub(super) fn pairs(value: Value) -> Option<Vec<(Value, Value)>> {
 impl Entry {
     /// Reads `[id, [field, value, ...]]`, as a first delivery. An entry that was deleted has no fields.
     pub(super) fn from_value(value: Value) -> Option<Self> {
-        let [id, fields] = <[Value; 2]>::try_from(list(value)?).ok()?;
+        let [id, fields] = array(value)?;
         let mut values = list(fields)?.into_iter();
         let mut fields = Vec::with_capacity(values.len() / 2);
         while let Some(field) = values.next() {

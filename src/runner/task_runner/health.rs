@@ -35,13 +35,13 @@ impl TaskRunner {
     pub(super) fn hung_workers(&self) -> HungWorkers {
         let limit = self.instance.settings.hung_after;
         let mut hung = HungWorkers { count: self.instance.health.hung_callbacks(limit), example: None };
-        for (queue, held) in self.instance.running() {
-            let Some(run) = held.run() else { continue };
+        for (queue, fetched) in self.instance.running() {
+            let Some(run) = fetched.run() else { continue };
             let age = run.began.elapsed();
             if run.is_overdue() || run.timeout.is_none() && age > limit {
                 hung.count += 1;
                 hung.example.get_or_insert_with(|| {
-                    format!("{} for {} s", held.describe(&run.task, &queue.store.name), age.as_secs())
+                    format!("{} for {} s", fetched.describe(&run.task, &queue.store.name), age.as_secs())
                 });
             }
         }

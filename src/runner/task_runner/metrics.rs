@@ -34,16 +34,16 @@ impl TaskRunner {
 
     /// The queues to report, and the stats of those that can be read.
     fn read_queues(&self) -> (Vec<Arc<QueueStore>>, Vec<Stats>) {
-        let Instance { store, monitored, settings, ending, .. } = &*self.instance;
+        let Instance { store, monitored, settings, exiting, .. } = &*self.instance;
         let deadline = Instant::now() + settings.call_limit * 2;
         let connect = || {
             // One of the client's connections, so that scrapes delay no heartbeat.
             let mut connection =
-                store.client_connection(ending, settings.call_limit, settings.max_connections);
+                store.client_connection(exiting, settings.call_limit, settings.max_connections);
             connection.set_deadline(deadline);
             connection
         };
-        let (mut queues, report) = (monitored.clone(), |error| self.instance.report_unless(ending, error));
+        let (mut queues, report) = (monitored.clone(), |error| self.instance.report_unless(exiting, error));
         let Ok(registry) = store.read_registry(&mut connect()).map_err(report) else {
             return (queues, Vec::new());
         };

@@ -76,8 +76,8 @@ impl GroupScrape {
         }
         if self.kind == Some(GroupKind::Shards) {
             let shards = inspect_shards(monitor.store(), name)?.shards;
-            let held = shards.iter().filter(|shard| shard.leader.is_some()).count();
-            self.shards = Some([held, shards.len() - held]);
+            let fetched = shards.iter().filter(|shard| shard.leader.is_some()).count();
+            self.shards = Some([fetched, shards.len() - fetched]);
         }
         let mut result = Ok(());
         for (queue, stats) in monitor.queues(group)? {
@@ -106,8 +106,8 @@ impl Collector for GroupScrape {
                 flag(has_leader),
             )?;
         }
-        if let Some([held, unheld]) = self.shards {
-            let series = [([("state", "held")], held as f64), ([("state", "unheld")], unheld as f64)];
+        if let Some([fetched, unheld]) = self.shards {
+            let series = [([("state", "held")], fetched as f64), ([("state", "unheld")], unheld as f64)];
             page.gauges("taskrunner_group_shards", "Shards by state.", series.into_iter())?;
         }
         if self.queues.is_empty() {

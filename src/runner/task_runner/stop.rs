@@ -1,6 +1,6 @@
 //! Stopping a task runner.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -8,6 +8,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::{RunnerThreads, TaskRunner};
 use crate::clock::Instant;
 use crate::log;
+use crate::panics::locked;
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::store::BoundedConnection;
@@ -96,7 +97,7 @@ impl TaskRunner {
     }
 
     fn stop_state(&self) -> MutexGuard<'_, StopState> {
-        self.stop.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.stop)
     }
 
     /// Waits for another call of `stop`.
@@ -119,10 +120,10 @@ impl TaskRunner {
     }
 
     fn stop_once(&self, periods: &StopPeriods) -> Result<(), Error> {
-        let Instance { stopping, ending, pool, settings, elector, .. } = &*self.instance;
+        let Instance { stopping, exiting, pool, settings, elector, .. } = &*self.instance;
         let from = Instant::now();
         stopping.set();
-        self.instance.queues.iter().for_each(|queue| queue.held.withdraw_all());
+        self.instance.queues.iter().for_each(|queue| queue.fetched.withdraw_all());
         self.instance.close_pool();
         if settings.interrupt_after.is_zero() {
             self.instance.interrupt_tasks();
@@ -164,7 +165,7 @@ impl TaskRunner {
             Err(_) => errors.push(Error::new(ErrorKind::System, "stopping the elector panicked")),
         }
         errors.extend(self.leave().err());
-        ending.set();
+        exiting.set();
         self.instance.store.close_connections();
         self.instance.callbacks.close();
         let left = self.threads.keepers.join(&GracePeriod::of(THREAD_END))
@@ -241,8 +242,8 @@ impl TaskRunner {
     }
 
     fn connection(&self, deadline: Instant) -> BoundedConnection {
-        let Instance { store, ending, settings, .. } = &*self.instance;
-        let mut connection = store.connection(ending, settings.call_limit);
+        let Instance { store, exiting, settings, .. } = &*self.instance;
+        let mut connection = store.connection(exiting, settings.call_limit);
         connection.set_deadline(deadline);
         connection
     }

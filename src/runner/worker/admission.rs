@@ -12,7 +12,7 @@ use super::queue::QueueState;
 use super::settlement::{Reassignment, Settlement};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance};
-use crate::runner::shared::held::HeldEntry;
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, fits_script};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
@@ -29,14 +29,14 @@ pub(super) fn admit(
     queue: &QueueState,
     handler: &Handler,
     payload: &RawValue,
-    held: &HeldEntry,
+    fetched: &FetchedEntry,
 ) -> Result<bool, (FailureKind<'static>, Error)> {
-    let (entry, task, store) = (held.entry(), &handler.task, &queue.store);
+    let (entry, task, store) = (fetched.entry(), &handler.task, &queue.store);
     if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
         return Ok(true);
     }
     let refuse = |failure, error: Error| {
-        let what = format!("{} could not start", held.describe(task.name(), &store.name));
+        let what = format!("{} could not start", fetched.describe(task.name(), &store.name));
         (failure, Error::with(error.kind(), what, error))
     };
     let lanes = task.limits().lanes(task.name(), payload).map_err(|error| match error.kind() {
@@ -58,32 +58,32 @@ pub(super) fn admit(
     // One of the client's connections, so that many workers delay no heartbeat.
     let settings = &instance.settings;
     let mut connection =
-        store.client_connection(&instance.ending, settings.call_limit, settings.max_connections);
-    let reply = store.admit(&mut connection, entry, &held.batch.consumer, &lanes);
+        store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
+    let reply = store.admit(&mut connection, entry, &fetched.batch.consumer, &lanes);
     if let Ok((_, Some(timer))) = reply {
         set_timer(queue, timer);
     }
     let to = match reply.map(|(admission, _)| admission) {
         Ok(Admission::Run) => return Ok(true),
         Ok(Admission::Cancelled) => {
-            held.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
+            fetched.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
             return Ok(true);
         }
         Ok(Admission::Gone) => {
-            held.end_heartbeats();
+            fetched.end_heartbeats();
             return Ok(false);
         }
         Ok(Admission::Duplicate) => NextInstance::AnyAfterDelay,
         Err(error) if error.kind() == ErrorKind::Permanent => {
-            instance.report_unless(&instance.ending, error);
+            instance.report_unless(&instance.exiting, error);
             NextInstance::AnyAfterDelay
         }
         Err(error) => {
-            instance.report_unless(&instance.ending, error);
+            instance.report_unless(&instance.exiting, error);
             instance.stopping.wait(FAILURE_PAUSE);
             NextInstance::AnyAtOnce
         }
     };
-    instance.settle(queue, Settlement::Reassign(Reassignment { entry: held.clone(), to }));
+    instance.settle(queue, Settlement::Reassign(Reassignment { entry: fetched.clone(), to }));
     Ok(false)
 }

@@ -1,9 +1,10 @@
 //! How far each consumer has read, so that the entries of a lost reply can be returned.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::clock::Instant;
+use crate::panics::locked;
 
 /// The last entry that each consumer has received. If the reply to a fetch is lost, all later entries of the consumer
 /// were delivered without anybody knowing them.
@@ -41,7 +42,7 @@ impl Cursors {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Cursor>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     fn change(&self, consumer: &str, change: impl FnOnce(&mut Cursor)) {

@@ -9,7 +9,7 @@ use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
 use super::queue::QueueState;
-use super::settlement::{FinishedTask, Reassignment, ScheduledRetry, Settlement};
+use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry, Settlement};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::caught;
@@ -21,8 +21,8 @@ use crate::runner::model::{
     stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
-use crate::runner::shared::held::{EntryBatch, HeldEntry, TaskRun};
-use crate::runner::store::fits_script;
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
+use crate::runner::store::{PendingDeadLetter, fits_script};
 
 /// Sets the number of worker threads.
 pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), Error> {
@@ -63,14 +63,17 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         return;
     }
     // Until the entry is settled it gets heartbeats, or another instance would run the task again.
-    let held = HeldEntry { batch: Arc::clone(batch), index };
+    let fetched = FetchedEntry { batch: Arc::clone(batch), index };
     let entry = batch.entry(index);
     if is_retry_of_other_group(entry, &queue.store.keys.group, queue.store.options.delete_on_ack) {
-        return instance.settle(queue, Settlement::Acknowledge { entry: held, lock: None });
+        return instance
+            .settle(queue, Settlement::Acknowledge(Acknowledgement { entry: fetched, lock: None }));
     }
     if queue.is_paused() {
-        return instance
-            .settle(queue, Settlement::Reassign(Reassignment { entry: held, to: NextInstance::AnyAtOnce }));
+        return instance.settle(
+            queue,
+            Settlement::Reassign(Reassignment { entry: fetched, to: NextInstance::AnyAtOnce }),
+        );
     }
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
@@ -78,41 +81,41 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let admitted = match (handler, &message) {
         // Skipping the members of a cancelled batch must not use up their rate.
-        _ if held.cancelled_at().is_some() && entry.tag().batch.is_some() => Ok(true),
-        (Some(handler), Ok(message)) => admit(instance, queue, handler, message.payload, &held),
+        _ if fetched.cancelled_at().is_some() && entry.tag().batch.is_some() => Ok(true),
+        (Some(handler), Ok(message)) => admit(instance, queue, handler, message.payload, &fetched),
         _ => Ok(true),
     };
     if matches!(admitted, Ok(false)) {
         return;
     }
     let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
-    let cancelled = |held, lock| {
-        ended(queue, handler, held, lock, Ending::Cancelled, Effects::of_failure(result_ms, String::new()))
+    let cancelled = |fetched, lock| {
+        ended(queue, handler, fetched, lock, Ending::Cancelled, Effects::of_failure(result_ms, String::new()))
     };
-    if held.cancelled_at().is_some() {
+    if fetched.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
-        return instance.settle(queue, cancelled(held, lock));
+        return instance.settle(queue, cancelled(fetched, lock));
     }
-    let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &held));
+    let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched));
     let message = message.as_ref().ok();
     let (failure, error) = match result {
         Err(failed) => failed,
         // It may have returned early, so nothing must follow from it.
-        Ok(_) if held.cancelled_at().is_some() => return instance.settle(queue, cancelled(held, lock)),
+        Ok(_) if fetched.cancelled_at().is_some() => return instance.settle(queue, cancelled(fetched, lock)),
         Ok(effects) => {
             let effects = Effects { result_ms, ..effects };
-            return instance.settle(queue, ended(queue, handler, held, lock, Ending::Succeeded, effects));
+            return instance.settle(queue, ended(queue, handler, fetched, lock, Ending::Succeeded, effects));
         }
     };
-    if held.cancelled_at().is_some() {
+    if fetched.cancelled_at().is_some() {
         log::debug!("{error}; it was cancelled, and is not tried again");
-        return instance.settle(queue, cancelled(held, lock));
+        return instance.settle(queue, cancelled(fetched, lock));
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
         let error = error.and(", and another instance has taken it over");
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
-        return held.end_heartbeats();
+        return fetched.end_heartbeats();
     }
     let limits = instance.retry_limits(queue, handler.map_or(0, Handler::retries));
     // A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
@@ -120,14 +123,14 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
         call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
-    settle_failure(instance, queue, held, handler, message, next, error);
+    settle_failure(instance, queue, fetched, handler, message, next, error);
 }
 
 /// The settlement of a task that has ended without a dead letter.
 fn ended(
     queue: &QueueState,
     handler: Option<&Handler>,
-    entry: HeldEntry,
+    entry: FetchedEntry,
     lock: Option<UniqueLock>,
     ending: Ending,
     effects: Effects,
@@ -138,8 +141,8 @@ fn ended(
     let has_workflow = !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
     let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
     match is_tracked {
-        true => Settlement::Finish(Box::new(FinishedTask { entry, ending, effects, lock })),
-        false => Settlement::Acknowledge { entry, lock },
+        true => Settlement::End(Box::new(EndedTask { entry, ending, effects, lock })),
+        false => Settlement::Acknowledge(Acknowledgement { entry, lock }),
     }
 }
 
@@ -147,13 +150,13 @@ fn ended(
 fn settle_failure(
     instance: &Instance,
     queue: &QueueState,
-    held: HeldEntry,
+    fetched: FetchedEntry,
     handler: Option<&Handler>,
     message: Option<&TaskMessage<'_>>,
     next: Transition,
     error: Error,
 ) {
-    let (entry, before) = (held.entry(), held.entry().counts());
+    let (entry, before) = (fetched.entry(), fetched.entry().counts());
     let lock = message.and_then(TaskMessage::lock);
     let report = |error| instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
     let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
@@ -167,7 +170,7 @@ fn settle_failure(
         Transition::Acknowledge => {
             let effects = Effects::of_failure(result_ms, stored_error(&error, MAX_ERROR_CHARS));
             report(error);
-            ended(queue, handler, held, lock, Ending::Dead, effects)
+            ended(queue, handler, fetched, lock, Ending::Dead, effects)
         }
         Transition::Retry(delay, counts) if fits_script(entry) => {
             let backoff = || Some(backoff_delay(instance, &handler?.task, counts.attempts));
@@ -185,30 +188,27 @@ fn settle_failure(
                 ),
             }
             let lock = lock.zip(message.map(|message| delay.saturating_add(message.lock_lasts())));
-            Settlement::Retry(Box::new(ScheduledRetry { entry: held, delay, counts, lock, error: why }))
+            Settlement::Retry(Box::new(ScheduledRetry { entry: fetched, delay, counts, lock, error: why }))
         }
         Transition::Abandon => {
             let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
-            return held.end_heartbeats();
+            return fetched.end_heartbeats();
         }
         Transition::Retry(..) | Transition::DeadLetter => {
             call_dead_letter_callback(instance, &failed_task(queue, entry, message, &error));
             // It is logged later, with the id of the dead letter.
             instance.callbacks.send(CallbackEvent::Error(error.clone()));
-            Settlement::DeadLetter {
-                entry: held,
-                error: stored_error(&error, MAX_ERROR_CHARS),
-                lock,
-                result_ms,
-            }
+            let error = stored_error(&error, MAX_ERROR_CHARS);
+            let letter = PendingDeadLetter { error, lock, result_ms, copied_to: None };
+            Settlement::DeadLetter(Box::new(GivenUpTask { entry: fetched, letter }))
         }
         Transition::HandBack(to) => {
             match to {
                 NextInstance::KnowsTask(_) => report(error),
                 _ => log::info!("{}", error.and(", and is handed back without using an attempt")),
             }
-            Settlement::Reassign(Reassignment { entry: held, to })
+            Settlement::Reassign(Reassignment { entry: fetched, to })
         }
     };
     instance.settle(queue, settlement);
@@ -231,9 +231,9 @@ fn run_task<'a>(
     queue: &QueueState,
     handler: Option<&Handler>,
     message: Result<&'a TaskMessage<'_>, &String>,
-    held: &HeldEntry,
+    fetched: &FetchedEntry,
 ) -> Result<Effects, (FailureKind<'a>, Error)> {
-    let (entry, counts) = (held.entry(), held.entry().counts());
+    let (entry, counts) = (fetched.entry(), fetched.entry().counts());
     if let Some(given_up) = &counts.given_up {
         return Err((FailureKind::Permanent, given_up.error()));
     }
@@ -262,12 +262,12 @@ fn run_task<'a>(
         return Err((FailureKind::Permanent, Error::new(ErrorKind::Failed, what)));
     }
     if let Some(interval) = message.heartbeat_interval() {
-        held.batch.limit_heartbeat_interval(interval);
+        fetched.batch.limit_heartbeat_interval(interval);
     }
-    let run = held.begin(TaskRun::new(name, Instant::now(), handler.timeout()));
+    let run = fetched.begin(TaskRun::new(name, Instant::now(), handler.timeout()));
     let waited = time_in_queue(entry);
     let context = Context {
-        entry: held.clone(),
+        entry: fetched.clone(),
         scope: Arc::clone(&instance.scopes[queue.index]),
         headers: OnceLock::new(),
         workflow: Mutex::default(),
@@ -290,13 +290,13 @@ fn run_task<'a>(
         match error {
             RunError::Payload(_) => _ = reject(),
             RunError::Panicked(..) => record(TaskOutcome::Panicked),
-            RunError::Failed(..) if held.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
+            RunError::Failed(..) if fetched.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
             RunError::Failed(_, NextAttempt::Postponed(_)) => record(TaskOutcome::Postponed),
             RunError::Failed(..) if timed_out.is_some() => record(TaskOutcome::TimedOut),
             RunError::Failed(..) if is_interrupted => record(TaskOutcome::Interrupted),
             RunError::Failed(..) => record(TaskOutcome::Failed),
         }
-        explain(error, &held.describe(name, &queue.store.name), timed_out, is_interrupted)
+        explain(error, &fetched.describe(name, &queue.store.name), timed_out, is_interrupted)
     })
 }
 

@@ -95,7 +95,7 @@ impl<'a> Fetcher<'a> {
         Self {
             instance,
             consumer,
-            connection: instance.store.blocking_connection(&instance.ending, shared.call_limit()),
+            connection: instance.store.blocking_connection(&instance.exiting, shared.call_limit()),
             shared,
             sources: queues.iter().map(source).collect(),
             turns: Turns::new(

@@ -1,10 +1,10 @@
 //! What the health check needs to know beyond the running tasks.
 
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::panics::caught;
+use crate::panics::{caught, locked};
 use crate::runner::error::Error;
 
 #[derive(Debug, Default)]
@@ -34,6 +34,6 @@ impl HealthState {
     }
 
     fn callbacks(&self) -> MutexGuard<'_, Vec<Instant>> {
-        self.callbacks.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.callbacks)
     }
 }

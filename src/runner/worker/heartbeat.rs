@@ -11,7 +11,7 @@ use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::shared::held::DueHeartbeat;
+use crate::runner::shared::fetched::DueHeartbeat;
 use crate::runner::store::{BoundedConnection, HeartbeatReply, MAX_IDS, Topic};
 
 /// The longest time between two looks for entries that need a heartbeat.
@@ -20,7 +20,7 @@ const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
 /// How often the pause is read, in case a message was missed.
 const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
 
-/// Sends a queue's heartbeats, reads its pause and cancellations, and does the chores of its limits, until `ending` is
+/// Sends a queue's heartbeats, reads its pause and cancellations, and does the chores of its limits, until `exiting` is
 /// set. Each queue has a thread for this, so that a cluster node that hangs costs no other queue its tasks.
 pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     let (now, chore) =
@@ -42,7 +42,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         .woken_by(Topic::PauseChanged),
         // If the notification is lost, the next heartbeat finds the cancelled tasks.
         chore(now, |(_, queue, connection, _)| {
-            queue.held.cancel(&queue.store.read_cancelled(connection)?);
+            queue.fetched.cancel(&queue.store.read_cancelled(connection)?);
             Ok(Instant::NEVER)
         })
         .woken_by(Topic::TaskCancelled),
@@ -55,7 +55,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         chores,
         wakeups: &queue.wakeups,
         callbacks: &instance.callbacks,
-        ending: &instance.ending,
+        exiting: &instance.exiting,
     };
     let mut state = (instance, queue, connection, LimitUpkeep::default());
     loop {
@@ -80,7 +80,7 @@ fn send_heartbeats(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<Instant, Error> {
-    let (due, next) = queue.held.due(Instant::now());
+    let (due, next) = queue.fetched.due(Instant::now());
     let mut by_consumer: HashMap<Arc<str>, Vec<&DueHeartbeat>> = HashMap::new();
     due.iter().for_each(|due| by_consumer.entry(Arc::clone(&due.batch.consumer)).or_default().push(due));
     let mut first_error = None;
@@ -94,7 +94,7 @@ fn send_heartbeats(
             let from = Instant::now();
             if let Err(error) = heartbeat(instance, queue, connection, left, &consumer, chunk) {
                 left = left.saturating_sub(Instant::now().saturating_duration_since(from));
-                chunk.iter().for_each(|(due, _)| queue.held.heartbeat_failed(due));
+                chunk.iter().for_each(|(due, _)| queue.fetched.heartbeat_failed(due));
                 let (tasks, stream) = (counted(chunk.len(), "task"), &queue.store.keys.stream);
                 // Later calls may only have had no time left.
                 first_error
@@ -117,7 +117,7 @@ fn heartbeat(
     let ids = entries.iter().map(|(_, id)| &**id);
     let HeartbeatReply { lost, deleted, cancelled } =
         queue.store.heartbeat(connection, limit, consumer, ids)?;
-    queue.held.cancel(&cancelled);
+    queue.fetched.cancel(&cancelled);
     for (due, id) in entries {
         if lost.contains(&**id) {
             due.batch.set_lost(id);

@@ -19,7 +19,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, Entry, FailedTaskCallback, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::held::{EntryBatch, HeldEntry};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
@@ -55,7 +55,7 @@ pub(crate) struct Instance {
     /// Asks the running tasks to end.
     pub(crate) interrupting: Arc<StopSignal>,
     /// Ends all calls and threads.
-    pub(crate) ending: Arc<StopSignal>,
+    pub(crate) exiting: Arc<StopSignal>,
     pub(crate) pool: Pool,
     pub(crate) timing_reporter: SharedReporter,
     pub(crate) counters: TaskCounters,
@@ -79,13 +79,16 @@ impl Instance {
     }
 
     /// The tasks that are running, with their queues.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (&QueueState, HeldEntry)> {
-        self.queues.iter().flat_map(|queue| queue.held.running().into_iter().map(move |held| (queue, held)))
+    pub(crate) fn running(&self) -> impl Iterator<Item = (&QueueState, FetchedEntry)> {
+        self.queues
+            .iter()
+            .flat_map(|queue| queue.fetched.running().into_iter().map(move |fetched| (queue, fetched)))
     }
 
     /// For how long all workers have been busy without starting a task.
     pub(crate) fn stalled_for(&self) -> Duration {
-        let ages = Vec::from_iter(self.running().filter_map(|(_, held)| Some(held.run()?.began.elapsed())));
+        let ages =
+            Vec::from_iter(self.running().filter_map(|(_, fetched)| Some(fetched.run()?.began.elapsed())));
         let is_full = ages.len() >= self.pool.threads();
         ages.into_iter().min().filter(|_| is_full).unwrap_or_default()
     }
@@ -144,22 +147,22 @@ impl Instance {
     ) -> Arc<EntryBatch> {
         let batch = EntryBatch::new(consumer, entries, queue.heartbeat_interval());
         batch.cancel(cancelled);
-        queue.held.add(&batch);
+        queue.fetched.add(&batch);
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
         if !self.pool.add(queue.index, priority, &batch) {
-            queue.held.withdraw(&batch);
+            queue.fetched.withdraw(&batch);
         }
         batch
     }
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
     pub(crate) fn close_pool(&self) {
-        self.pool.close().iter().for_each(|shared| self.queues[shared.queue].held.withdraw(&shared.batch));
+        self.pool.close().iter().for_each(|shared| self.queues[shared.queue].fetched.withdraw(&shared.batch));
     }
 
     pub(crate) fn interrupt_tasks(&self) {
         self.interrupting.set();
-        self.queues.iter().for_each(|queue| queue.held.end_waits());
+        self.queues.iter().for_each(|queue| queue.fetched.end_waits());
     }
 
     /// The limits of a task with this many retries.
@@ -205,7 +208,7 @@ impl Instance {
                 send(queue.settlements, full.into_inner()) -> sent => if sent.is_err() {
                     queue.unsettled.fetch_add(1, Ordering::Relaxed);
                 },
-                recv(self.ending.receiver()) -> _ => {}
+                recv(self.exiting.receiver()) -> _ => {}
             }
         }
     }

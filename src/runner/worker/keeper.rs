@@ -44,7 +44,7 @@ struct KeeperState<'a> {
     leader_check: LeaderCheck,
 }
 
-/// Runs the periodic chores until `ending` is set.
+/// Runs the periodic chores until `exiting` is set.
 pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
     let now = Instant::now();
     let chore = Chore::<KeeperState<'_>>::new;
@@ -65,8 +65,8 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         chore(now, |keeper| Ok(keep_up(keeper.instance, keeper.connection)?)).woken_by(Topic::UpkeepNeeded),
         chore(now, |keeper| Ok(end_overdue_tasks(keeper.instance)?)),
     ];
-    let Instance { wakeups, callbacks, ending, .. } = &**instance;
-    let mut chores = ChoreLoop { chores, wakeups, callbacks, ending };
+    let Instance { wakeups, callbacks, exiting, .. } = &**instance;
+    let mut chores = ChoreLoop { chores, wakeups, callbacks, exiting };
     let mut keeper = KeeperState {
         instance,
         connection,
@@ -154,7 +154,7 @@ impl KeeperState<'_> {
         match resize_pool(instance, workers) {
             Ok(()) => *applied = Some(decision),
             Err(error) => {
-                instance.report_unless(&instance.ending, error);
+                instance.report_unless(&instance.exiting, error);
                 return Ok(Instant::now() + READ_CAPACITY_EVERY);
             }
         }

@@ -25,6 +25,7 @@ mod leader_check;
 mod limits;
 pub(crate) mod listen;
 pub(crate) mod metrics;
+mod operations;
 mod overdue;
 mod poll;
 pub(crate) mod pool;

@@ -22,9 +22,9 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
     // So no timeout ends between two looks.
     let mut next = now + timeouts.min().unwrap_or(Duration::MAX).min(LOOK_FOR_OVERDUE_EVERY);
     let mut overdue = 0;
-    for (queue, held) in instance.running() {
-        let Some(run) = held.run() else { continue };
-        let should_end = run.deadline().into_iter().chain(held.cancelled_at()).min();
+    for (queue, fetched) in instance.running() {
+        let Some(run) = fetched.run() else { continue };
+        let should_end = run.deadline().into_iter().chain(fetched.cancelled_at()).min();
         let Some(should_end) = should_end else { continue };
         if should_end > now {
             next = next.min(should_end);
@@ -36,14 +36,14 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
         }
         overdue += 1;
         if run.set_reported() {
-            let why = match (held.cancelled_at(), run.timeout) {
+            let why = match (fetched.cancelled_at(), run.timeout) {
                 (None, Some(timeout)) => format!("its timeout is {timeout:?}"),
                 _ => "it was cancelled".to_owned(),
             };
             let what = format!(
                 "{} still runs after {} s, although {why}; another worker takes its place until it \
                  returns; let it use context.sleep() or is_cancelled()",
-                held.describe(&run.task, &queue.store.name),
+                fetched.describe(&run.task, &queue.store.name),
                 now.saturating_duration_since(run.began).as_secs(),
             );
             instance.callbacks.report_of(Some(&run.task), Error::new(ErrorKind::Overrun, what));

@@ -9,8 +9,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::runner::error::Error;
-use crate::runner::shared::held::EntryBatch;
+use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::threads::{GracePeriod, Threads};
 
 /// The worker threads, and the entries that wait for one.
@@ -359,7 +360,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 

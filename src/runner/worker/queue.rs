@@ -1,7 +1,7 @@
 //! What an instance keeps for each queue that it works on.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -9,9 +9,10 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::cursors::Cursors;
 use super::settlement::Settlement;
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::shared::held::HeldBatches;
+use crate::runner::shared::fetched::FetchedBatches;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BatchSizer, BoundedConnection, Forwarder, QueueStore, Topic};
 
@@ -30,7 +31,7 @@ pub(crate) struct QueueState {
     /// Fetchers share what they learn about the entries' sizes.
     pub(crate) fetch_sizes: Mutex<BatchSizer>,
     pub(crate) cursors: Cursors,
-    pub(crate) held: HeldBatches,
+    pub(crate) fetched: FetchedBatches,
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
     pub(crate) unsettled: AtomicUsize,
@@ -69,7 +70,7 @@ impl QueueState {
             store,
             fetch_sizes: Mutex::new(BatchSizer::new(batch)),
             cursors: Cursors::default(),
-            held: HeldBatches::default(),
+            fetched: FetchedBatches::default(),
             settlements,
             unsettled: AtomicUsize::new(0),
             is_empty: AtomicBool::new(false),
@@ -141,7 +142,7 @@ impl QueueState {
     }
 
     pub(crate) fn fetch_sizes(&self) -> MutexGuard<'_, BatchSizer> {
-        self.fetch_sizes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.fetch_sizes)
     }
 
     /// How many settlements are not done.

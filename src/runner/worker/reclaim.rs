@@ -16,7 +16,7 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{Entry, RetryLimits};
-use crate::runner::shared::held::EntryBatch;
+use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
 };
@@ -149,7 +149,7 @@ impl<'a> Reclaimer<'a> {
                 .pool
                 .take_waiting(|shared| shared.can_return_to(queue.index))
                 .iter()
-                .for_each(|shared| queue.held.withdraw(&shared.batch));
+                .for_each(|shared| queue.fetched.withdraw(&shared.batch));
         }
         let returned = return_withdrawn(instance, queue, connection);
         if queue.is_returning.swap(false, Ordering::SeqCst) {
@@ -204,7 +204,7 @@ fn read_claimed(
     while !claimed.is_empty() {
         if instance.stopping.is_set() {
             let unread = claimed.iter().map(|one| (Arc::clone(&one.id), one.deliveries.saturating_sub(1)));
-            queue.held.return_later(consumer, unread.collect());
+            queue.fetched.return_later(consumer, unread.collect());
             break;
         }
         let asked = claimed.len().min(sizes.next() as usize);

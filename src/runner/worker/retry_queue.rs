@@ -3,14 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::operations::{BATCH, Operation, OperationContext, TURN};
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
+use crate::runner::shared::fetched::FetchedEntry;
 
-/// How many settlements one call carries.
-pub(super) const BATCH: usize = 1000;
-
-/// Items that wait for the same kind of call, the oldest first. After a failure they all pause.
-#[derive(Debug)]
+/// Operations of one kind, the oldest first. After a failure they all pause.
 pub(super) struct RetryQueue<T> {
     items: VecDeque<T>,
     backoff: Backoff,
@@ -20,127 +18,131 @@ pub(super) struct RetryQueue<T> {
     dropped: usize,
 }
 
+/// What the settler does with each of its queues, whatever their kind.
+pub(super) trait AnyRetryQueue {
+    /// How long until the next call can be made. `None` if the queue is empty.
+    fn pause(&self, now: Instant) -> Option<Duration>;
+    /// How many more items it takes before the workers have to wait.
+    fn room(&self) -> usize;
+    /// How many entries are pending until their operation is sent.
+    fn entries(&self) -> usize;
+    /// Whether a stop has nothing to wait for.
+    fn is_flushed(&self) -> bool;
+    fn retry_now(&mut self, now: Instant);
+    /// Sends items for one [`TURN`], unless the queue pauses.
+    fn send(&mut self, context: &mut OperationContext<'_>);
+}
+
 impl<T> Default for RetryQueue<T> {
     fn default() -> Self {
         Self { items: VecDeque::new(), backoff: Backoff::default(), paused_until: None, dropped: 0 }
     }
 }
 
-impl<T> RetryQueue<T> {
-    pub(super) fn len(&self) -> usize {
-        self.items.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
-        self.items.iter()
-    }
-
+impl<T: Operation> RetryQueue<T> {
+    /// Adds an item, and drops the oldest one if the server has refused too many.
     pub(super) fn push(&mut self, item: T) {
         self.items.push_back(item);
+        if T::MAX_WAITING.is_some_and(|max| self.items.len() > max) {
+            self.items.pop_front().iter().filter_map(T::entry).for_each(FetchedEntry::end_heartbeats);
+            self.dropped += 1;
+        }
     }
 
-    /// Adds an item. If there are then more than `max`, drops the oldest one and returns it.
-    pub(super) fn push_bounded(&mut self, max: usize, item: T) -> Option<T> {
-        self.push(item);
-        let oldest = if self.items.len() > max { self.items.pop_front() } else { None };
-        self.dropped += usize::from(oldest.is_some());
-        oldest
-    }
-
-    /// Returns how many items were dropped, and resets the number.
-    pub(super) fn take_dropped(&mut self) -> usize {
-        std::mem::take(&mut self.dropped)
-    }
-
-    /// How long until the next call can be made. `None` if the queue is empty.
-    pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
-        let left = || self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
-        (!self.is_empty()).then(left)
-    }
-
-    /// Whether a call can be made now.
-    pub(super) fn is_ready(&self, now: Instant) -> bool {
-        self.pause(now).is_some_and(|pause| pause.is_zero())
-    }
-
-    /// Whether the last call failed.
-    pub(super) fn is_failing(&self) -> bool {
-        self.paused_until.is_some()
-    }
-
-    /// Whether it takes more items. One whose calls fail drops its oldest items instead, so that it delays no other queue.
-    pub(super) fn has_room(&self) -> bool {
-        self.len() < BATCH || self.is_failing()
-    }
-
-    /// Takes out the oldest items for a call.
-    pub(super) fn take(&mut self, max: usize) -> Vec<T> {
-        self.items.drain(..max.min(self.items.len())).collect()
-    }
-
-    /// The call succeeded.
-    pub(super) fn succeeded(&mut self) {
-        self.paused_until = None;
+    fn record(&mut self, has_succeeded: bool, now: Instant) {
+        self.paused_until = (!has_succeeded).then(|| now + self.backoff.next());
         // Items that are left may have failed before, and keep their long pauses.
-        if self.is_empty() {
+        if has_succeeded && self.items.is_empty() {
             self.backoff.reset();
         }
     }
 
-    /// The call failed.
-    pub(super) fn failed(&mut self, now: Instant) {
-        self.paused_until = Some(now + self.backoff.next());
+    /// Drops all items. Returns how many were dropped since the last report.
+    pub(super) fn clear(&mut self) -> usize {
+        self.items.drain(..).count() + std::mem::take(&mut self.dropped)
+    }
+}
+
+impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
+    fn pause(&self, now: Instant) -> Option<Duration> {
+        let left = || self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
+        (!self.items.is_empty()).then(left)
     }
 
-    /// Ends the pause.
-    pub(super) fn retry_now(&mut self, now: Instant) {
-        self.paused_until = self.paused_until.map(|until| until.min(now));
+    fn room(&self) -> usize {
+        // One that fails drops its oldest items instead, so that it delays no other queue.
+        let drops = self.paused_until.is_some() && T::MAX_WAITING.is_some();
+        if drops { BATCH } else { BATCH.saturating_sub(self.items.len()) }
+    }
+
+    fn entries(&self) -> usize {
+        self.items.front().and_then(T::entry).map_or(0, |_| self.items.len())
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.items.is_empty() || self.entries() == 0 && self.paused_until.is_some()
+    }
+
+    fn retry_now(&mut self, now: Instant) {
+        // A stop does not wait for the others.
+        if self.entries() > 0 {
+            self.paused_until = self.paused_until.map(|until| until.min(now));
+        }
+    }
+
+    fn send(&mut self, context: &mut OperationContext<'_>) {
+        if self.items.is_empty() {
+            return;
+        }
+        let end = Instant::now() + TURN;
+        while self.pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end {
+            let count = T::per_call(context, self.items.iter()).min(self.items.len());
+            let mut items = Vec::from_iter(self.items.drain(..count));
+            let result = T::send(&mut items, context);
+            // At the back, so that an item that always fails holds up no other.
+            self.items.extend(items);
+            self.record(result.is_ok(), Instant::now());
+            result.unwrap_or_else(|error| context.report(error));
+            if self.dropped > 0 {
+                T::report_dropped(context, std::mem::take(&mut self.dropped));
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]
     fn after_a_failure_a_queue_pauses_longer_and_longer_until_it_is_empty() {
-        let now = Instant::now();
-        let ms = |millis| now + Duration::from_millis(millis);
-        let mut queue = RetryQueue::default();
+        let (mut queue, now) = (RetryQueue::<Arc<str>>::default(), Instant::now());
+        let fail = |queue: &mut RetryQueue<_>| {
+            queue.record(false, now);
+            queue.pause(now).expect("it has an item")
+        };
         assert_eq!(queue.pause(now), None);
-        (1..=3).for_each(|number| queue.push(number));
-        assert!(queue.is_ready(now));
-        let failed = queue.take(1);
-        queue.failed(now);
-        failed.into_iter().for_each(|one| queue.push(one));
-        assert_eq!(queue.pause(now), Some(Duration::from_millis(50)));
-        assert!(!queue.is_ready(ms(49)) && queue.is_ready(ms(50)));
-        assert_eq!(queue.take(2), [2, 3]);
-        queue.succeeded();
-        assert!(queue.is_ready(now));
-        queue.failed(ms(50));
-        assert_eq!(queue.pause(ms(50)), Some(Duration::from_millis(100)));
-        queue.retry_now(ms(50));
-        assert!(queue.is_ready(ms(50)) && queue.is_failing());
-        assert_eq!(queue.take(9), [1]);
-        assert!(queue.is_empty() && !queue.is_ready(ms(999)));
-        queue.succeeded();
-        assert!(!queue.is_failing());
-        queue.push(4);
-        queue.failed(ms(60));
-        assert_eq!(queue.pause(ms(60)), Some(Duration::from_millis(50)));
+        queue.push("1-0".into());
+        assert_eq!(queue.pause(now), Some(Duration::ZERO));
+        let pauses = [(); 5].map(|()| fail(&mut queue));
+        assert!(pauses[0] > Duration::ZERO && pauses[4] > pauses[0], "{pauses:?}");
+        queue.record(true, now);
+        assert_eq!(queue.pause(now), Some(Duration::ZERO));
+        assert!(fail(&mut queue) > pauses[0]);
+        queue.clear();
+        queue.record(true, now);
+        queue.push("2-0".into());
+        assert!(fail(&mut queue) < pauses[4]);
     }
 
     #[test]
-    fn a_full_queue_drops_the_oldest() {
-        let mut queue = RetryQueue::default();
-        assert_eq!(queue.push_bounded(2, 'a'), None);
-        assert_eq!(queue.push_bounded(2, 'b'), None);
-        assert_eq!(queue.push_bounded(2, 'c'), Some('a'));
-        assert_eq!((queue.len(), queue.take_dropped(), queue.take_dropped()), (2, 1, 0));
+    fn a_full_queue_holds_up_the_workers_until_it_fails_and_then_drops_the_oldest() {
+        let mut queue = RetryQueue::<Arc<str>>::default();
+        (0..10_002).for_each(|number| queue.push(number.to_string().into()));
+        assert_eq!((&*queue.items[0], queue.dropped, queue.room()), ("2", 2, 0));
+        queue.record(false, Instant::now());
+        assert_eq!((queue.room(), queue.clear()), (BATCH, 10_002));
     }
 }

@@ -59,10 +59,10 @@ pub(crate) fn return_withdrawn(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
-    while let Some((consumer, entries)) = queue.held.take_returned() {
+    while let Some((consumer, entries)) = queue.fetched.take_returned() {
         let returned = hand_back(instance, queue, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
         check(queue, "return entries to", &consumer, returned)
-            .inspect_err(|_| queue.held.return_later(&consumer, entries))?;
+            .inspect_err(|_| queue.fetched.return_later(&consumer, entries))?;
     }
     Ok(())
 }
@@ -74,11 +74,13 @@ pub(crate) fn return_running(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
-    let mut running = queue.held.running();
-    running.retain(|held| held.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now()));
+    let mut running = queue.fetched.running();
+    running.retain(|fetched| {
+        fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
+    });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
         let (consumer, entries) =
-            (&same[0].batch.consumer, Vec::from_iter(same.iter().map(|held| held.entry().returned())));
+            (&same[0].batch.consumer, Vec::from_iter(same.iter().map(|fetched| fetched.entry().returned())));
         let returned =
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
         check(queue, "return entries to", consumer, returned)?;
@@ -94,7 +96,7 @@ pub(crate) fn return_all(
     connection: &mut BoundedConnection,
     consumers: &[String],
 ) -> Result<(), Error> {
-    queue.held.withdraw_all();
+    queue.fetched.withdraw_all();
     let mut outcome = return_withdrawn(instance, queue, connection);
     for consumer in consumers {
         let unreceived = return_unreceived(instance, queue, connection, consumer);

@@ -5,27 +5,39 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use crate::runner::model::{Counts, Effects, Ending, NextInstance, UniqueLock};
-use crate::runner::shared::held::HeldEntry;
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::PendingDeadLetter;
 
 /// What the server has to know about an entry that has ended on this instance. The entry is held until then.
 pub(crate) enum Settlement {
     /// The task has ended: acknowledges the entry and releases the lock.
-    Acknowledge { entry: HeldEntry, lock: Option<UniqueLock> },
+    Acknowledge(Acknowledgement),
     /// The same for a tracked task, from whose end something follows.
-    Finish(Box<FinishedTask>),
+    End(Box<EndedTask>),
     /// The task has failed and is tried again later. Boxed, so that it makes no other settlement larger.
     Retry(Box<ScheduledRetry>),
     /// The task was given up: moves the entry to the dead letters and releases the lock.
-    DeadLetter { entry: HeldEntry, error: String, lock: Option<UniqueLock>, result_ms: u64 },
+    DeadLetter(Box<GivenUpTask>),
     /// The entry stays pending for another instance, and this delivery does not count.
     Reassign(Reassignment),
     /// Replies once all earlier settlements are done.
     Flush(Sender<()>),
 }
 
+/// A plain task that has succeeded.
+pub(crate) struct Acknowledgement {
+    pub(crate) entry: FetchedEntry,
+    pub(crate) lock: Option<UniqueLock>,
+}
+
+pub(crate) struct GivenUpTask {
+    pub(crate) entry: FetchedEntry,
+    pub(crate) letter: PendingDeadLetter,
+}
+
 /// A tracked task that has ended.
-pub(crate) struct FinishedTask {
-    pub(crate) entry: HeldEntry,
+pub(crate) struct EndedTask {
+    pub(crate) entry: FetchedEntry,
     pub(crate) ending: Ending,
     pub(crate) effects: Effects,
     pub(crate) lock: Option<UniqueLock>,
@@ -33,7 +45,7 @@ pub(crate) struct FinishedTask {
 
 /// A failed task that waits for its next attempt.
 pub(crate) struct ScheduledRetry {
-    pub(crate) entry: HeldEntry,
+    pub(crate) entry: FetchedEntry,
     pub(crate) delay: Duration,
     pub(crate) counts: Counts,
     /// Its lock, and how long that has to last from now on.
@@ -44,6 +56,6 @@ pub(crate) struct ScheduledRetry {
 
 /// Who takes over a pending entry.
 pub(crate) struct Reassignment {
-    pub(crate) entry: HeldEntry,
+    pub(crate) entry: FetchedEntry,
     pub(crate) to: NextInstance,
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 
-use super::settlement::{ScheduledRetry, Settlement};
+use super::settlement::{Acknowledgement, ScheduledRetry, Settlement};
 use crate::runner::client::Context;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{Counts, Entry};
 use crate::runner::settings::Queue;
-use crate::runner::shared::held::{EntryBatch, HeldEntry};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::task_runner::TaskRunner;
 use crate::server::Server;
 use crate::server::wait::CAP;
@@ -62,7 +62,7 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
     let batch = EntryBatch::new(&"consumer".into(), Vec::new(), CAP);
     dead.instance.settle(
         &dead.instance.queues[0],
-        Settlement::Acknowledge { entry: HeldEntry { batch, index: 0 }, lock: None },
+        Settlement::Acknowledge(Acknowledgement { entry: FetchedEntry { batch, index: 0 }, lock: None }),
     );
     let (kind, what) = told.recv_timeout(CAP).expect("it is reported");
     assert_eq!(kind, ErrorKind::System, "{what}");
@@ -103,7 +103,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
     let runner = TaskRunner::builder(server.url(), "group").queue(Queue::new("tests", "queue"));
     let runner = runner.start().expect("it starts");
     for index in 0..TASKS {
-        let entry = HeldEntry { batch: Arc::clone(&batch), index };
+        let entry = FetchedEntry { batch: Arc::clone(&batch), index };
         let (delay, error) = (CAP * 100, "no luck".to_owned());
         runner.instance.settle(
             &runner.instance.queues[0],

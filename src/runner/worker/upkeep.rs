@@ -1,12 +1,12 @@
 //! The chore that forwards each queue's outbox and deletes its expired records.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::{QueueState, all_of};
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
 
@@ -27,11 +27,11 @@ pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -
 }
 
 /// Forwards what the last tasks have left in the outbox, since this may be the queue's last instance.
-pub(super) fn forward_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+pub(super) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     if queue.has_records.load(Ordering::Relaxed)
         && let Err(error) = forward(instance, queue, connection, connection.call_limit() / 4)
     {
-        instance.report_unless(&instance.ending, error);
+        instance.report_unless(&instance.exiting, error);
     }
 }
 
@@ -63,8 +63,8 @@ fn forward(
     connection: &mut BoundedConnection,
     limit: Duration,
 ) -> Result<bool, Error> {
-    let mut forwarder = queue.forwarder.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut forwarder = locked(&queue.forwarder);
     queue
         .store
-        .forward(connection, &mut forwarder, limit, |error| instance.report_unless(&instance.ending, error))
+        .forward(connection, &mut forwarder, limit, |error| instance.report_unless(&instance.exiting, error))
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::*;
+use crate::panics::locked;
 
 /// A memory store in which each group has a server of its own.
 #[derive(Clone)]
@@ -37,7 +38,7 @@ impl Open for Spread {
 
 impl Session for SpreadSession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
-        let hanging = self.store.hanging.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let hanging = locked(&self.store.hanging).clone();
         if let Some((lease, freed)) = hanging
             && batch.iter().any(|operation| operation.group.lease() == lease)
         {
@@ -59,7 +60,7 @@ fn a_server_that_hangs_delays_only_its_own_groups() {
     let timing = Options { ttl: 4 * CAP, ..Options::default() }.check().expect("good options");
     let (free, freed) = bounded(0);
     let lease = Group::new("1").expect("a good name").lease().to_owned();
-    *store.hanging.lock().unwrap_or_else(PoisonError::into_inner) = Some((lease, freed));
+    *locked(&store.hanging) = Some((lease, freed));
     let states = [0, 1, 2].map(|number: u64| {
         let group = Group::new(&number.to_string()).expect("a good name");
         let (election, shared, _) = election(&driver, number, group, timing);
@@ -79,7 +80,7 @@ fn a_server_that_hangs_delays_only_its_own_groups() {
     }
     assert!(!states[1].is_leader());
 
-    *store.hanging.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *locked(&store.hanging) = None;
     drop(free);
     driver.commands(1).send(Command::Stop);
     driver.ended().recv_timeout(CAP).expect_err("nothing is sent");

@@ -1,11 +1,12 @@
 //! Warns at the start if the server's eviction policy can delete leases or tasks.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use redis::{Arg, Cmd, FromRedisValue, Value};
 
 use crate::election::store::strict::ScriptCall;
 use crate::log;
+use crate::panics::locked;
 use crate::redis::{Reply, shortened};
 
 const ACQUIRE_AND_READ_POLICY: &str = script!("eviction.lua");
@@ -73,7 +74,7 @@ fn endangered(policy: &str) -> &'static str {
 fn is_first_report(server: String) -> bool {
     const REMEMBERED: usize = 256;
     static REPORTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reported = locked(&REPORTED);
     let is_first = !reported.contains(&server);
     if is_first && reported.len() < REMEMBERED {
         reported.push(server);

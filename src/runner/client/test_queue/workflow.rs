@@ -1,8 +1,9 @@
 //! The follow-ups, batches and results of a test client. Results and finished batches never expire here.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use super::{DispatchedTask, State, TestQueue};
+use crate::panics::locked;
 use crate::runner::model::{
     BatchInfo, Completion, Effects, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
 };
@@ -152,6 +153,6 @@ impl TestQueue {
     }
 
     fn batches(&self) -> MutexGuard<'_, Vec<TestBatch>> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.1)
     }
 }

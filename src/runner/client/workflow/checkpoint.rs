@@ -73,13 +73,13 @@ impl Context {
             return Ok(());
         }
         self.workflow().effects.has_saved = true;
-        let (client, held) = (self.client().for_queue(self.queue())?, &self.entry);
+        let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
         if client.with_store(|store, connection| {
-            store.save_run(connection, held.entry(), &held.batch.consumer, update)
+            store.save_run(connection, fetched.entry(), &fetched.batch.consumer, update)
         })? {
             return Ok(());
         }
-        held.batch.set_lost(held.id());
+        fetched.batch.set_lost(fetched.id());
         Err(Error::new(ErrorKind::Cancelled, "another instance has taken the task over"))
     }
 }

@@ -1,16 +1,17 @@
 //! The thread that wakes the callers who wait for one queue's results and batches. They share its one connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::log;
-use crate::runner::backoff::Backoff;
+
+use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::shared::wakeups::Wakeup;
-use crate::runner::store::{EndNotice, EndSubscriber, QueueStore, RecordName};
+use crate::runner::store::{Notification, QueueStore, RecordName, Subscriber};
 use crate::runner::threads::StopSignal;
 
 /// How long the thread stays after the last wait, so that the next one need not connect.
@@ -47,7 +48,8 @@ impl EndListener {
     ) -> Result<Waiter<'a>, Error> {
         let mut waiters = self.waiters();
         if !waiters.has_thread {
-            let (listener, subscriber, stop) = (Arc::clone(self), store.end_subscriber()?, Arc::clone(stop));
+            let (listener, subscriber, stop) =
+                (Arc::clone(self), store.result_subscriber()?, Arc::clone(stop));
             let thread = thread::Builder::new().name("tr-results".to_owned());
             thread
                 .spawn(move || listener.listen(subscriber, &stop))
@@ -60,27 +62,23 @@ impl EndListener {
         Ok(Waiter { wakeup, listener: self, key })
     }
 
-    fn listen(self: Arc<Self>, mut subscriber: EndSubscriber, stop: &StopSignal) {
-        let (mut backoff, mut has_warned) = (Backoff::default(), false);
-        // With no other reference left, the client has been dropped.
-        while !stop.is_set() && Arc::strong_count(&self) > 1 && self.keeps_thread() {
-            match subscriber.next(stop, CHECK_EVERY) {
-                Ok(Some(EndNotice::Subscribed)) => {
-                    backoff.reset();
-                    self.waiters().wakeups.values().for_each(Wakeup::wake);
-                }
-                Ok(Some(EndNotice::Ready(name))) => {
+    fn listen(self: Arc<Self>, mut subscriber: Subscriber, stop: &StopSignal) {
+        let mut has_warned = false;
+        subscriber.listen(stop, CHECK_EVERY, |notification| {
+            match notification {
+                Notification::Subscribed => self.waiters().wakeups.values().for_each(Wakeup::wake),
+                Notification::Message(_, name) => {
                     let keys = (name.clone(), 0)..(name, u64::MAX);
                     self.waiters().wakeups.range(keys).for_each(|(_, wakeup)| wakeup.wake());
                 }
-                Ok(None) => {}
-                Err(error) => {
-                    if !stop.wait(backoff.next()) && !std::mem::replace(&mut has_warned, true) {
-                        log::warn!("could not listen for results, so they may arrive seconds late: {error}");
-                    }
+                Notification::Failed(error) if !std::mem::replace(&mut has_warned, true) => {
+                    log::warn!("could not listen for results, so they may arrive seconds late: {error}");
                 }
+                _ => {}
             }
-        }
+            // With no other reference left, the client has been dropped.
+            Arc::strong_count(&self) > 1 && self.keeps_thread()
+        });
     }
 
     fn keeps_thread(&self) -> bool {
@@ -91,7 +89,7 @@ impl EndListener {
     }
 
     fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

@@ -119,7 +119,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
     thread::scope(|scope| {
         let report = |runner: &TaskRunner| {
             let instance = &runner.instance;
-            let mut connection = instance.store.connection(&instance.ending, CAP);
+            let mut connection = instance.store.connection(&instance.exiting, CAP);
             let mut unanswered = 0;
             for _ in 0..ROUNDS {
                 (0..AT_ONCE).for_each(|_| instance.handlers["a"].times.add(Duration::from_millis(3)));
@@ -141,7 +141,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
                 // What was not answered is reported still.
                 for runner in &instances {
                     let instance = &runner.instance;
-                    let mut connection = instance.store.connection(&instance.ending, CAP);
+                    let mut connection = instance.store.connection(&instance.exiting, CAP);
                     let until = Instant::now() + CAP;
                     while let Err(error) = keeper::report_timings(instance, &mut connection) {
                         assert!(Instant::now() < until, "{}", error.to_string());
@@ -175,7 +175,7 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
         assert!(Instant::now() < until);
     }
     let looks = admin.calls("hgetall");
-    let mut connection = runner.instance.store.connection(&runner.instance.ending, CAP);
+    let mut connection = runner.instance.store.connection(&runner.instance.exiting, CAP);
     for _ in 0..100 {
         runner
             .instance

@@ -4,11 +4,12 @@
 //! EVALSHA is optional: the documented ACL and some proxies lack it.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use redis::{Arg, Cmd, cmd};
 use sha1::{Digest, Sha1};
 
+use crate::panics::locked;
 use crate::redis::{Outcome, Reply};
 
 const LARGE: usize = 8 << 10;
@@ -76,7 +77,7 @@ impl ScriptDigests {
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownScripts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, iter};
 
-use redis::{Cmd, Value, cmd};
+use redis::{Cmd, FromRedisValue, Value, cmd};
 use rustix::io::Errno;
 
 use self::pool::{Borrower, ConnectionPool, stopping};
-use super::reply::unsigned;
+use super::reply::{malformed, unsigned};
 use crate::clock::Instant;
 use crate::redis::{CallError, Connection, Deadline, ErrorClass, Outcome, Reply, Request, Usage};
 use crate::runner::model::millis;
@@ -99,6 +99,15 @@ impl BoundedConnection {
     /// Sends a command about this key, and returns its reply.
     pub(in crate::runner::store) fn send(&mut self, key: &str, command: &Cmd) -> Reply {
         self.send_after(key, &[], command).pop().expect("one reply for each command")
+    }
+
+    /// Like [`send`](Self::send), and decodes the reply.
+    pub(in crate::runner::store) fn query<T: FromRedisValue>(
+        &mut self,
+        key: &str,
+        command: &Cmd,
+    ) -> Result<T, CallError> {
+        T::from_redis_value(self.send(key, command)?).map_err(|_| malformed())
     }
 
     /// Like [`send_all`](Self::send_all), where the last command may be a large script.

@@ -1,12 +1,13 @@
 //! The connections that the threads of one runner or client share. Each call borrows one.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::digests::ScriptDigests;
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::redis::{CallError, Connection, Endpoint, Usage};
 use crate::runner::threads::StopSignal;
 
@@ -138,7 +139,7 @@ impl ConnectionPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Connections> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::release_command;
 use crate::runner::store::reply::{list, text, unsigned};
 use crate::runner::store::script::fits_script;
-use crate::runner::store::settle::end_runs::FinishRequest;
+use crate::runner::store::settle::end_runs::EndRequest;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const MOVE_DEAD_LETTER: Script = script!("dead/add");
@@ -87,7 +87,7 @@ impl QueueStore {
         }
         let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
         let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
-        self.finish(connection, vec![FinishRequest { entry, consumer, ending, lock: None, effects }])
+        self.end_runs(connection, vec![EndRequest { entry, consumer, ending, lock: None, effects }])
             .map(drop)
             .map_err(failed)?;
         Ok(dead_letter.copied_to.take())

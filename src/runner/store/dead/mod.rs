@@ -203,9 +203,8 @@ impl<'a> DeadLetterParts<'a> {
         let invalid =
             |id| Error::options(format!("{id:?} is not a dead letter's id, such as 1797543585618-0"));
         let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid(id))).transpose()?;
-        let reply = connection.send(key, &NEWEST_DEAD_LETTER.eval(&[key]));
-        let reply = reply.map_err(|error| reading(keys, error))?;
-        let (now, newest) = parse_newest(reply).ok_or_else(|| reading(keys, malformed()))?;
+        let reply = connection.query(key, &NEWEST_DEAD_LETTER.eval(&[key]));
+        let (now, newest): (u64, Option<String>) = reply.map_err(|error| reading(keys, error))?;
         let before = |age: Duration| now.saturating_sub(millis(age));
         let died = filter.newer_than.map_or(0, before)..=filter.older_than.map_or(u64::MAX, before);
         let mut ranges: VecDeque<_> = match (&filter.ids, newest) {
@@ -223,16 +222,12 @@ impl<'a> DeadLetterParts<'a> {
 
     /// The next part, which can be empty. `None` at the end.
     fn next(&mut self, connection: &mut BoundedConnection) -> Result<Option<Vec<Entry>>, Error> {
-        let (keys, key) = (self.keys, &self.keys.dead_letters);
         let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
-        let size = std::mem::replace(&mut self.next_size, MAX_ENTRIES);
-        let arguments = [self.command, from, to, &size.to_string(), &MAX_BYTES.to_string()];
-        let reply = connection.send(key, &READ_DEAD_LETTERS.eval_with(&[key], &arguments));
-        let entries = list(reply.map_err(|error| reading(keys, error))?)
-            .and_then(|entries| entries.into_iter().map(Entry::from_value).collect::<Option<Vec<_>>>())
-            .ok_or_else(|| reading(keys, malformed()))?;
+        let (keys, size) = (self.keys, std::mem::replace(&mut self.next_size, MAX_ENTRIES));
+        let LetterBatch { letters: entries, has_more, .. } =
+            read_letters(connection, keys, [self.command, from, to], size, false)?;
         match entries.last() {
-            Some(last) if *last.id != **to => *from = format!("({}", last.id),
+            Some(last) if has_more && *last.id != **to => *from = format!("({}", last.id),
             _ => _ = self.ranges.pop_front(),
         }
         let is_selected = |entry: &Entry| {
@@ -247,14 +242,30 @@ impl<'a> DeadLetterParts<'a> {
     }
 }
 
-pub(super) fn reading(keys: &QueueKeys, error: CallError) -> Error {
-    Error::call(format!("read the dead letters in {:?}", keys.dead_letters), error)
+pub(super) struct LetterBatch {
+    pub(super) stream_length: u64,
+    pub(super) has_more: bool,
+    pub(super) letters: Vec<Entry>,
 }
 
-/// The server's time in Unix ms, and the id of the newest dead letter.
-fn parse_newest(reply: Value) -> Option<(u64, Option<String>)> {
-    let values = list(reply)?;
-    Some((unsigned(values.first()?)?, values.get(1).and_then(text).map(str::to_owned)))
+/// Reads up to `count` letters. `range` has the command and its two ids.
+pub(super) fn read_letters(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    range: [&str; 3],
+    count: usize,
+    skips_payloads: bool,
+) -> Result<LetterBatch, Error> {
+    let mut eval = READ_DEAD_LETTERS.eval_with(&[&keys.dead_letters], &range);
+    let reply = connection.query(&keys.dead_letters, eval.arg(count).arg(MAX_BYTES).arg(skips_payloads));
+    let (stream_length, has_more, letters): (_, _, Vec<Value>) =
+        reply.map_err(|error| reading(keys, error))?;
+    let letters: Option<_> = letters.into_iter().map(Entry::from_value).collect();
+    Ok(LetterBatch { stream_length, has_more, letters: letters.ok_or_else(|| reading(keys, malformed()))? })
+}
+
+fn reading(keys: &QueueKeys, error: CallError) -> Error {
+    Error::call(format!("read the dead letters in {:?}", keys.dead_letters), error)
 }
 
 fn parse_id(id: &str) -> Option<(u64, u64)> {

@@ -5,4 +5,4 @@
 local dead = KEYS[1]
 
 local now, newest = server_millis(), redis.call('XREVRANGE', dead, '+', '-', 'COUNT', 1)[1]
-return {now, newest and newest[1]}
+return {now, newest and newest[1] or false}

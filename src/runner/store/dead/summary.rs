@@ -2,23 +2,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use redis::Value;
-
-use super::letter::{MAX_BYTES, cause, died_at, is_own, task_id};
-use super::reading;
+use super::letter::{cause, died_at, is_own, task_id};
+use super::{LetterBatch, read_letters};
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
-use crate::runner::store::reply::{list, malformed, unsigned};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore};
 
-const SUMMARIZE: Script = script!("dead/summarize");
-
-struct LetterBatch {
-    stream_length: u64,
-    has_more: bool,
-    letters: Vec<Entry>,
-}
+const LETTERS_PER_STEP: usize = 250;
 
 impl QueueStore {
     /// Takes at least one step, and no further one after `deadline`.
@@ -35,7 +26,7 @@ impl QueueStore {
         summary.is_complete = false;
         loop {
             if summary.counted() > summary.length {
-                let batch = self.read_letters(connection, summary.range_to_recount())?;
+                let batch = self.read_next(connection, summary.range_to_recount())?;
                 batch
                     .letters
                     .iter()
@@ -57,7 +48,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         summary: &mut DeadLetterSummary,
     ) -> Result<(), Error> {
-        let batch = self.read_letters(connection, (summary.newest_id(), "+"))?;
+        let batch = self.read_next(connection, (summary.newest_id(), "+"))?;
         batch.letters.iter().for_each(|letter| summary.append(self.own_cause(letter), tally(letter)));
         if !batch.has_more && summary.counted() < batch.stream_length {
             // Deleted letters are back, as after a failover or a restore.
@@ -74,22 +65,14 @@ impl QueueStore {
         is_own(letter, &self.keys).then(|| cause(letter))
     }
 
-    fn read_letters(
+    fn read_next(
         &self,
         connection: &mut BoundedConnection,
         (after, last): (Option<&str>, &str),
     ) -> Result<LetterBatch, Error> {
-        let (key, first) = (&self.keys.dead_letters, format!("({}", after.unwrap_or("0-0")));
-        let reply =
-            connection.send(key, &SUMMARIZE.eval_with(&[key], &[&*first, last, &MAX_BYTES.to_string()]));
-        reply.and_then(|reply| parse(reply).ok_or_else(malformed)).map_err(|error| reading(&self.keys, error))
+        let first = format!("({}", after.unwrap_or("0-0"));
+        read_letters(connection, &self.keys, ["XRANGE", &first, last], LETTERS_PER_STEP, true)
     }
-}
-
-fn parse(reply: Value) -> Option<LetterBatch> {
-    let [length, has_more, letters] = <[Value; 3]>::try_from(list(reply)?).ok()?;
-    let letters = list(letters)?.into_iter().map(Entry::from_value).collect::<Option<_>>()?;
-    Some(LetterBatch { stream_length: unsigned(&length)?, has_more: unsigned(&has_more)? == 1, letters })
 }
 
 fn tally(letter: &Entry) -> LetterTally {

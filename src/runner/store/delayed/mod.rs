@@ -11,7 +11,7 @@ use super::reply::{int, text, unexpected};
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::AnyTask;
+use crate::runner::model::{AnyTask, DelayedMessage};
 
 const DISPATCH_DELAYED: Script = script!("delayed/dispatch");
 
@@ -70,6 +70,11 @@ impl QueueStore {
             }
             main_queues => main_queues.contains(&&*self.name),
         }
+    }
+
+    /// Whether a member of the group's shared set names another queue.
+    pub(crate) fn is_for_other_queue(&self, member: &[u8]) -> bool {
+        DelayedMessage::parse(member).is_ok_and(|message| !message.belongs_to(&self.name))
     }
 
     /// Whether the queue has delayed tasks that an older leader does not move.

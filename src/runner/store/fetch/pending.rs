@@ -8,7 +8,7 @@ use redis::{Cmd, Value, cmd};
 
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT, millis};
-use crate::runner::store::reply::{int, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{array, int, list, malformed, text, texts, unsigned};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
@@ -65,7 +65,7 @@ impl QueueStore {
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
         ids.for_each(|id| _ = eval.arg(id));
         let (reply, cancelled) = self.with_cancelled(connection, limit, &eval)?;
-        let reply = list(reply).and_then(|reply| <[Value; 2]>::try_from(reply).ok());
+        let reply = array(reply);
         let [lost, deleted] = reply.ok_or_else(malformed)?.map(texts::<HashSet<_>>);
         Ok(HeartbeatReply { lost, deleted, cancelled })
     }
@@ -189,7 +189,7 @@ impl QueueStore {
 fn parse(reply: Value) -> Option<Claim> {
     let mut parts = list(reply)?.into_iter();
     let claimed = list(parts.next()?)?.into_iter().map(|value| {
-        let [id, deliveries, has_waited] = <[Value; 3]>::try_from(list(value)?).ok()?;
+        let [id, deliveries, has_waited] = array(value)?;
         let deliveries = u32::try_from(int(&deliveries)?).unwrap_or(u32::MAX);
         Some(ClaimedEntry { id: text(&id)?.into(), deliveries, has_waited: int(&has_waited)? == 1 })
     });

@@ -1,12 +1,12 @@
--- Reads one step of the tasks in a state. Values are cut at 1 MiB, since they might not arrive in time.
+-- Reads one step of the tasks in a state.
 -- KEYS: the stream or sorted set.
--- ARGV: state, group, cursor (empty at first), most tasks.
+-- ARGV: state, group, cursor (empty at first), most tasks, the length at which a value is cut so that it arrives in time.
 -- Returns the next cursor (nil at the end) and the rows.
 --#include "../includes/streams.lua"
 --#include "../includes/sets.lua"
 
 local key = KEYS[1]
-local state, group, cursor, limit = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local state, group, cursor, limit, longest = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
 
 -- A cursor starts with the end of the list at the first step, so that new tasks do not prolong it.
 local rows, to = {}, nil
@@ -33,6 +33,6 @@ else
 end
 for _, row in ipairs(rows) do
   local fields = row[2][2]
-  for i, text in ipairs(fields) do fields[i] = string.sub(text, 1, 1048576) end
+  for i, text in ipairs(fields) do fields[i] = string.sub(text, 1, longest) end
 end
 return {cursor and to .. ' ' .. cursor or false, rows}

@@ -1,16 +1,23 @@
-//! Listing the tasks in a state, a page at a time.
+//! Listing the tasks in a state: a page at a time, or the first ones of a sorted set.
 
 use base32::Alphabet::Crockford;
 use sha1::{Digest, Sha1};
 
 use super::queue::InspectedQueue;
+use super::row::{Row, read_rows};
 use crate::runner::error::Error;
-use crate::runner::model::{TaskPage, TaskQuery, TaskState};
+use crate::runner::model::{
+    DelayedMessage, DelayedTaskInfo, FailingTask, TaskMessage, TaskPage, TaskQuery, TaskState, due_time,
+};
+use crate::runner::store::dead::letter::{MAX_BYTES, delayed, task_name};
 use crate::runner::store::limits::inspect::LIST_LIMITED;
-use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::store::reply::lossy;
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const LIST: Script = script!("inspect/list");
 
+/// How many tasks one call reads at most. Fewer come if they are large.
+const MAX_STEP: usize = 1000;
 /// How many calls one page takes at most.
 const MAX_STEPS: usize = 10;
 /// How many tasks a call reads when a filter may reject most of them.
@@ -36,7 +43,7 @@ impl InspectedQueue {
                     TaskState::Limited => self.store.keys.eval_limits(LIST_LIMITED, &[key]),
                     _ => LIST.eval(&[key]),
                 };
-                eval.arg(state.as_str()).arg(&self.store.keys.group).arg(&cursor).arg(count);
+                eval.arg(state.as_str()).arg(&self.store.keys.group).arg(&cursor).arg(count).arg(MAX_BYTES);
                 let action = || format!("list the {state} tasks of queue {:?}", self.store.name);
                 self.read_step(connection, key, &eval).map_err(|error| Error::call(action(), error))
             };
@@ -74,5 +81,79 @@ impl InspectedQueue {
                 self.store.name,
             ))),
         }
+    }
+}
+
+impl QueueStore {
+    /// Reads at most `limit` delayed tasks, the one that is due first at the beginning.
+    pub(crate) fn delayed(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: u32,
+    ) -> Result<Vec<DelayedTaskInfo>, Error> {
+        let mut found = Vec::new();
+        for key in self.delayed_sets(&self.read_registry(connection)?) {
+            // A cut entry could not be cancelled.
+            found.extend(self.first_rows(
+                connection,
+                ("delayed", &key),
+                limit,
+                u32::MAX as usize / 2,
+                |row| {
+                    let member = delayed(&row.entry).filter(|member| !self.is_for_other_queue(member))?;
+                    let read = DelayedMessage::parse(member).ok();
+                    Some(DelayedTaskInfo {
+                        task: read.as_ref().map(|read| read.task.to_string()),
+                        id: read.as_ref().map(|read| read.id.to_string()),
+                        due: row.score().and_then(due_time),
+                        payload: read.as_ref().map(|read| read.payload.get().to_owned()),
+                        entry: lossy(member),
+                    })
+                },
+            )?);
+        }
+        found.sort_by_key(|task| (task.due.is_none(), task.due));
+        found.truncate(limit as usize);
+        Ok(found)
+    }
+
+    /// Reads at most `limit` failed tasks, the one that is due first at the beginning.
+    pub(crate) fn failing(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: u32,
+    ) -> Result<Vec<FailingTask>, Error> {
+        self.first_rows(connection, ("failing", &self.keys.retries()), limit, MAX_BYTES, |row| {
+            let message = row.entry.message().and_then(|message| TaskMessage::parse(message).ok());
+            Some(FailingTask {
+                id: row.entry.id.to_string(),
+                task: task_name(&row.entry),
+                attempts: row.entry.attempt(),
+                error: row.detail.clone(),
+                due: due_time(row.score()? / 1000.0),
+                payload: message.map(|message| message.payload.get().to_owned()),
+            })
+        })
+    }
+
+    /// Reads rows, with their values cut at `longest` bytes, until `select` has accepted `limit` of them.
+    fn first_rows<T>(
+        &self,
+        connection: &mut BoundedConnection,
+        (state, key): (&str, &str),
+        limit: u32,
+        longest: usize,
+        select: impl Fn(&Row) -> Option<T>,
+    ) -> Result<Vec<T>, Error> {
+        let (mut found, mut cursor, limit) = (Vec::new(), Some(Vec::new()), limit as usize);
+        while let Some(from) = cursor.filter(|_| found.len() < limit) {
+            let mut eval = LIST.eval_with(&[key], &[state, &self.keys.group]);
+            eval.arg(from).arg((limit - found.len()).min(MAX_STEP)).arg(longest);
+            let failed = |error| Error::call(format!("read the {state} tasks in {key:?}"), error);
+            let rows;
+            (cursor, rows) = read_rows(connection, key, &eval).map_err(failed)?;
+            found.extend(rows.iter().filter_map(&select));
+        }
+        Ok(found)
     }
 }

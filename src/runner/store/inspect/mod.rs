@@ -4,7 +4,6 @@ pub(super) mod find;
 pub(super) mod group;
 pub(super) mod index;
 pub(super) mod list;
-pub(super) mod listing;
 pub(super) mod purge;
 pub(super) mod queue;
 pub(super) mod row;

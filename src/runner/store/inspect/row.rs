@@ -12,7 +12,37 @@ use crate::runner::model::{
 use crate::runner::store::BoundedConnection;
 use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};
 use crate::runner::store::limits::inspect::parse_limit;
-use crate::runner::store::reply::{bytes, list, lossy, malformed, text, unsigned};
+use crate::runner::store::reply::{array, bytes, lossy, malformed, text, unsigned};
+
+/// `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
+/// `[kind, entry, lane, [limit, latest task]]` for a task that is held back.
+pub(super) struct Row {
+    kind: String,
+    pub(super) entry: Entry,
+    pub(super) detail: String,
+    number: Value,
+}
+
+impl Row {
+    pub(super) fn score(&self) -> Option<f64> {
+        text(&self.number)?.parse().ok()
+    }
+}
+
+/// Runs a script that returns a cursor, which is `None` at the end, and rows.
+pub(super) fn read_rows(
+    connection: &mut BoundedConnection,
+    key: &str,
+    eval: &Cmd,
+) -> Result<(Option<Vec<u8>>, Vec<Row>), CallError> {
+    let (cursor, rows): (Value, Vec<Value>) = connection.query(key, eval)?;
+    let row = |row| {
+        let [kind, entry, detail, number] = array(row)?;
+        let entry = Entry { deliveries: 0, ..Entry::from_value(entry)? };
+        Some(Row { kind: text(&kind)?.to_owned(), entry, detail: lossy(&bytes(detail)?), number })
+    };
+    Ok((bytes(cursor), rows.into_iter().map(row).collect::<Option<_>>().ok_or_else(malformed)?))
+}
 
 /// What one call of a script has read.
 pub(super) struct ReadStep {
@@ -22,40 +52,31 @@ pub(super) struct ReadStep {
 }
 
 impl InspectedQueue {
-    /// Runs a script that returns a cursor and rows.
+    /// Like [`read_rows`], for the tasks of this queue.
     pub(super) fn read_step(
         &self,
         connection: &mut BoundedConnection,
         key: &str,
         eval: &Cmd,
     ) -> Result<ReadStep, CallError> {
-        let decode = |reply| {
-            let [cursor, rows] = <[Value; 2]>::try_from(list(reply)?).ok()?;
-            let mut tasks = Vec::new();
-            for row in list(rows)? {
-                tasks.push(self.decode_row(row)?);
-            }
-            tasks.retain(|task| task.queue == *self.store.name);
-            Some(ReadStep { cursor: bytes(cursor), tasks })
-        };
-        decode(connection.send(key, eval)?).ok_or_else(malformed)
+        let (cursor, rows) = read_rows(connection, key, eval)?;
+        let mut tasks: Vec<_> =
+            rows.into_iter().map(|row| self.decode_row(row)).collect::<Option<_>>().ok_or_else(malformed)?;
+        tasks.retain(|task| task.queue == *self.store.name);
+        Ok(ReadStep { cursor, tasks })
     }
 
-    /// Reads `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
-    /// `[kind, entry, lane, [limit, latest task]]` for a task that is held back.
-    fn decode_row(&self, row: Value) -> Option<TaskInfo> {
-        let [kind, entry, detail, number] = <[Value; 4]>::try_from(list(row)?).ok()?;
-        let (entry, detail) = (Entry { deliveries: 0, ..Entry::from_value(entry)? }, lossy(&bytes(detail)?));
-        let score = || text(&number)?.parse::<f64>().ok();
-        Some(match text(&kind)? {
-            "delayed" => TaskInfo { due: due_time(score()?), ..self.describe(&entry, TaskState::Delayed) },
+    fn decode_row(&self, row: Row) -> Option<TaskInfo> {
+        let (score, Row { kind, entry, detail, number }) = (row.score(), row);
+        Some(match &*kind {
+            "delayed" => TaskInfo { due: due_time(score?), ..self.describe(&entry, TaskState::Delayed) },
             "failing" => TaskInfo {
-                due: due_time(score()? / 1000.0),
+                due: due_time(score? / 1000.0),
                 error: Some(detail),
                 ..self.describe(&entry, TaskState::Failing)
             },
             "limited" => {
-                let [limit, latest] = <[Value; 2]>::try_from(list(number)?).ok()?;
+                let [limit, latest] = array(number)?;
                 let limit = parse_limit(&detail, &limit);
                 let is_serial = limit.as_ref().is_some_and(|limit| (limit.count, limit.period) == (1, None));
                 let waits_for = text(&latest).filter(|_| is_serial).map(str::to_owned);

@@ -61,7 +61,7 @@ impl LockRequest<'_> {
 impl QueueStore {
     /// How many locks one call of [`Self::release_locks`] can release.
     pub(crate) fn locks_per_call(&self) -> usize {
-        if self.keys.is_cluster { 1 } else { usize::MAX }
+        if self.keys.is_cluster { 1 } else { 1000 }
     }
 
     /// Releases the locks of unique tasks. `locks` must not be empty.

@@ -68,14 +68,9 @@ const MAY_ACCESS: Script = script!("migration/may_access");
 /// All groups share the Go version's host records, so a record says nothing about a consumer that is idle this long.
 const GO_CONSUMER_LASTS: Duration = Duration::from_secs(10 * 60);
 
-/// Whether the ACL refused a call.
-pub(crate) fn is_denied(error: &Error) -> bool {
-    std::error::Error::source(error).is_some_and(|cause| cause.to_string().contains("NOPERM"))
-}
-
 impl Migration<'_> {
     /// Whether the ACL allows the legacy queue's keys. Asking adds nothing to the server's ACL log. Redis 6.2 cannot
-    /// be asked: there this returns true, and the survey [is denied](is_denied).
+    /// be asked: there this returns true, and the survey is denied.
     pub(crate) fn may_access(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let keys = [&self.tasks.source, &self.tasks.outbox, &self.dead_letters.source];
         self.read(connection, &self.own.stream, &MAY_ACCESS.eval_with(&[&self.own.stream], &keys))

@@ -11,7 +11,7 @@ use redis::{Value, cmd};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::reply::{int, list, malformed, pairs, text};
+use super::reply::{array, int, malformed, pairs, text};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
@@ -248,7 +248,7 @@ impl FencedStore<'_> {
 
 /// Skips fields that are not entries of a queue.
 pub(super) fn parse_registry_reply(reply: Value) -> Option<Registry> {
-    let [now, fields] = <[Value; 2]>::try_from(list(reply)?).ok()?;
+    let [now, fields] = array(reply)?;
     let queue = |(name, entry): (Value, Value)| {
         let mut parts = text(&entry)?.splitn(3, ' ');
         let (used_ms, main_ms) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);

@@ -17,7 +17,7 @@ use crate::runner::model::millis;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::keys::replication;
 use crate::runner::store::notifications::Topic;
-use crate::runner::store::reply::{int, list, malformed, text, texts};
+use crate::runner::store::reply::{array, int, list, malformed, text, texts};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const POLL: Script = script!("registry/poll");
@@ -128,7 +128,7 @@ impl QueueStore {
 
 fn parse(reply: Value) -> Option<PollReply> {
     let [pending, retries, delayed, capacity, schedules, paused, groups, own_delayed, queues, limits] =
-        <[Value; 10]>::try_from(list(reply)?).ok()?;
+        array(reply)?;
     let due = [
         (Topic::EntriesReturned, pending),
         (Topic::RetryAdded, retries),

@@ -1,6 +1,7 @@
 //! Failed tasks: storing them until their next attempt, and moving them back to the stream.
 
 pub(super) mod cluster;
+pub(super) mod now;
 
 use std::time::Duration;
 

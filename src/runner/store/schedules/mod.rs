@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
-use super::reply::{int, list, malformed, pairs, text, unsigned};
+use super::reply::{array, int, malformed, pairs, text, unsigned};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
@@ -137,7 +137,7 @@ impl FencedStore<'_> {
 }
 
 pub(super) fn parse_schedules(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
-    let [now, fields] = <[Value; 2]>::try_from(list(reply)?).ok()?;
+    let [now, fields] = array(reply)?;
     let mut schedules = BTreeMap::<String, BTreeMap<String, String>>::new();
     for (field, value) in pairs(fields)? {
         // What somebody else has written here is no schedule.

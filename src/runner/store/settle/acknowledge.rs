@@ -12,25 +12,25 @@ use crate::runner::store::{BoundedConnection, QueueStore};
 
 /// The results of the commands that were sent along with an acknowledgement.
 pub(crate) struct Acknowledged {
-    /// `None` if no deletion was requested.
+    /// `None` if the queue keeps its entries.
     pub(crate) deleted: Option<Result<(), CallError>>,
     /// One for each lock, or none if the locks must be released separately.
     pub(crate) unlocked: Confirmations,
 }
 
 impl QueueStore {
-    /// Acknowledges entries. The same round trip deletes them if asked to, and releases `locks` where possible. The
+    /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` where possible. The
     /// tasks in `ended` are removed from the index, and from the cancelled ones: this instance may not have heard of
     /// them all.
     pub(crate) fn acknowledge<'a>(
         &self,
         connection: &mut BoundedConnection,
         ids: impl Iterator<Item = &'a str> + Clone,
-        deletes: bool,
+
         locks: impl Iterator<Item = &'a UniqueLock>,
         ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {
-        let keys = &self.keys;
+        let (keys, deletes) = (&self.keys, self.options.delete_on_ack);
         let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
         if deletes {
             commands.push(with_ids(cmd("XDEL").arg(&keys.stream), ids));

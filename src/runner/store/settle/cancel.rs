@@ -11,7 +11,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, TaskMessage, millis, queue_of_batch};
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::UNLOCK;
-use crate::runner::store::reply::{list, malformed, text, texts};
+use crate::runner::store::reply::{array, list, malformed, text, texts};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const CANCEL: Script = script!("settle/cancel");
@@ -94,7 +94,7 @@ fn cancel_delayed(
         let mut scan = cmd("ZSCAN");
         scan.arg(key).arg(&cursor).arg("MATCH").arg(format!(r#"{{"id":"{id}"*"#));
         let reply = connection.send(key, scan.arg("COUNT").arg(DELAYED_AT_ONCE))?;
-        let reply = list(reply).and_then(|reply| <[Value; 2]>::try_from(reply).ok());
+        let reply = array(reply);
         let [next, found] = reply.ok_or_else(malformed)?;
         if let Some(Value::BulkString(entry)) = list(found).ok_or_else(malformed)?.first()
             && !store.is_for_other_queue(entry)

@@ -145,9 +145,9 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
         length,
         length_is_estimate: is_estimate,
         pending,
-        waiting: length.saturating_sub(backlog.held),
+        waiting: length.saturating_sub(backlog.fetched),
         longest_wait,
-        running: backlog.held.saturating_sub(backlog.unhandled),
+        running: backlog.fetched.saturating_sub(backlog.unhandled),
         unhandled: backlog.unhandled,
         failing: unsigned(&failing)?,
         limited,
@@ -193,7 +193,7 @@ pub(crate) struct Backlog {
     pub(crate) is_estimate: bool,
     pub(crate) pending: u64,
     /// The pending entries that were not handed back.
-    held: u64,
+    fetched: u64,
     oldest: Option<Duration>,
     /// The age of the oldest entry that no instance holds.
     longest_wait: Option<Duration>,
@@ -234,7 +234,7 @@ fn parse_backlog(reply: Value) -> Option<Backlog> {
         oldest: age(2),
         has_group: number(3) == Some(1),
         is_estimate: number(4) == Some(1),
-        held: number(1)?.saturating_sub(number(5).unwrap_or(0)),
+        fetched: number(1)?.saturating_sub(number(5).unwrap_or(0)),
         longest_wait: age(6),
         unhandled: number(7).unwrap_or(0),
     })
@@ -309,7 +309,7 @@ mod tests {
         let found =
             parse_backlog(Value::Array([5, 3, 900, 1, 1, 1].map(Value::Int).into())).expect("a backlog");
         assert_eq!(
-            (found.length, found.pending, found.held, found.oldest),
+            (found.length, found.pending, found.fetched, found.oldest),
             (5, 3, 2, Some(Duration::from_millis(900)))
         );
         assert!(found.has_group && found.is_estimate);

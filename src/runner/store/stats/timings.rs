@@ -9,7 +9,7 @@ use super::parse_metrics_field;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{TaskTiming, millis};
 use crate::runner::store::keys::beside;
-use crate::runner::store::reply::{int, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{array, int, list, malformed, text, texts, unsigned};
 use crate::runner::store::{
     BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script,
 };
@@ -167,6 +167,6 @@ impl TimingCollection {
 
 /// Reads `[position, error]`.
 fn refusal(value: Value) -> Option<(usize, String)> {
-    let [position, why] = <[Value; 2]>::try_from(list(value)?).ok()?;
+    let [position, why] = array(value)?;
     Some((usize::try_from(int(&position)?).ok()?, text(&why)?.to_owned()))
 }

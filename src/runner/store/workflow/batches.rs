@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use redis::{Value, cmd};
+use redis::cmd;
 
 use super::records::RecordName;
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::reply::{list, malformed, text, texts};
+use crate::runner::store::reply::{array, malformed, text, texts};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
@@ -71,9 +71,7 @@ impl QueueStore {
         while let Some(from) = cursor.filter(|_| ids.len() < limit) {
             let reply = connection
                 .send(&key, cmd("ZSCAN").arg(&key).arg(from).arg(&["MATCH", "final:*", "COUNT", "5000"]));
-            let reply = reply.and_then(|reply| {
-                list(reply).and_then(|it| <[Value; 2]>::try_from(it).ok()).ok_or_else(malformed)
-            });
+            let reply = reply.and_then(|reply| array(reply).ok_or_else(malformed));
             let [next, names] = reply
                 .map_err(|error| Error::call(format!("list the batches of queue {:?}", self.name), error))?;
             ids.extend(

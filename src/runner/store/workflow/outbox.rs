@@ -17,7 +17,7 @@ use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
-use crate::runner::store::reply::{bytes, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{array, bytes, list, malformed, text, texts, unsigned};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const READ_OUTBOX: Script = script!("workflow/read_outbox");
@@ -77,7 +77,7 @@ struct OutboxMessage {
 
 impl OutboxMessage {
     fn parse(value: Value) -> Option<Self> {
-        let [number, kind, target, lock, batch, packed] = <[Value; 6]>::try_from(list(value)?).ok()?;
+        let [number, kind, target, lock, batch, packed] = array(value)?;
         let (kind, target) = (text(&kind)?, text(&target)?);
         let queue =
             if kind == "count" { queue_of_batch(target).unwrap_or_default() } else { target.to_owned() };

@@ -1,14 +1,15 @@
 //! The entries that the server has delivered to this instance, until it knows how each of them has ended.
 //!
-//! Each delivery is an [`EntryBatch`]. The pool keeps it while entries wait for a worker; then each [`HeldEntry`] does, until
-//! its task has run and is settled. [`HeldBatches`] knows all batches that still exist, and so which entries need heartbeats.
+//! Each delivery is an [`EntryBatch`]. The pool keeps it while entries wait for a worker; then each [`FetchedEntry`] does, until
+//! its task has run and is settled. [`FetchedBatches`] knows all batches that still exist, and so which entries need heartbeats.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use crate::clock::Instant;
+use crate::panics::locked;
 use crate::runner::model::{Entry, ReturnedEntry, millis};
 use crate::runner::threads::StopSignal;
 
@@ -216,12 +217,12 @@ impl EntryBatch {
 
 /// An entry that runs here or is being settled. It keeps its batch in memory, and so the heartbeats going.
 #[derive(Clone, Debug)]
-pub(crate) struct HeldEntry {
+pub(crate) struct FetchedEntry {
     pub(crate) batch: Arc<EntryBatch>,
     pub(crate) index: usize,
 }
 
-impl HeldEntry {
+impl FetchedEntry {
     pub(crate) fn entry(&self) -> &Entry {
         self.batch.entry(self.index)
     }
@@ -262,14 +263,14 @@ impl HeldEntry {
 ///
 /// An entry's heartbeats end with its state, see [`EntryBatch::ids`]. A batch is forgotten when nobody holds an entry of it.
 #[derive(Debug, Default)]
-pub(crate) struct HeldBatches {
-    batches: Mutex<Vec<HeldBatch>>,
+pub(crate) struct FetchedBatches {
+    batches: Mutex<Vec<FetchedBatch>>,
     /// By consumer.
     returned: Mutex<BTreeMap<Arc<str>, Vec<ReturnedEntry>>>,
 }
 
 #[derive(Debug)]
-struct HeldBatch {
+struct FetchedBatch {
     /// Whoever runs or settles an entry keeps the batch in memory.
     batch: Weak<EntryBatch>,
     last_heartbeat: Instant,
@@ -282,27 +283,27 @@ pub(crate) struct DueHeartbeat {
     last_heartbeat: Instant,
 }
 
-impl HeldBatches {
+impl FetchedBatches {
     /// Adds entries that were delivered just now.
     pub(crate) fn add(&self, batch: &Arc<EntryBatch>) {
-        let held = HeldBatch { batch: Arc::downgrade(batch), last_heartbeat: Instant::now() };
-        lock(&self.batches).push(held);
+        let fetched = FetchedBatch { batch: Arc::downgrade(batch), last_heartbeat: Instant::now() };
+        locked(&self.batches).push(fetched);
     }
 
     /// Returns the batches that need a heartbeat at `now`, and when the next one is due. The heartbeats count as sent.
     pub(crate) fn due(&self, now: Instant) -> (Vec<DueHeartbeat>, Instant) {
         let (mut due, mut next) = (Vec::new(), Instant::NEVER);
-        lock(&self.batches).retain_mut(|held| {
-            let Some(batch) = held.batch.upgrade() else { return false };
+        locked(&self.batches).retain_mut(|fetched| {
+            let Some(batch) = fetched.batch.upgrade() else { return false };
             let every = Duration::from_millis(batch.heartbeat_interval.load(Ordering::Acquire));
-            if held.last_heartbeat + every <= now {
+            if fetched.last_heartbeat + every <= now {
                 if batch.ids().is_empty() {
                     return false;
                 }
-                due.push(DueHeartbeat { batch, last_heartbeat: held.last_heartbeat });
-                held.last_heartbeat = now;
+                due.push(DueHeartbeat { batch, last_heartbeat: fetched.last_heartbeat });
+                fetched.last_heartbeat = now;
             }
-            next = next.min(held.last_heartbeat + every);
+            next = next.min(fetched.last_heartbeat + every);
             true
         });
         (due, next)
@@ -310,15 +311,15 @@ impl HeldBatches {
 
     /// The heartbeat failed, and is still due.
     pub(crate) fn heartbeat_failed(&self, due: &DueHeartbeat) {
-        let mut batches = lock(&self.batches);
-        let held = batches.iter_mut().find(|held| held.batch.as_ptr() == Arc::as_ptr(&due.batch));
-        if let Some(held) = held {
-            held.last_heartbeat = due.last_heartbeat;
+        let mut batches = locked(&self.batches);
+        let fetched = batches.iter_mut().find(|fetched| fetched.batch.as_ptr() == Arc::as_ptr(&due.batch));
+        if let Some(fetched) = fetched {
+            fetched.last_heartbeat = due.last_heartbeat;
         }
     }
 
     fn all(&self) -> Vec<Arc<EntryBatch>> {
-        lock(&self.batches).iter().filter_map(|held| held.batch.upgrade()).collect()
+        locked(&self.batches).iter().filter_map(|fetched| fetched.batch.upgrade()).collect()
     }
 
     /// Somebody has cancelled the tasks with these ids, which may be here.
@@ -327,13 +328,13 @@ impl HeldBatches {
     }
 
     /// All tasks that run here.
-    pub(crate) fn running(&self) -> Vec<HeldEntry> {
+    pub(crate) fn running(&self) -> Vec<FetchedEntry> {
         let runs = |tracked: &TrackedEntry| {
             tracked.run.get().is_some_and(|run| !run.has_ended.load(Ordering::Acquire))
         };
         let of_batch = |batch: Arc<EntryBatch>| {
             let running: Vec<_> = (0..batch.len()).filter(|index| runs(&batch.entries[*index])).collect();
-            running.into_iter().map(move |index| HeldEntry { batch: Arc::clone(&batch), index })
+            running.into_iter().map(move |index| FetchedEntry { batch: Arc::clone(&batch), index })
         };
         self.all().into_iter().flat_map(of_batch).collect()
     }
@@ -356,18 +357,14 @@ impl HeldBatches {
     /// Adds entries of a consumer that have to be handed back.
     pub(crate) fn return_later(&self, consumer: &Arc<str>, entries: Vec<ReturnedEntry>) {
         if !entries.is_empty() {
-            lock(&self.returned).entry(Arc::clone(consumer)).or_default().extend(entries);
+            locked(&self.returned).entry(Arc::clone(consumer)).or_default().extend(entries);
         }
     }
 
     /// Takes the entries of one consumer that have to be handed back.
     pub(crate) fn take_returned(&self) -> Option<(Arc<str>, Vec<ReturnedEntry>)> {
-        lock(&self.returned).pop_first()
+        locked(&self.returned).pop_first()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -396,28 +393,28 @@ mod tests {
 
     #[test]
     fn entries_that_wait_or_run_need_heartbeats_and_those_that_have_ended_do_not() {
-        let (held, batch) = (HeldBatches::default(), batch(&["1-0", "2-0"]));
-        held.add(&batch);
+        let (fetched, batch) = (FetchedBatches::default(), batch(&["1-0", "2-0"]));
+        fetched.add(&batch);
         let now = Instant::now();
         let ms = |millis| now + Duration::from_millis(millis);
-        assert!(held.due(now).0.is_empty());
-        let (due, next) = held.due(ms(101));
+        assert!(fetched.due(now).0.is_empty());
+        let (due, next) = fetched.due(ms(101));
         assert_eq!((due.len(), due[0].batch.ids().len(), next), (1, 2, ms(201)));
         // It fails, and is still due.
-        held.heartbeat_failed(&due[0]);
-        assert_eq!(held.due(ms(101)).0.len(), 1);
-        assert_eq!(held.due(ms(102)).1, ms(201));
+        fetched.heartbeat_failed(&due[0]);
+        assert_eq!(fetched.due(ms(101)).0.len(), 1);
+        assert_eq!(fetched.due(ms(102)).1, ms(201));
         // A task asks for more.
         batch.limit_heartbeat_interval(Duration::from_millis(30));
-        assert_eq!(held.due(ms(110)).1, ms(131));
+        assert_eq!(fetched.due(ms(110)).1, ms(131));
         assert!(batch.begin(0));
         batch.end_heartbeats(0);
-        assert_eq!(held.due(ms(131)).0[0].batch.ids(), [Arc::<str>::from("2-0")]);
+        assert_eq!(fetched.due(ms(131)).0[0].batch.ids(), [Arc::<str>::from("2-0")]);
         // A deleted entry can be run, but gets no heartbeats.
         assert!(batch.set_deleted("2-0") && !batch.set_deleted("2-0") && !batch.set_deleted("9-0"));
         assert!(batch.ids().is_empty() && batch.has_waiting());
         assert!(batch.withdraw(1));
-        assert!(held.due(ms(900)).0.is_empty());
-        assert!(lock(&held.batches).is_empty());
+        assert!(fetched.due(ms(900)).0.is_empty());
+        assert!(locked(&fetched.batches).is_empty());
     }
 }

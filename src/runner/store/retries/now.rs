@@ -1,0 +1,55 @@
+//! Making failed tasks due before their backoff has passed.
+
+use redis::Value;
+
+use crate::runner::error::Error;
+use crate::runner::store::reply::{bytes, list, malformed, text, unsigned};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+
+const RETRY_TASK: Script = script!("retries/retry_task");
+const RETRY_NOW: Script = script!("retries/retry_now");
+
+impl QueueStore {
+    /// Makes one failed task due. Returns whether it exists.
+    pub(crate) fn retry_task(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
+        let (keys, key, mut cursor) = (&self.keys, self.keys.retries(), Vec::new());
+        let failed = |error| Error::call(format!("retry task {id:?} in queue {:?}", self.name), error);
+        loop {
+            let mut eval = RETRY_TASK.eval(&[&key, &keys.retries_index()]);
+            match connection
+                .send(&key, eval.arg(id).arg(keys.retries_channel()).arg(&cursor))
+                .map_err(failed)?
+            {
+                Value::Int(found) => return Ok(found == 1),
+                next => cursor = bytes(next).ok_or_else(|| failed(malformed()))?,
+            }
+        }
+    }
+
+    /// Makes failed tasks due: all, or those with this name. Returns how many.
+    pub(crate) fn retry_now(
+        &self,
+        connection: &mut BoundedConnection,
+        task: Option<&str>,
+    ) -> Result<u64, Error> {
+        let keys = &self.keys;
+        let key = keys.retries();
+        let failed = |error| Error::call(format!("make the failed tasks in {key:?} due"), error);
+        // No task has an empty name, which the script would take for all tasks.
+        if task == Some("") {
+            return Ok(0);
+        }
+        let name = task.unwrap_or_default();
+        let (mut done, mut from) = (0, [String::new(), "0".to_owned()]);
+        loop {
+            let arguments = [name, &keys.retries_channel(), &from[0], &from[1]];
+            let reply = connection
+                .send(&key, &RETRY_NOW.eval_with(&[&key, &keys.retries_index()], &arguments))
+                .map_err(failed)?;
+            let reply = list(reply).unwrap_or_default();
+            done += reply.first().and_then(unsigned).ok_or_else(|| failed(malformed()))?;
+            let [_, at, skipped] = &reply[..] else { return Ok(done) };
+            from = [text(at).unwrap_or_default().to_owned(), unsigned(skipped).unwrap_or(0).to_string()];
+        }
+    }
+}

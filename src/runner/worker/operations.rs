@@ -1,0 +1,285 @@
+//! The calls with which the settler tells the server how runs have ended.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::instance::Instance;
+use super::queue::QueueState;
+use super::returns::hand_back;
+use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry};
+use crate::clock::Instant;
+use crate::redis::CallError;
+use crate::runner::error::{Error, ErrorKind, counted};
+use crate::runner::model::{UniqueLock, is_retry_of_other_group};
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::{
+    Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, retries_per_call,
+};
+
+/// How many settlements one call carries.
+pub(super) const BATCH: usize = 1000;
+/// How long one kind of operation can go on before the others get their turn.
+pub(super) const TURN: Duration = Duration::from_millis(50);
+
+/// Something that the server has to be told. It is safe to repeat.
+pub(super) trait Operation: Sized {
+    /// How many are kept while the server refuses them. With `None`, the workers wait instead.
+    const MAX_WAITING: Option<usize> = Some(10_000);
+
+    /// The entry that gets heartbeats until this is done.
+    fn entry(&self) -> Option<&FetchedEntry> {
+        None
+    }
+
+    /// How many of the waiting ones fit into the next call.
+    fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize
+    where
+        Self: 'a,
+    {
+        BATCH
+    }
+
+    /// Removes the items that are done. The others are sent again, after a pause if it fails.
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error>;
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        context.report_dropped(count, "tasks stay pending and may run again");
+    }
+}
+
+/// What operations use, and the further ones that they leave behind.
+pub(super) struct OperationContext<'a> {
+    pub(super) instance: &'a Instance,
+    pub(super) queue: &'a QueueState,
+    pub(super) connection: &'a mut BoundedConnection,
+    /// A stop is waiting.
+    pub(super) is_flushing: bool,
+    pub(super) undeleted: Vec<Arc<str>>,
+    pub(super) unreleased: Vec<UniqueLock>,
+}
+
+impl OperationContext<'_> {
+    pub(super) fn report(&self, error: Error) {
+        self.instance.report_unless(&self.instance.exiting, error);
+    }
+
+    fn report_dropped(&self, count: usize, consequence: &str) {
+        let what = format!("too much waits for the server, so {consequence} ({count} of them)");
+        self.report(Error::new(ErrorKind::Transient, what));
+    }
+
+    /// Stops the fetchers until acknowledging works again.
+    fn not_acknowledged(&self, count: usize, error: CallError) -> Error {
+        self.queue.can_acknowledge.store(false, Ordering::Relaxed);
+        let stream = &self.queue.store.keys.stream;
+        Error::call(format!("acknowledge {} of the stream {stream:?}", counted(count, "task")), error)
+    }
+
+    fn not_deleted(&self, count: usize, error: CallError) -> Error {
+        let stream = &self.queue.store.keys.stream;
+        Error::call(format!("delete {} that ended from the stream {stream:?}", counted(count, "task")), error)
+    }
+
+    /// Leaves the items to the reclaim delay after a permanent error. A permission may come back, so those wait for it.
+    fn give_up_if_permanent<T: Operation>(&self, items: &mut Vec<T>, error: Error) -> Result<(), Error> {
+        if error.kind() != ErrorKind::Permanent || is_denied(&error) && !self.is_flushing {
+            return Err(error);
+        }
+        done(items);
+        self.report(error);
+        Ok(())
+    }
+}
+
+fn done<T: Operation>(items: &mut Vec<T>) {
+    items.drain(..).for_each(|item| item.entry().into_iter().for_each(FetchedEntry::end_heartbeats));
+}
+
+/// The fast path of plain tasks. The same round trip deletes the entries and releases the locks.
+impl Operation for Acknowledgement {
+    const MAX_WAITING: Option<usize> = None;
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let store = &context.queue.store;
+        let ids = items.iter().map(|item| &**item.entry.id());
+        let locks = items.iter().filter_map(|item| item.lock.as_ref());
+        let (entries, deletes) = (items.iter().map(|item| item.entry.entry()), store.options.delete_on_ack);
+        let ended = entries.filter(|entry| !is_retry_of_other_group(entry, &store.keys.group, deletes));
+        let acknowledged = store.acknowledge(context.connection, ids, locks, ended);
+        let Acknowledged { deleted, mut unlocked } =
+            acknowledged.map_err(|error| context.not_acknowledged(items.len(), error))?;
+        if let Some(Err(error)) = deleted {
+            context.undeleted.extend(items.iter().map(|item| Arc::clone(item.entry.id())));
+            context.report(context.not_deleted(items.len(), error));
+        }
+        let locks = items.iter_mut().filter_map(|item| item.lock.take());
+        context.unreleased.extend(locks.filter(|_| !matches!(unlocked.next(), Some(Ok(())))));
+        done(items);
+        Ok(())
+    }
+}
+
+/// Ends tracked tasks, together with what follows from them.
+impl Operation for EndedTask {
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        endings_per_call(waiting.map(|task| &task.effects))
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let requests = items.iter().map(|task| EndRequest {
+            entry: task.entry.entry(),
+            consumer: &task.entry.batch.consumer,
+            ending: task.ending,
+            effects: &task.effects,
+            lock: task.lock.as_ref(),
+        });
+        let ended = context.queue.store.end_runs(context.connection, requests.collect());
+        let ended = ended.map_err(|error| context.not_acknowledged(items.len(), error))?;
+        if ended.needs_upkeep {
+            context.instance.note_records(context.queue);
+        }
+        context.unreleased.extend(ended.unreleased);
+        done(items);
+        Ok(())
+    }
+}
+
+/// Deletes acknowledged entries that could not be deleted before.
+impl Operation for Arc<str> {
+    fn send(ids: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let deleted = context.queue.store.delete_entries(context.connection, ids);
+        deleted.map_err(|error| context.not_deleted(ids.len(), error)).map(|()| ids.clear())
+    }
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        report_left_in_stream(context, count);
+    }
+}
+
+/// Reports acknowledged entries that this instance no longer tries to delete.
+pub(super) fn report_left_in_stream(context: &OperationContext<'_>, count: usize) {
+    if count > 0 {
+        let (tasks, stream) = (counted(count, "task"), &context.queue.store.keys.stream);
+        let what =
+            format!("{tasks} that ended could not be deleted, and stay in the stream {stream:?}; trim it");
+        context.report(Error::new(ErrorKind::Lost, what));
+    }
+}
+
+/// Releases the locks that could not be released together with their tasks.
+impl Operation for UniqueLock {
+    fn per_call<'a>(context: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        context.queue.store.locks_per_call()
+    }
+
+    fn send(locks: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let mut replies = context.queue.store.release_locks(context.connection, locks);
+        let mut first_error = None;
+        locks.retain(|lock| {
+            let Some(Err(error)) = replies.next() else { return false };
+            let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
+            // Otherwise the key is not a lock of ours.
+            let may_pass = error.kind() != ErrorKind::Permanent || is_denied(&error);
+            first_error.get_or_insert(error);
+            may_pass
+        });
+        // One is enough, since the others have the same cause.
+        first_error.map_or(Ok(()), Err)
+    }
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        context.report_dropped(count, "locks stay until they expire");
+    }
+}
+
+/// Acknowledges entries whose tasks have failed, and keeps the tasks on the server until they are due.
+impl Operation for ScheduledRetry {
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        retries_per_call(waiting.map(|retry| retry.entry.entry()))
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let (instance, queue) = (context.instance, context.queue);
+        let requests = items.iter().map(|retry| RetryRequest {
+            entry: retry.entry.entry(),
+            consumer: &retry.entry.batch.consumer,
+            delay: retry.delay,
+            counts: &retry.counts,
+            lock: retry.lock.as_ref(),
+            error: &retry.error,
+        });
+        let report = |error| instance.report_unless(&instance.exiting, error);
+        match queue.store.schedule_retries(context.connection, requests, report) {
+            Ok(deleted) => deleted.iter().for_each(|id| instance.report_deleted(queue, id)),
+            Err(error) => return context.give_up_if_permanent(items, error),
+        }
+        done(items);
+        Ok(())
+    }
+}
+
+/// Moves one entry to the dead letters.
+impl Operation for GivenUpTask {
+    const MAX_WAITING: Option<usize> = Some(BATCH);
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        1
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let (instance, queue, Self { entry, letter }) = (context.instance, context.queue, &mut items[0]);
+        match queue.store.move_dead_letter(context.connection, entry.entry(), &entry.batch.consumer, letter) {
+            Ok(moved_to) => {
+                moved_to.iter().for_each(|id| instance.report_dead_letter(queue, id, &letter.error))
+            }
+            Err(error) => return context.give_up_if_permanent(items, error),
+        }
+        if entry.entry().tag().batch.is_some() {
+            instance.note_records(queue);
+        }
+        context.unreleased.extend(letter.lock.take());
+        done(items);
+        Ok(())
+    }
+}
+
+/// Hands entries back to the group, in one call for each consumer and recipient.
+impl Operation for Reassignment {
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let end = Instant::now() + TURN;
+        while let Some(first) = items.first().filter(|_| Instant::now() < end) {
+            let (consumer, to) = (Arc::clone(&first.entry.batch.consumer), first.to.clone());
+            let is_alike = |item: &Self| item.entry.batch.consumer == consumer && item.to == to;
+            let entries = Vec::from_iter(
+                items.iter().filter(|item| is_alike(item)).map(|item| item.entry.entry().returned()),
+            );
+            hand_back(context.instance, context.queue, context.connection, &consumer, &to, &entries)
+                .map_err(|error| {
+                    Error::call(format!("hand {} back to the group", counted(entries.len(), "task")), error)
+                })?;
+            done(&mut items.extract_if(.., |item| is_alike(item)).collect());
+        }
+        Ok(())
+    }
+}
