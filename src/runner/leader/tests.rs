@@ -38,7 +38,7 @@ use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{
-    ADD_TASKS, BoundedConnection, ChoreError, DELETE_TIMINGS, DelayedSet, FencedStore, MAX_ENTRIES,
+    ADD_MOVED, BoundedConnection, ChoreError, DELETE_TIMINGS, DelayedSet, FencedStore, MAX_ENTRIES,
     MoveReport, MoveResult, PlannedMove, QueueStore,
 };
 use crate::runner::task_runner::TaskRunner;

@@ -66,8 +66,8 @@ pub(crate) use workflow::records::RecordName;
 pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]
-pub(crate) use delayed::cluster::ADD_TASKS;
-#[cfg(test)]
 pub(crate) use delayed::due::{MAX_ENTRIES, MoveReport};
+#[cfg(test)]
+pub(crate) use dispatch::ADD_MOVED;
 #[cfg(test)]
 pub(crate) use stats::timings::DELETE_TIMINGS;

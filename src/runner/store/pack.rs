@@ -18,6 +18,11 @@ impl Packer {
         self
     }
 
+    pub(super) fn texts(&mut self, texts: &[impl AsRef<[u8]>]) -> &mut Self {
+        self.list(texts.len());
+        texts.iter().fold(self, Self::text)
+    }
+
     /// A nil would leave a hole in a Lua list.
     pub(super) fn text_or_false(&mut self, text: Option<impl AsRef<[u8]>>) -> &mut Self {
         match text {

@@ -1,11 +1,12 @@
 //! The store of one queue. The other files add its operations.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::connection::pool::{Borrower, ConnectionPool};
 use super::connection::{BoundedConnection, USAGE};
 use super::keys::QueueKeys;
+use crate::clock::Instant;
 use crate::election::{self, Leader, RedisStore};
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
@@ -31,6 +32,8 @@ pub(crate) struct QueueStore {
     pub(crate) options: Queue,
     /// See [`Queue::name_in`].
     pub(crate) name: Arc<str>,
+    /// When the server last refused to run a script for a plain dispatch.
+    pub(super) scripts_denied_at: Mutex<Option<Instant>>,
     pool: Arc<ConnectionPool>,
 }
 
@@ -61,7 +64,14 @@ impl QueueStore {
             keys.check_slots()?;
         }
         let pool = Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE));
-        Ok(Self { redis, keys, options: queue.clone(), name: queue.name_in(group).into(), pool })
+        Ok(Self {
+            redis,
+            keys,
+            options: queue.clone(),
+            name: queue.name_in(group).into(),
+            scripts_denied_at: Mutex::default(),
+            pool,
+        })
     }
 
     /// Another queue of the same group. The two share their connections.
@@ -130,6 +140,7 @@ impl QueueStore {
             keys: QueueKeys { is_cluster, ..self.keys.clone() },
             options: self.options.clone(),
             name: Arc::clone(&self.name),
+            scripts_denied_at: Mutex::default(),
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }

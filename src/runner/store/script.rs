@@ -61,6 +61,11 @@ impl Script {
     }
 }
 
+/// The first argument of a script that includes `append.lua`, after those of a fence.
+pub(crate) fn id_seed() -> u32 {
+    rand::random_range(0..8_000_000)
+}
+
 /// Whether a script can copy all fields of this entry.
 pub(crate) fn fits_script(entry: &Entry) -> bool {
     2 * entry.fields.len() <= MAX_UNPACKED

@@ -12,6 +12,7 @@ mod durable;
 mod failures;
 mod hosted;
 mod hostile;
+mod ids;
 mod inspect;
 mod leader;
 mod lifecycle;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::runner::client::context::Context;
+use crate::runner::client::dispatch::Dispatched;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::middleware::TaskResult;
 use crate::runner::client::payload::to_limited_json;
@@ -44,6 +45,8 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired. A delayed
     /// task that the leader drops as a duplicate, or cannot move to the queue, has no result either.
     ///
+    /// For a task that was sent to another queue, use [`wait_for`](Self::wait_for).
+    ///
     /// A timeout of zero only checks. The last check can take a [call limit](crate::runner::ClientBuilder::call_limit)
     /// beyond the timeout.
     ///
@@ -54,8 +57,43 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     ///   timeout. Shorter outages are waited out.
     /// - [`Permanent`](ErrorKind::Permanent) for a missing permission.
     pub fn wait(&self, client: &Client, id: &str, timeout: Duration) -> Result<Option<Completion<R>>, Error> {
+        self.wait_in(
+            &client.for_queue(self.task.as_ref().queue().unwrap_or(client.queue_name()))?,
+            id,
+            timeout,
+        )
+    }
+
+    /// Like [`wait`](Self::wait), in the queue to which the task was sent.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`wait`](Self::wait).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Completion, Context, Task, TestClient};
+    ///
+    /// let (client, minute) = (TestClient::new(), Duration::from_secs(60));
+    /// let double = Task::<u32>::new("double").returning::<u32>(minute);
+    /// let sent = double.prepare(&client).queue("urgent").send(&21)?;
+    /// client.run_with_result(&double, |_: &Context, number| Ok::<_, String>(2 * number))?;
+    /// assert_eq!(double.wait_for(&client, &sent, minute)?, Some(Completion::Succeeded(42)));
+    /// # Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
+    /// ```
+    pub fn wait_for(
+        &self,
+        client: &Client,
+        sent: &Dispatched,
+        timeout: Duration,
+    ) -> Result<Option<Completion<R>>, Error> {
+        self.wait_in(&client.for_queue(sent.queue())?, sent.id(), timeout)
+    }
+
+    fn wait_in(&self, client: &Client, id: &str, timeout: Duration) -> Result<Option<Completion<R>>, Error> {
         let task = self.task.as_ref();
-        let client = client.for_queue(task.queue().unwrap_or(client.queue_name()))?;
         Ok(match client.wait_until(RecordName::Result(id), timeout, || client.result_json(id))? {
             Some(Completion::Succeeded(json)) => {
                 Some(Completion::Succeeded(serde_json::from_str(&json).map_err(|error| {

@@ -59,8 +59,8 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let mark = format!("{{{STREAM}}}:token:group");
     let mut add = |number: u32| {
         leader.with_term(true, |term, connection| {
-            let mut add = term.fenced.eval(ADD_TASKS, &[STREAM]);
-            add.arg(number).arg("").arg("");
+            let mut add = term.fenced.eval(ADD_MOVED, &[STREAM]);
+            add.arg(0).arg(4).arg(("payload", number, "retry", ""));
             answered(term.fenced.send(connection, STREAM, &add, || "add".to_owned())).expect("an answer")
         })
     };
@@ -85,7 +85,7 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     let error = leader.with_term(true, |term, connection| {
         let from = Instant::now();
         while from.elapsed() < CAP {
-            let add = term.fenced.eval(ADD_TASKS, &[STREAM]);
+            let add = term.fenced.eval(ADD_MOVED, &[STREAM]);
             match answered(term.fenced.send(connection, STREAM, &add, || "add".to_owned())) {
                 Ok(answer) => assert_eq!(answer, None),
                 Err(error) => return error,

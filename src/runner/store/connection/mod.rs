@@ -198,25 +198,30 @@ impl BoundedConnection {
         )
     }
 
-    /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. A nil
-    /// reply means that nothing was written.
+    /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. `split`
+    /// turns the replies into one for each write, where a nil means that nothing was written.
     pub(in crate::runner::store) fn send_durably(
         &mut self,
         limit: Duration,
         request: &Request,
         replicas: u32,
+        split: impl FnOnce(Vec<Reply>) -> Vec<Reply>,
     ) -> Vec<Reply> {
-        self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
-            // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
-            let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
-            let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
-            let (mut replies, confirmed) = connection.call_and_wait(request, wait.as_ref(), deadline);
-            if let Err(error) = check_replicas(confirmed, replicas) {
-                let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
-                written.for_each(|reply| *reply = Err(error.clone()));
-            }
-            replies
-        })
+        let mut confirmed = None;
+        let mut replies =
+            split(self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
+                // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
+                let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
+                let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
+                let replies;
+                (replies, confirmed) = connection.call_and_wait(request, wait.as_ref(), deadline);
+                replies
+            }));
+        if let Err(error) = check_replicas(confirmed, replicas) {
+            let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
+            written.for_each(|reply| *reply = Err(error.clone()));
+        }
+        replies
     }
 
     fn call(&mut self, stop: &StopSignal, limit: Duration, request: &Request) -> Vec<Reply> {

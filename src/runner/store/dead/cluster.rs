@@ -5,9 +5,11 @@ use redis::{Value, cmd};
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
 use crate::redis::CallError;
 use crate::runner::model::{Entry, FIELD, RETRY_FIELD, Requeued, millis};
-use crate::runner::store::inspect::index::{index_entry, index_member};
+use crate::runner::store::dispatch::ADD_MOVED;
+use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{LockRequest, UNLOCK};
-use crate::runner::store::reply::{list, lossy, text};
+use crate::runner::store::reply::{list, lossy};
+use crate::runner::store::script::{FenceCheck, fits_script, id_seed};
 use crate::runner::store::{BoundedConnection, QueueKeys};
 
 /// Requeues a dead letter in several steps: on a cluster, where the keys can be on different nodes, and for a task with
@@ -62,17 +64,17 @@ fn copy_and_delete(
         let key = delayed_set(delayed, keys);
         connection.send(&key, cmd("ZADD").arg(&key).arg(0).arg(delayed))?;
     } else {
-        let mut add = cmd("XADD");
-        add.arg(&keys.stream).arg("*");
-        own.iter().for_each(|(field, value)| _ = add.arg(field).arg(value));
-        let id = connection.send(&keys.stream, add.arg(RETRY_FIELD).arg(retry_field(entry, keys)))?;
-        index_entry(
-            connection,
-            &keys.stream,
-            &keys.stream_index(),
-            &task_id(entry),
-            text(&id).unwrap_or_default(),
-        );
+        let (stream, retry) = (&keys.stream, (RETRY_FIELD, retry_field(entry, keys)));
+        let mut add = match fits_script(entry) {
+            true => ADD_MOVED
+                .eval_behind(FenceCheck::None, &[stream, &keys.stream_index()])
+                .arg(id_seed())
+                .arg(2 * own.len() + 2)
+                .take(),
+            // The one entry that `append.lua` cannot add. Its task keeps its id all the same.
+            false => cmd("XADD").arg(stream).arg("*").take(),
+        };
+        connection.send(stream, add.arg(own).arg(retry))?;
     }
     delete_letters(connection, keys, [entry])?;
     done.tasks += 1;

@@ -24,7 +24,7 @@ use self::letter::{
 use super::connection::USAGE;
 use super::keys::unique_lock;
 use super::reply::{list, malformed, text, unsigned};
-use super::script::fits_script;
+use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -153,6 +153,7 @@ fn requeue_by_script(
     let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed()];
     let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&others).chain(lock_keys);
     let mut eval = REQUEUE.eval(&all.map(String::as_str).collect::<Vec<_>>());
+    eval.arg(id_seed());
     for (entry, lock) in entries.iter().zip(&locks) {
         eval.arg(&*entry.id).arg(task_id(entry)).arg(2 * own_fields(entry).len());
         eval.arg(delayed(entry).map_or_else(|| retry_field(entry, keys), |member| delayed_set(member, keys)));

@@ -8,8 +8,9 @@
 -- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
 --#include "../includes/index.lua"
---#include "../includes/append_task.lua"
+--#include "../includes/append.lua"
 --#include "../locks/rules.lua"
+--#include "../includes/lists.lua"
 
 local dead, stream, shared_delayed, dead_index, stream_index, own_delayed = unpack(KEYS, 1, 6)
 
@@ -43,7 +44,13 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
       local taken = redis.pcall('SET', lock, value, 'PX', lasts)
       if taken.err then return taken end
     end
-    added = append_task(stream, {unpack(fields, 1, own)}, retry)
+    -- Other scripts expect `retry` last.
+    local kept = {}
+    for i = 1, own, 2 do
+      if fields[i] ~= 'retry' then push_pair(kept, fields[i], fields[i + 1]) end
+    end
+    push_pair(kept, 'retry', retry)
+    added = try_append(stream, unpack(kept))
     if lock and type(added) == 'table' then redis.call('DEL', lock) end
   end
   if type(added) == 'table' then return added end

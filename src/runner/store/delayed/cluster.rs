@@ -11,11 +11,12 @@ use crate::redis::Outcome;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
 use crate::runner::store::connection::USAGE;
+use crate::runner::store::dispatch::ADD_MOVED;
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{bytes, list, malformed};
+use crate::runner::store::script::id_seed;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
 
-pub(crate) const ADD_TASKS: Script = script!("delayed/add_tasks");
 const CHECK_REMOVAL: Script = script!("delayed/check_removal");
 const ADD_DEAD_LETTERS: Script = script!("delayed/add_dead_letters");
 const REMOVE_DELAYED: Script = script!("delayed/remove");
@@ -139,7 +140,7 @@ impl FencedStore<'_> {
         let target = target_key(keys, moves);
         let mut add = match *target == keys.dead_letters {
             true => self.eval(ADD_DEAD_LETTERS, &[target]),
-            false => self.eval(ADD_TASKS, &[target, &keys.stream_index()]),
+            false => self.eval(ADD_MOVED, &[target, &keys.stream_index()]).arg(id_seed()).take(),
         };
         let mut added = Vec::with_capacity(moves.len());
         for ((position, planned), result) in
@@ -148,7 +149,8 @@ impl FencedStore<'_> {
             match &planned.target {
                 MoveTarget::Stream { message, .. } => {
                     let renamed = named.get(&position).map(|lock| lock.put_into(message));
-                    add.arg(renamed.as_deref().unwrap_or(message)).arg(&planned.retry).arg(&planned.headers)
+                    let fields = planned.fields(renamed.as_deref().unwrap_or(message));
+                    add.arg(fields.len()).arg(fields)
                 }
                 MoveTarget::DeadLetters(why) => add.arg(&planned.entry).arg(why),
             };

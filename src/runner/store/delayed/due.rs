@@ -6,9 +6,10 @@ use std::time::Duration;
 use redis::Value;
 
 use crate::runner::error::{Error, counted};
-use crate::runner::model::{UniqueLock, millis};
+use crate::runner::model::{Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{bytes, list, malformed, text};
+use crate::runner::store::script::id_seed;
 use crate::runner::store::{
     BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
 };
@@ -50,6 +51,12 @@ pub(crate) enum MoveTarget {
 impl PlannedMove {
     pub(crate) fn is_unreadable(&self) -> bool {
         matches!(self.target, MoveTarget::DeadLetters(_))
+    }
+
+    /// The fields and values of its entry in the stream.
+    pub(super) fn fields<'a>(&'a self, message: &'a str) -> Vec<&'a str> {
+        let headers = [Entry::HEADERS_FIELD, &self.headers].into_iter().filter(|_| !self.headers.is_empty());
+        [FIELD, message].into_iter().chain(headers).chain([RETRY_FIELD, &self.retry]).collect()
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -135,6 +142,7 @@ impl FencedStore<'_> {
         // Only the keys that are needed, since the user may lack access to others.
         let all = [&source, target_key(keys, moves), &index].into_iter().chain(&locks).map(String::as_str);
         let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
+        eval.arg(id_seed());
         for PlannedMove { entry, retry, headers, target, .. } in moves {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),

@@ -5,9 +5,12 @@ pub(super) mod due;
 
 use std::time::Duration;
 
-use super::dispatch::{dispatching, send_in_parts};
+use redis::Cmd;
+
+use super::dispatch::parts::{DispatchCommands, send_in_parts};
+use super::dispatch::{MAX_TASKS_IN_PART, dispatching};
 use super::registry::Registry;
-use super::reply::{int, text, unexpected};
+use super::reply::{int, unexpected, unsigned};
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
@@ -92,24 +95,7 @@ impl QueueStore {
         drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
     ) -> Vec<Result<(u64, String), Error>> {
         let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
-        let (mode, time) = match due {
-            DueTime::At(time) => ("at", time),
-            DueTime::After(delay) => ("after", delay),
-        };
-        // Rounded up, since a task must not run early.
-        let micros = time.as_nanos().div_ceil(1000).to_string();
-        let wakes_all = if set == DelayedSet::Own { "1" } else { "0" };
-        let commands = drafts.map(|draft| {
-            let draft = draft?;
-            let arguments = [mode, &micros, &draft.before_time, &draft.after_time, &channel, wakes_all];
-            Ok((DISPATCH_DELAYED.eval_with(&[&key], &arguments), draft.after_time.len(), draft))
-        });
-        send_in_parts(connection, replicas, task, &key, commands, |draft, reply: Reply| {
-            let due = reply.and_then(|reply| {
-                text(&reply).and_then(|due| due.parse().ok()).ok_or_else(|| unexpected(&reply))
-            });
-            due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(task), error))
-        })
+        send_in_parts(connection, replicas, task, &DelayedCommands { task, set, key, channel, due }, drafts)
     }
 
     /// Removes this entry from the delayed tasks. Returns whether it was there.
@@ -125,4 +111,49 @@ impl QueueStore {
         };
         Ok(remove(&self.keys.delayed)? || remove(&self.keys.own_delayed())?)
     }
+}
+
+struct DelayedCommands<'a> {
+    task: &'a AnyTask,
+    set: DelayedSet,
+    key: String,
+    channel: String,
+    due: DueTime,
+}
+
+impl DispatchCommands for DelayedCommands<'_> {
+    type Task = DelayedDraft;
+    type Added = (u64, String);
+
+    fn key(&self) -> &str {
+        &self.key
+    }
+
+    fn counts(&self) -> (usize, usize) {
+        (1, MAX_TASKS_IN_PART)
+    }
+
+    fn size(draft: &DelayedDraft) -> usize {
+        draft.after_time.len()
+    }
+
+    fn command(&self, drafts: &[&DelayedDraft]) -> Cmd {
+        let (mode, time) = match self.due {
+            DueTime::At(time) => ("at", time),
+            DueTime::After(delay) => ("after", delay),
+        };
+        let arguments =
+            [mode, &micros_of(time), &drafts[0].before_time, &drafts[0].after_time, &self.channel];
+        DISPATCH_DELAYED.eval_with(&[&self.key], &arguments).arg(self.set != DelayedSet::Shared).take()
+    }
+
+    fn read(&self, draft: DelayedDraft, reply: Reply) -> Result<(u64, String), Error> {
+        let due = reply.and_then(|reply| unsigned(&reply).ok_or_else(|| unexpected(&reply)));
+        due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(self.task), error))
+    }
+}
+
+/// Rounded up, since a task must not run early.
+pub(crate) fn micros_of(time: Duration) -> String {
+    time.as_nanos().div_ceil(1000).to_string()
 }

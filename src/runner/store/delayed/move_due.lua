@@ -7,7 +7,7 @@
 -- it was cancelled or moved before; or the error with which the server refuses it, in which case it stays.
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
---#include "../includes/append_task.lua"
+--#include "../includes/append.lua"
 --#include "../locks/rules.lua"
 
 local delayed, stream, index = unpack(KEYS, 1, 3)
@@ -27,7 +27,8 @@ redis.call('ZREM', delayed, none)
 
 local function add(kind, member, message, retry, headers)
   if kind == 'dead' then return redis.pcall('XADD', stream, '*', 'delayed', member, 'format', 2, 'error', message) end
-  return append_task(stream, headers == '' and {'payload', message} or {'payload', message, 'headers', headers}, retry)
+  if headers == '' then return try_append(stream, 'payload', message, 'retry', retry) end
+  return try_append(stream, 'payload', message, 'headers', headers, 'retry', retry)
 end
 
 local outcomes, moved, next_lock = {}, {}, 4

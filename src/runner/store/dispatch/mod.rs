@@ -1,27 +1,42 @@
 //! Adding tasks to the queue, one or many at once.
 
 pub(super) mod cluster;
+pub(super) mod parts;
 
-use std::iter;
+use std::cell::Cell;
+use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, Value, cmd};
 
-use self::cluster::add_unique_on_cluster;
-use super::reply::{bytes, malformed};
+use self::parts::{DispatchCommands, send_in_parts};
+use super::reply::{bytes, is_denied, malformed};
+use super::script::id_seed;
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
-use crate::redis::{Reply, Request};
+use crate::clock::Instant;
+use crate::log;
+use crate::panics::locked;
+use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
 
+const DISPATCH_PLAIN: Script = script!("dispatch/plain");
 const DISPATCH_UNIQUE: Script = script!("dispatch/unique");
+pub(crate) const ADD_MOVED: Script = script!("dispatch/moved");
+
 /// How many tasks are sent together.
-const MAX_TASKS_IN_PART: usize = 1000;
-/// How many bytes of tasks are sent together. A single task can have more.
-pub(super) const MAX_BYTES_IN_PART: usize = 256 << 10;
+pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
+/// How many tasks one script adds. Redis 6.2 hashes only a part of each string, so the time that it takes for similar
+/// messages grows with the square of this.
+const MAX_TASKS_IN_SCRIPT: usize = 50;
+/// The same for tasks with limits. Each script is sent after the one before has succeeded, so that a failure leaves no gap
+/// in the order.
+const MAX_LIMITED_TASKS: usize = 100;
+/// For how long a producer that may not run scripts does not try again.
+const WITHOUT_SCRIPTS_FOR: Duration = Duration::from_secs(10 * 60);
 
 impl QueueStore {
-    /// Adds tasks of one name to the queue, and returns for each its id or why it was not added. A task counts as added
-    /// once this many `replicas` have it.
+    /// Adds tasks of one name and with the same headers, and returns for each its id or why it was not added. A task
+    /// counts as added once this many `replicas` have it.
     pub(crate) fn dispatch(
         &self,
         connection: &mut BoundedConnection,
@@ -29,139 +44,97 @@ impl QueueStore {
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        let keys = &self.keys;
-        if keys.is_cluster && task.is_unique() {
-            let mut failed = None;
-            let add_one = |prepared: Result<PreparedTask, Error>| {
-                if let Some(error) = &failed {
-                    return Err(Error::clone(error));
-                }
-                let added = add_unique_on_cluster(connection, keys, replicas, task, &prepared?);
-                failed = added.as_ref().err().and_then(|error| error_of_later(task, error));
-                added
-            };
-            return tasks.map(add_one).collect();
+        let is_plain = !task.is_unique() && task.limits().is_empty();
+        let was_denied =
+            is_plain && locked(&self.scripts_denied_at).is_some_and(|at| at.elapsed() < WITHOUT_SCRIPTS_FOR);
+        let commands =
+            StreamCommands { keys: &self.keys, task, is_plain, uses_scripts: Cell::new(!was_denied) };
+        if self.keys.is_cluster && task.is_unique() {
+            return commands.add_unique_on_cluster(connection, replicas, tasks);
         }
-        if !task.limits().is_empty() {
-            return self.dispatch_limited(connection, replicas, task, tasks);
+        let results = send_in_parts(connection, replicas, task, &commands, tasks);
+        if !was_denied && !commands.uses_scripts.get() && results.iter().any(Result::is_ok) {
+            log::info!(
+                "this user may not run scripts, so ids in queue {:?} can repeat those of other queues",
+                self.name
+            );
+            *locked(&self.scripts_denied_at) = Some(Instant::now());
         }
-        let commands = tasks.map(|task| {
-            let task = task?;
-            let bytes = task.message.len() + task.headers.as_deref().map_or(0, str::len);
-            Ok((task.command(keys), bytes, task.lock.map(|(lock, _)| lock.name)))
-        });
-        send_in_parts(connection, replicas, task, &keys.stream, commands, |lock, reply| {
-            entry_id(task, reply)?.ok_or_else(|| duplicate(task, &lock.unwrap_or_default()))
-        })
+        results
     }
 }
 
-/// The command that adds one task, the task's size, and what is needed to read the reply.
-pub(super) type TaskCommand<T> = Result<(Cmd, usize, T), Error>;
+/// Adds tasks to the stream, or to their limits.
+pub(super) struct StreamCommands<'a> {
+    keys: &'a QueueKeys,
+    task: &'a AnyTask,
+    is_plain: bool,
+    uses_scripts: Cell<bool>,
+}
 
-/// Sends commands about one key in pipelines, and stops after a failure that would affect the rest.
-pub(super) fn send_in_parts<T, R>(
-    connection: &mut BoundedConnection,
-    replicas: u32,
-    task: &AnyTask,
-    key: &str,
-    commands: impl Iterator<Item = TaskCommand<T>>,
-    read: impl Fn(T, Reply) -> Result<R, Error>,
-) -> Vec<Result<R, Error>> {
-    let (mut commands, mut results) = (commands.fuse(), Vec::new());
-    let mut part = DispatchPart::next(&mut commands, key);
-    while !part.tasks.is_empty() {
-        let mut prepare = || DispatchPart::next(&mut commands, key);
-        let (replies, next) = match replicas {
-            // While the server adds these tasks, the next ones are prepared.
-            0 => connection.send_and(&part.request, prepare),
-            _ => (connection.send_durably(connection.call_limit(), &part.request, replicas), prepare()),
-        };
-        let (first, mut replies) = (results.len(), replies.into_iter());
-        let result = |sent: Result<T, Error>| {
-            read(sent?, replies.next().expect("a reply for each task that was sent"))
-        };
-        results.extend(part.tasks.into_iter().map(result));
-        if let Some(error) =
-            results[first..].iter().find_map(|added| error_of_later(task, added.as_ref().err()?))
-        {
-            results.extend(iter::repeat_n(error, next.tasks.len() + commands.count()).map(Err));
-            break;
-        }
-        part = next;
+impl DispatchCommands for StreamCommands<'_> {
+    type Task = PreparedTask;
+    type Added = String;
+
+    fn key(&self) -> &str {
+        &self.keys.stream
     }
-    results
-}
 
-/// The error for the tasks after one that failed, if its error says something about them.
-pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
-    let kind = match error.kind() {
-        ErrorKind::Payload | ErrorKind::Panicked | ErrorKind::Duplicate => return None,
-        ErrorKind::Unknown => ErrorKind::Transient,
-        kind => kind,
-    };
-    let what = format!("task {:?} was not dispatched, since others before it failed", task.name());
-    Some(Error::with(kind, what, error.clone()))
-}
-
-/// Tasks that are sent together.
-struct DispatchPart<T> {
-    request: Request,
-    /// An error stands for a task that is not sent.
-    tasks: Vec<Result<T, Error>>,
-}
-
-impl<T> DispatchPart<T> {
-    /// Takes as many tasks as fit.
-    fn next(commands: &mut impl Iterator<Item = TaskCommand<T>>, key: &str) -> Self {
-        let (mut part, mut bytes) = (Self { request: Request::about(key), tasks: Vec::new() }, 0);
-        while part.tasks.len() < MAX_TASKS_IN_PART && bytes < MAX_BYTES_IN_PART {
-            let Some(command) = commands.next() else { break };
-            part.tasks.push(command.map(|(command, size, task)| {
-                bytes += size;
-                part.request.add(&command);
-                task
-            }));
+    fn counts(&self) -> (usize, usize) {
+        match self.task.limits().is_empty() {
+            true => (if self.uses_scripts.get() { MAX_TASKS_IN_SCRIPT } else { 1 }, MAX_TASKS_IN_PART),
+            false => (MAX_LIMITED_TASKS, MAX_LIMITED_TASKS),
         }
-        part
+    }
+
+    fn size(task: &PreparedTask) -> usize {
+        task.message.len() + task.headers.as_deref().map_or(0, str::len)
+    }
+
+    fn command(&self, tasks: &[&PreparedTask]) -> Cmd {
+        let (keys, first) = (self.keys, tasks[0]);
+        if !self.task.limits().is_empty() {
+            return keys.add_limited(tasks);
+        }
+        if !self.uses_scripts.get() {
+            return cmd("XADD").arg(&keys.stream).arg("*").arg(first.fields()).take();
+        }
+        let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
+        let locks = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
+        let script = if locks.is_empty() { DISPATCH_PLAIN } else { DISPATCH_UNIQUE };
+        let mut eval =
+            script.eval(&Vec::from_iter([&keys.stream].into_iter().chain(&locks).map(String::as_str)));
+        eval.arg(id_seed()).arg(first.headers.as_deref().unwrap_or_default());
+        for task in tasks {
+            eval.arg(&task.message)
+                .arg(task.lock.as_ref().map(|(lock, lasts)| (&lock.value, millis(*lasts))));
+        }
+        eval
+    }
+
+    fn read(&self, task: PreparedTask, reply: Reply) -> Result<String, Error> {
+        let failed = |error| Error::call(dispatching(self.task), error);
+        match (reply.map_err(failed)?, task.lock) {
+            (Value::Nil, Some((lock, _))) => Err(duplicate(self.task, &lock.name)),
+            (id, _) => bytes(id).and_then(|id| String::from_utf8(id).ok()).ok_or_else(|| failed(malformed())),
+        }
+    }
+
+    /// A plain task needs a script only for its id.
+    fn falls_back(&self, error: &CallError) -> bool {
+        let lacks_scripts = is_denied(error) || error.to_string().contains("unknown command");
+        self.is_plain
+            && error.outcome() == Outcome::Refused
+            && lacks_scripts
+            && self.uses_scripts.replace(false)
     }
 }
 
 impl PreparedTask {
-    /// The command that adds it, and takes the lock if it needs one. Without a cluster, one server has both.
-    fn command(&self, keys: &QueueKeys) -> Cmd {
-        let stream = &keys.stream;
-        match &self.lock {
-            None => self.xadd(stream, &self.message),
-            Some((lock, lasts)) => {
-                let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
-                let millis = millis(*lasts).to_string();
-                let mut eval = DISPATCH_UNIQUE.eval(&[&shared, &scoped, stream]);
-                eval.arg(&lock.value).arg(millis).arg(&self.message).arg(self.headers_field()).take()
-            }
-        }
-    }
-
-    pub(super) fn xadd(&self, stream: &str, message: &str) -> Cmd {
-        let mut command = Cmd::with_capacity(5, stream.len() + message.len() + 16);
-        command.arg("XADD").arg(stream).arg("*").arg(FIELD).arg(message).arg(self.headers_field()).take()
-    }
-
-    pub(super) fn headers_field(&self) -> Option<(&str, &str)> {
-        Some((Entry::HEADERS_FIELD, self.headers.as_deref()?))
-    }
-}
-
-/// The id in the reply to a command that adds a task. `None` if another task holds the lock.
-pub(super) fn entry_id(task: &AnyTask, reply: Reply) -> Result<Option<String>, Error> {
-    let failed = |error| Error::call(dispatching(task), error);
-    match reply.map_err(failed)? {
-        Value::Nil => Ok(None),
-        Value::Array(mut ids) if ids.len() == 1 => entry_id(task, Ok(ids.remove(0))),
-        reply => {
-            let id = bytes(reply).and_then(|id| String::from_utf8(id).ok());
-            id.map(Some).ok_or_else(|| failed(malformed()))
-        }
+    /// The fields and values of its entry, with the message first.
+    pub(crate) fn fields(&self) -> Vec<&str> {
+        let headers = self.headers.iter().flat_map(|headers| [Entry::HEADERS_FIELD, headers]);
+        [FIELD, &self.message].into_iter().chain(headers).collect()
     }
 }
 

@@ -1,16 +1,24 @@
--- Adds the message of a unique task, unless another task holds the lock.
--- KEYS: the lock's shared and scoped key, stream.
--- ARGV: value of the lock, ms, message, the entry's further fields and values.
--- Returns the entry's id, or nil if the lock is held.
+-- Adds unique tasks, except those whose locks other tasks hold.
+-- KEYS: stream, both keys of each lock.
+-- ARGV: their headers (empty if none), and for each task its message, its lock's value, and for how many ms that lasts.
+-- Returns each task's id, or nil for a duplicate. If the server refuses any, it refuses the first, and its error is the reply.
+--#include "../includes/append.lua"
 --#include "../locks/rules.lua"
 
-local shared_lock, scoped_lock, stream = unpack(KEYS, 1, 3)
-local lock_value, lasts, sent_message = unpack(ARGV, 1, 3)
+local stream, headers = KEYS[1], ARGV[1]
 
-local lock = choose_lock(shared_lock, scoped_lock, lock_value)
-if not lock or not redis.call('SET', lock, lock_value, 'NX', 'PX', lasts) then return nil end
-local message = lock == shared_lock and sent_message or with_lock(sent_message, lock)
-local added = redis.pcall('XADD', stream, '*', 'payload', message, unpack(ARGV, 4))
--- No task was added, so none would release the lock.
-if type(added) == 'table' and added.err then redis.call('DEL', lock) end
-return added
+local ids, fields = {}, headers ~= '' and {'headers', headers} or {}
+for i = 1, (#ARGV - 1) / 3 do
+  local shared_lock, scoped_lock, message, value, lasts = KEYS[2 * i], KEYS[2 * i + 1], unpack(ARGV, 3 * i - 1, 3 * i + 1)
+  local lock = choose_lock(shared_lock, scoped_lock, value)
+  ids[i] = false
+  if lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) then
+    ids[i] = try_append(stream, 'payload', lock == shared_lock and message or with_lock(message, lock), unpack(fields))
+    if ids[i].err then
+      -- No task was added, so none would release the lock.
+      redis.call('DEL', lock)
+      return ids[i]
+    end
+  end
+end
+return ids

@@ -11,3 +11,13 @@ local function size_of(fields)
   for i = 1, #fields do size = size + #fields[i] end
   return size
 end
+
+-- Lua cannot pass more than a few thousand values to one command.
+local function call_in_parts(command, key, values)
+  for i = 1, #values, 2000 do redis.call(command, key, unpack(values, i, math.min(i + 1999, #values))) end
+end
+
+local function push_pair(list, first, second)
+  local count = #list
+  list[count + 1], list[count + 2] = first, second
+end

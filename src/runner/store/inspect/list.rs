@@ -40,7 +40,9 @@ impl InspectedQueue {
             let Some(key) = keys.get(usize::from(part)).filter(|_| room > 0) else { break };
             let mut read = |count: usize| {
                 let mut eval = match state {
-                    TaskState::Limited => self.store.keys.eval_limits(LIST_LIMITED, &[key]),
+                    TaskState::Limited => {
+                        LIST_LIMITED.eval(&self.store.keys.limit_keys().each_ref().map(String::as_str))
+                    }
                     _ => LIST.eval(&[key]),
                 };
                 eval.arg(state.as_str()).arg(&self.store.keys.group).arg(&cursor).arg(count).arg(MAX_BYTES);

@@ -11,6 +11,7 @@ use crate::runner::store::dead::letter::without_cut_payload;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::limits::inspect::PURGE_LIMITED;
 use crate::runner::store::reply::{bytes, list, malformed};
+use crate::runner::store::script::id_seed;
 use crate::runner::store::{BoundedConnection, Script, script};
 
 const PURGE: Script = script!("inspect/purge");
@@ -102,8 +103,11 @@ impl InspectedQueue {
         while let Some(from) = cursor {
             // The other keys can be in other slots, and nothing follows from deleting their tasks.
             let ends_tasks = state != TaskState::Dead && key != keys.delayed;
-            let mut eval =
-                if ends_tasks { keys.eval_ending(script, &script_keys) } else { PURGE.eval(&script_keys) };
+            let mut eval = if ends_tasks {
+                keys.eval_ending(script, &script_keys)
+            } else {
+                PURGE.eval_with(&script_keys, &[id_seed()])
+            };
             eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(keeps)).arg(&name);
             let (next, count, messages): (Value, u64, Vec<Value>) =
                 FromRedisValue::from_redis_value(connection.send(key, &eval)?).map_err(|_| malformed())?;

@@ -24,7 +24,7 @@ while tasks_left > 0 and bytes_left > 0 do
   cursor, tasks_left = '(' .. name, tasks_left - 1
   while lane.first and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
     local fields = limits.remove(limits.task(lane.first))
-    redis.call('XADD', stream, '*', unpack(fields))
+    append(stream, unpack(fields))
     tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(fields)
   end
 end

@@ -12,7 +12,9 @@ local packed = ARGV[1]
 local limits, tasks, lock_at = open_limits(stream), cmsgpack.unpack(packed), 2
 -- Changes nothing, but a server that is out of memory refuses it.
 redis.call('ZADD', limits.keys.held, 'XX', '0', '')
-local ids = limits.task_ids(#tasks)
+-- Reserving the last id reserves those before it.
+local ids = {}
+for i = 1, #tasks do ids[i] = i < #tasks and limits.entry_id() or limits.reserve_id() end
 for i, task in ipairs(tasks) do
   local fields, lanes, value, lasts = unpack(task)
   local lock = value and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)

@@ -6,7 +6,7 @@
 local function hand_over(limits, names, entries, ids, others)
   local keys, call, match, decode = limits.keys, redis.call, string.match, cmsgpack.unpack
   local lanes, removed, emptied, count, bytes_left = {}, {}, {}, 0, 1048576
-  local next_entry, limit, limit_name
+  local limit, limit_name
   local stored = call('HMGET', keys.lanes, unpack(names))
   for i = 1, #names do
     local name, entry, first, rest, admitted = names[i], match(stored[i] or '', '^(%S+) (%S+) %S+( (%d+).*)')
@@ -20,8 +20,7 @@ local function hand_over(limits, names, entries, ids, others)
     local _, _, _, _, _, second, fields, _, other_lane = decode(record or '')
     if fields and not other_lane then
       if type(fields) == 'number' then bytes_left, removed[#removed + 1] = bytes_left - fields, first .. ' ' end
-      next_entry = next_entry or limits.entry_ids()
-      entry, count, removed[#removed + 1] = next_entry(), count + 1, ids[i]
+      entry, count, removed[#removed + 1] = limits.entry_id(), count + 1, ids[i]
       limits.append(entry, limits.list_fields(first, fields), entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
       lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rest
       if not second then emptied[#emptied + 1] = name end

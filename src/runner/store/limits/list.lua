@@ -1,11 +1,10 @@
--- Reads one step of the held-back tasks, lane by lane. Its arguments and its reply are those of scripts/inspect/list.lua.
--- KEYS: the lanes that hold tasks back, the limits' keys.
+-- Reads one step of the held-back tasks, lane by lane. Its arguments and its reply are those of inspect/list.lua.
+-- KEYS: the limits' keys.
 -- The cursor has the lane, the last task that was read, and the next one in its line, if any.
 --#include "keys.lua"
 --#include "records.lua"
 --#include "row.lua"
 
-local held = KEYS[1]
 local cursor, most = ARGV[3], tonumber(ARGV[4])
 
 local records = limit_records(limit_keys)
@@ -25,7 +24,7 @@ if following then
 end
 for count = 1, most do
   if not task then
-    name = redis.call('ZRANGE', held, '(' .. (name or ''), '+', 'BYLEX', 'LIMIT', 0, 1)[1]
+    name = redis.call('ZRANGE', limit_keys.held, '(' .. (name or ''), '+', 'BYLEX', 'LIMIT', 0, 1)[1]
     if not name then break end
     task = held_back(records.lane(name).first)
   end

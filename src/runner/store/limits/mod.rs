@@ -30,6 +30,7 @@ pub(super) mod inspect;
 
 use redis::Cmd;
 
+use super::script::id_seed;
 use super::{QueueKeys, Script};
 
 impl QueueKeys {
@@ -51,7 +52,7 @@ impl QueueKeys {
     }
 
     /// In the order of `keys.lua`.
-    fn limit_keys(&self) -> [String; 6] {
+    pub(crate) fn limit_keys(&self) -> [String; 6] {
         let [timers, checks] = ["limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
         [self.limits(), self.limit_lanes(), self.limit_tasks(), self.limit_held(), timers, checks]
     }
@@ -61,8 +62,8 @@ impl QueueKeys {
         format!("taskrunner:wake:{}", self.limits())
     }
 
-    /// The command that runs a script on its own keys, followed by those of the limits.
+    /// The command that runs a script which includes `rules.lua`, on its own keys followed by those of the limits.
     pub(super) fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
-        script.eval(&Vec::from_iter(own.iter().copied().chain(self.limit_keys().iter().map(String::as_str))))
+        script.eval_with(&[own, &self.limit_keys().each_ref().map(String::as_str)].concat(), &[id_seed()])
     }
 }

@@ -8,15 +8,6 @@ local FIRST_CHECK = 1000000
 local INLINE_BYTES = 1024
 local EMPTY_LANE = '   0 '
 
-local function call_in_parts(command, key, values)
-  for i = 1, #values, 2000 do redis.call(command, key, unpack(values, i, math.min(i + 1999, #values))) end
-end
-
-local function push_pair(list, first, second)
-  local count = #list
-  list[count + 1], list[count + 2] = first, second
-end
-
 local function to_score(micros) return digits(math.ceil(micros)) end
 
 -- The name of a lane's limit, and its position.

@@ -2,6 +2,7 @@
 --#include "keys.lua"
 --#include "records.lua"
 --#include "line.lua"
+--#include "../includes/append.lua"
 
 -- For how many seconds only looser declarations must arrive before they apply.
 local LOOSEN_AFTER = 3
@@ -136,30 +137,18 @@ local function open_limits(stream)
     self.check_after(task, due_ms * 1000)
   end
 
-  -- Keeps the stream from giving this id, or for '*' its next one, to any entry.
-  local function use_up(id)
+  -- Returns an id for a new task, which no entry has or will get.
+  function self.reserve_id()
     self.check_access()
-    id = redis.call('XADD', stream, id, 'payload', '')
+    local id = append(stream, 'payload', '')
     redis.call('XDEL', stream, id)
     return id
   end
 
-  -- Returns a function that gives the ids of the next entries. They are chosen here, since a permit names its entry.
-  function self.entry_ids()
-    local ms, number = string.match(use_up('*'), '(%d+%-)(%d+)')
-    return function()
-      number = number + 1
-      return string.format('%s%d', ms, number)
-    end
-  end
-
-  -- Returns this many ids for new tasks, which no entry has or will get.
-  function self.task_ids(count)
-    if count == 1 then return {use_up('*')} end
-    local ids, next_id = {}, self.entry_ids()
-    for i = 1, count do ids[i] = next_id() end
-    use_up(ids[count])
-    return ids
+  -- The id of the next entry, which has to be appended before any other. A permit names its entry, and so needs it first.
+  function self.entry_id()
+    if not has_appended then self.reserve_id() end
+    return next_id()
   end
 
   -- Other scripts expect the message first and `retry` last.
@@ -169,7 +158,7 @@ local function open_limits(stream)
 
   -- Adds a new task, whose message is its first field, and returns its id.
   function self.add(fields, list, id)
-    id = id or use_up('*')
+    id = id or self.reserve_id()
     local task = self.new_task(id, id)
     if fields[3] then push_pair(fields, 'retry', id .. ' 0 ') end
     task.fields = fields[3] and fields or fields[2]
@@ -195,9 +184,9 @@ local function open_limits(stream)
 
   -- Returns the arguments of `append` for each admitted task.
   local function make_entries()
-    local entries, next_entry = {}, admitted[1] and self.entry_ids()
+    local entries = {}
     for i, task in ipairs(admitted) do
-      task.entry = next_entry()
+      task.entry = self.entry_id()
       local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
       for _, name in ipairs(task.lanes) do
         local numbers = self.limit_of(name).numbers

@@ -3,7 +3,7 @@
 -- ARGV: 'tasks', 'retries' or 'dead'; the batch's number; its content.
 -- Returns how many items were added.
 --#include "../includes/fence.lua"
---#include "append.lua"
+--#include "add.lua"
 
 local target, receipt = KEYS[1], KEYS[2]
 local kind, number, packed = unpack(ARGV, 1, 3)
@@ -13,6 +13,6 @@ if tonumber(last) >= tonumber(number) then return 0 end
 -- Redis rolls nothing back, so a missing permission must fail before anything is added.
 redis.call('SET', receipt, last)
 local items = cmsgpack.unpack(packed)
-append(kind, target, items)
+add_items(kind, target, items)
 redis.call('SET', receipt, number)
 return #items

@@ -9,7 +9,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "common.lua"
---#include "append.lua"
+--#include "add.lua"
 
 local outbox, source, cancelled, target = unpack(KEYS, 1, 4)
 local kind, group, scope, is_shared, deletes = ARGV[1], ARGV[2], ARGV[3], ARGV[4] == '1', ARGV[5] == '1'
@@ -121,7 +121,7 @@ if batch then return {1, 0, number, batch, {}} end
 if scope == 'staged' then return {0, 0, false, false, {}} end
 local has_more, remove = read[kind]()
 if target then
-  append(kind, target, items)
+  add_items(kind, target, items)
 elseif #items > 0 then
   -- The clock keeps the numbers growing even if somebody deletes the outbox.
   number = digits(math.max((number or 0) + 1, server_micros()))

@@ -15,6 +15,7 @@ use crate::runner::model::{TaskMessage, millis};
 use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{malformed, unsigned};
+use crate::runner::store::script::id_seed;
 use crate::runner::store::{Script, script};
 
 /// What [`Client::migrate`](crate::runner::Client::migrate) added to the group's queue.
@@ -107,7 +108,8 @@ impl Migration<'_> {
             [is_shared, self.queue.delete_on_ack].map(|flag| if flag { "1" } else { "0" });
         let [quiet, reclaim] =
             [self.quiet_period(), self.queue.reclaim_delay].map(|time| millis(time).to_string());
-        let arguments = [*kind, &self.own.group, scope, is_shared, deletes, &quiet, &reclaim];
+        let seed = id_seed().to_string();
+        let arguments = [&seed, *kind, &self.own.group, scope, is_shared, deletes, &quiet, &reclaim];
         let reply = run(TAKE, true, &keys, &arguments.map(str::as_bytes))?;
         let (has_more, moved, number, batch, dropped): (
             bool,
@@ -123,8 +125,12 @@ impl Migration<'_> {
         }
         if let Some((number, batch)) = number.zip(batch) {
             let receipt = beside(target, "migrated");
-            let added =
-                run(DELIVER, true, &[target, &receipt], &[kind.as_bytes(), number.as_bytes(), &batch])?;
+            let added = run(
+                DELIVER,
+                true,
+                &[target, &receipt],
+                &[seed.as_bytes(), kind.as_bytes(), number.as_bytes(), &batch],
+            )?;
             *count += unsigned(&added).ok_or_else(|| Error::call(action, malformed()))?;
             run(CONFIRM, true, &[outbox], &[number.as_bytes()])?;
         }

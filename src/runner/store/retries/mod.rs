@@ -9,8 +9,9 @@ use redis::{Value, cmd};
 
 use self::cluster::extend_locks;
 use super::keys::unique_lock;
+use super::pack::Packer;
 use super::reply::{texts, unsigned};
-use super::script::FenceCheck;
+use super::script::{FenceCheck, id_seed};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::error::{Error, counted};
@@ -45,17 +46,9 @@ impl RetryRequest<'_> {
         let retried = Retried { first_id, attempts: self.counts.stored_attempts(), group }.to_field();
         let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
         let values = sent.iter().flat_map(|(field, value)| [&**field, value]).chain(last.map(str::as_bytes));
-        // Writing to memory cannot fail, and all lengths are far below 4 GiB. Lua reads strings, not binary values.
-        let mut member = Vec::with_capacity(512);
-        let write = |member: &mut Vec<u8>, value: &[u8]| {
-            rmp::encode::write_str_len(member, value.len() as u32).ok();
-            member.extend_from_slice(value);
-        };
-        write(&mut member, first_id.as_bytes());
-        rmp::encode::write_array_len(&mut member, values.clone().count() as u32).ok();
-        values.for_each(|value| write(&mut member, value));
-        write(&mut member, self.error.as_bytes());
-        member
+        let mut member = Packer::default();
+        member.text(first_id).texts(&Vec::from_iter(values)).text(self.error);
+        member.0
     }
 }
 
@@ -137,7 +130,9 @@ impl QueueStore {
     pub(crate) fn move_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let next = move_due(&self.keys, |keys, action| {
             let mut eval = MOVE_RETRIES.eval_behind(FenceCheck::None, keys);
-            connection.send(&self.keys.stream, eval.arg(0)).map_err(|error| Error::call(action(), error))
+            connection
+                .send(&self.keys.stream, eval.arg(id_seed()).arg(0))
+                .map_err(|error| Error::call(action(), error))
         })?;
         Ok(next == Some(Duration::ZERO))
     }
@@ -153,7 +148,7 @@ impl FencedStore<'_> {
     ) -> Result<Option<Duration>, ChoreError> {
         move_due(self.keys(), |keys, action| {
             let mut eval = self.eval(MOVE_RETRIES, keys);
-            self.send(connection, &self.keys().stream, eval.arg(millis(within)), action)
+            self.send(connection, &self.keys().stream, eval.arg(id_seed()).arg(millis(within)), action)
         })
     }
 }

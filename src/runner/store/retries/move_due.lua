@@ -6,7 +6,7 @@
 --#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
 --#include "../includes/index.lua"
---#include "../includes/append_task.lua"
+--#include "../includes/append.lua"
 --#include "../limits/moved.lua"
 
 local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
@@ -22,8 +22,7 @@ end
 local task_ids, moved, is_indexed, has_limited = {}, {}, nil, nil
 local function add(task)
   local id, fields = cmsgpack.unpack(task)
-  local entry_id = type(id) == 'string' and append_task(stream, fields)
-  assert(type(entry_id) == 'string')
+  local entry_id = assert(type(id) == 'string') and append(stream, unpack(fields))
   if has_limited == nil then has_limited = redis.pcall('EXISTS', limited_tasks) == 1 end
   if has_limited then record_entry(limited_tasks, id, entry_id) end
   if is_indexed == nil then is_indexed = redis.pcall('EXISTS', retries_index) == 1 or is_longer(stream, LONG_STREAM) end
@@ -46,7 +45,7 @@ while tasks_left > 0 and bytes_left > 0 do
   end
   for i, task in ipairs(tasks) do
     -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
-    local added = pcall(add, task) or append_task(stream, {'payload', task})
+    local added = pcall(add, task) or try_append(stream, 'payload', task)
     if type(added) == 'table' then
       redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
       return finish(added)

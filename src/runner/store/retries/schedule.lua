@@ -10,7 +10,7 @@
 -- Returns the ids of the entries that were deleted from the stream before.
 --#include "../../../lua/time.lua"
 --#include "../includes/index.lua"
---#include "../includes/append_task.lua"
+--#include "../includes/append.lua"
 --#include "../limits/opened.lua"
 --#include "../includes/ended.lua"
 
@@ -40,9 +40,9 @@ local function with_copy(member, id, count)
 end
 
 local appended = {}
-local function append(member)
+local function append_member(member)
   local task_id, fields = cmsgpack.unpack(member)
-  local entry_id, count = append_task(stream, fields), #appended
+  local entry_id, count = try_append(stream, unpack(fields)), #appended
   if type(entry_id) ~= 'string' then return false end
   appended[count + 1], appended[count + 2] = task_id, entry_id
   return entry_id
@@ -75,7 +75,7 @@ for i = 4, #ARGV, 8 do
       end_task(member or sent_member)
       if holder == value then redis.pcall('DEL', lock) end
     elseif member then
-      local entry_id = delay == '0' and append(member)
+      local entry_id = delay == '0' and append_member(member)
       if limits then limits.task_failed(task_id, now + delay, entry_id) end
       if not entry_id then
         local score, count = scores[delay] or digits(now + delay), #added

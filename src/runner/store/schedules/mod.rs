@@ -9,6 +9,7 @@ use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
 use super::reply::{array, int, malformed, pairs, text, unsigned};
+use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
@@ -109,7 +110,7 @@ impl FencedStore<'_> {
         }
         let all = [&schedules, &keys.stream].into_iter().chain(lock_keys.iter().flatten());
         let mut eval = self.eval(RUN_SCHEDULE, &all.map(String::as_str).collect::<Vec<_>>());
-        eval.arg(name).arg(was_done_until).arg(done_until);
+        eval.arg(id_seed()).arg(name).arg(was_done_until).arg(done_until);
         eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
         eval.arg(&*task.unique_lock_value).arg(millis(lasts)).arg(u8::from(waits_for_lock)).arg(due);
         Ok(match text(&self.send(connection, &schedules, &eval, action)?) {

@@ -5,7 +5,7 @@
 -- Returns 'done'; 'held' if another task holds the lock, in which case none is added, and the schedule advances unless
 -- it waits; or 'changed' if the schedule has advanced or was retired since it was read.
 --#include "../includes/fence.lua"
---#include "../includes/append_task.lua"
+--#include "../includes/append.lua"
 --#include "../locks/rules.lua"
 
 local schedules, stream, shared_lock, scoped_lock = unpack(KEYS, 1, 4)
@@ -25,7 +25,7 @@ if shared_lock then
   redis.call('SET', lock, lock_value, 'PX', lasts)
 end
 for i = 8, #ARGV do
-  local id = append_task(stream, {'payload', message, 'due', ARGV[i]})
+  local id = try_append(stream, 'payload', message, 'due', ARGV[i])
   -- If the server refuses any, it refuses the first one, and nothing has been added.
   if type(id) == 'table' then return id end
   redis.call('HSET', schedules, 'last:' .. name, id)

@@ -7,6 +7,7 @@
 -- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
 -- by sealing. `added` counts their follow-ups.
 local batches = {marks = queue_keys.cancelled}
+records.hash, records.expiries, outbox.key = queue_keys.records, queue_keys.expiries, queue_keys.outbox
 
 function batches.load(id)
   local json = records.get('batch:' .. id)

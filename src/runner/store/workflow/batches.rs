@@ -53,7 +53,9 @@ impl QueueStore {
         let (key, limit) = (&self.keys.stream, connection.call_limit());
         let reply = match replicas {
             0 => connection.send(key, &eval),
-            _ => connection.send_durably(limit, &Request::one(key, &eval), replicas).swap_remove(0),
+            _ => connection
+                .send_durably(limit, &Request::one(key, &eval), replicas, |replies| replies)
+                .swap_remove(0),
         };
         let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
         if !others.is_empty() {

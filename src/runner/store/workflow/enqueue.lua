@@ -6,7 +6,7 @@
 -- which are empty unless it has limits.
 local function enqueue(task)
   local lanes = table.remove(task)
-  if lanes == '' then return redis.call('XADD', queue_keys.stream, '*', unpack(task)) end
+  if lanes == '' then return append(queue_keys.stream, unpack(task)) end
   opened_limits = opened_limits or open_limits(queue_keys.stream)
   return opened_limits.add(task, lanes)
 end

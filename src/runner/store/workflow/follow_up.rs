@@ -1,19 +1,12 @@
 //! The form in which scripts get the tasks that they enqueue.
 
-use crate::runner::model::{Entry, FIELD, PreparedTask, millis};
+use crate::runner::model::{PreparedTask, millis};
 use crate::runner::store::pack::Packer;
 
 impl PreparedTask {
     /// Writes the list that `enqueue` takes: the fields, with the message first, and then the lanes.
     pub(super) fn pack_fields(&self, packer: &mut Packer) {
-        let fields = [(FIELD, Some(&*self.message)), (Entry::HEADERS_FIELD, self.headers.as_deref())];
-        let values = fields
-            .into_iter()
-            .filter_map(|(name, value)| Some([name, value?]))
-            .flatten()
-            .chain([self.lanes.as_str()]);
-        packer.list(values.clone().count());
-        values.for_each(|value| _ = packer.text(value));
+        packer.texts(&[self.fields(), vec![self.lanes.as_str()]].concat());
     }
 
     /// Writes a follow-up of a task in queue `from`. If it needs keys outside that queue's slot, it is for the outbox.

@@ -1,9 +1,8 @@
 --#include "../../../lua/time.lua"
---#include "../includes/queue_keys.lua"
 --#include "records.lua"
 
--- Messages for other queues, in order. outbox.rs explains how they get there.
-local outbox = {key = queue_keys.outbox}
+-- Messages for other queues, in order. outbox.rs explains how they get there. The script sets `key`.
+local outbox = {}
 
 function outbox.add(kind, target, body, batch, lock)
   if not outbox.last then

@@ -187,7 +187,7 @@ impl QueueStore {
         forwarder: &Forwarder,
         delivered: &[u64],
     ) -> Result<Vec<OutboxMessage>, CallError> {
-        let mut eval = self.keys.eval_ending(READ_OUTBOX, &[]);
+        let mut eval = self.keys.eval_records(READ_OUTBOX, Some(&self.keys.outbox()));
         let reply = connection
             .send(&self.keys.stream, eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered))?;
         list(reply).and_then(|all| all.into_iter().map(OutboxMessage::parse).collect()).ok_or_else(malformed)

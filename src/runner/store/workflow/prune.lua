@@ -1,10 +1,11 @@
 -- Deletes some of the records that have expired.
--- KEYS: the queue's keys.
+-- KEYS: records, expiries.
 -- ARGV: how many at most.
 -- Returns their names.
 --#include "../../../lua/time.lua"
 --#include "records.lua"
 
+records.hash, records.expiries = unpack(KEYS)
 local most = ARGV[1]
 
 local now = digits(records.now())

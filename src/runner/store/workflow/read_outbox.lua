@@ -1,10 +1,11 @@
 -- Deletes the messages that were delivered, and reads the next ones: at most 500, or about 1 MiB.
--- KEYS: the queue's keys.
+-- KEYS: records, expiries, outbox.
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
 --#include "records.lua"
 --#include "outbox.lua"
 
+records.hash, records.expiries, outbox.key = unpack(KEYS)
 local forwarder, after = ARGV[1], ARGV[2]
 
 -- After a script's first write, a server that is out of memory lets it finish.

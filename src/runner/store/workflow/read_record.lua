@@ -1,8 +1,9 @@
 -- Returns a record, unless it has expired.
--- KEYS: the queue's keys.
+-- KEYS: records, expiries.
 -- ARGV: its name.
 --#include "records.lua"
 
+records.hash, records.expiries = unpack(KEYS)
 local name = ARGV[1]
 
 return records.get(name)

@@ -1,9 +1,9 @@
 --#include "../../../lua/time.lua"
---#include "../includes/queue_keys.lua"
 
 -- A queue's records: named values that expire one by one, such as results and batches. They share one hash, since a
 -- script must know its keys in advance. A sorted set has the time at which each expires.
-local records = {hash = queue_keys.records, expiries = queue_keys.expiries, DAY = 86400000}
+-- The script sets `hash` and `expiries`.
+local records = {DAY = 86400000}
 
 -- In Unix ms.
 function records.now()

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{bytes, lossy, texts};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
 const READ: Script = script!("workflow/read_record");
 const PRUNE: Script = script!("workflow/prune");
@@ -32,6 +32,13 @@ impl fmt::Display for RecordName<'_> {
     }
 }
 
+impl QueueKeys {
+    /// The command that runs a script on the two keys of the records, and perhaps a third.
+    pub(super) fn eval_records(&self, script: Script, other: Option<&str>) -> Cmd {
+        script.eval(&Vec::from_iter([&*self.records(), &self.expiries()].into_iter().chain(other)))
+    }
+}
+
 impl QueueStore {
     /// Whether the queue has any records or messages in its outbox.
     pub(crate) fn needs_upkeep(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
@@ -50,7 +57,8 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
     ) -> Result<(Vec<String>, bool), Error> {
-        let reply = connection.send(&self.keys.stream, self.keys.eval_ending(PRUNE, &[]).arg(PRUNED_AT_ONCE));
+        let reply =
+            connection.send(&self.keys.stream, self.keys.eval_records(PRUNE, None).arg(PRUNED_AT_ONCE));
         let action = || format!("delete the expired results of queue {:?}", self.name);
         let names: Vec<_> = texts(reply.map_err(|error| Error::call(action(), error))?);
         let batches = names.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
@@ -63,7 +71,7 @@ impl QueueStore {
         name: RecordName<'_>,
     ) -> Result<Option<String>, CallError> {
         let reply =
-            connection.send(&self.keys.stream, self.keys.eval_ending(READ, &[]).arg(name.to_string()))?;
+            connection.send(&self.keys.stream, self.keys.eval_records(READ, None).arg(name.to_string()))?;
         Ok(bytes(reply).as_deref().map(lossy))
     }
 }

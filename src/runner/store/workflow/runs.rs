@@ -29,7 +29,7 @@ impl QueueStore {
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
-        let (id, mut eval) = (entry.task_id(), self.keys.eval_ending(SAVE_RUN, &[]));
+        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_RUN, Some(&self.keys.stream)));
         eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         let reply = connection
             .send(&self.keys.stream, eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value));

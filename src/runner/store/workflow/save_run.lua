@@ -1,13 +1,14 @@
 -- Stores a task's progress or checkpoint, if this delivery still holds its entry. The record has a line for each.
--- KEYS: the queue's keys.
+-- KEYS: records, expiries, stream.
 -- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1 or 2), its text.
 -- Returns whether it was stored.
---#include "../includes/queue_keys.lua"
 --#include "records.lua"
 
+records.hash, records.expiries = unpack(KEYS)
+local stream = KEYS[3]
 local group, entry, consumer, deliveries, name, line_number, text = unpack(ARGV, 1, 7)
 
-local pending = redis.call('XPENDING', queue_keys.stream, group, entry, entry, 1, consumer)[1]
+local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return 0 end
 -- After a script's first write, a server that is out of memory lets it finish: only running the tasks frees its memory.
 redis.call('HDEL', records.hash, '')
