@@ -1,5 +1,6 @@
 //! The options of a task runner, and the rules between them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::error::Error;
@@ -27,6 +28,8 @@ pub struct Queue {
     pub(crate) weight: u32,
     pub(crate) reclaim_delay: Duration,
     pub(crate) delete_on_ack: bool,
+    /// For how many ms the result of each task is kept. Runners know this, where producers may not.
+    pub(crate) results: BTreeMap<String, u64>,
 }
 
 /// The name of a group's own queue.
@@ -41,6 +44,7 @@ impl Default for Queue {
             weight: 1,
             reclaim_delay: Duration::from_secs(30),
             delete_on_ack: true,
+            results: BTreeMap::new(),
         }
     }
 }
@@ -144,6 +148,10 @@ impl Queue {
             warn_if_odd(what, text);
         }
         Ok(())
+    }
+
+    pub(crate) fn with_results(self, results: &BTreeMap<String, u64>) -> Self {
+        Self { results: results.clone(), ..self }
     }
 
     /// Whether the stream was chosen with [`Queue::new`].

@@ -26,6 +26,7 @@ use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
+use std::collections::BTreeMap;
 
 impl Builder {
     /// Checks the options and starts the threads. It does no network I/O: if the server cannot be reached, the task
@@ -35,9 +36,15 @@ impl Builder {
     ///
     /// [`Permanent`](ErrorKind::Permanent) for an invalid option; [`System`](ErrorKind::System) if the
     /// system refuses a thread or a descriptor.
-    pub fn start(self) -> Result<TaskRunner, Error> {
+    pub fn start(mut self) -> Result<TaskRunner, Error> {
         self.settings.check()?;
         self.settings.check_queues(&self.group)?;
+        let kept =
+            self.handlers.iter().map(|handler| (handler.task.name().to_string(), handler.task.result_ms()));
+        let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
+        for queue in [&mut self.settings.queue].into_iter().chain(&mut self.settings.added_queues) {
+            queue.results.clone_from(&results);
+        }
         let redis = self.store?;
         let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);
         let settings = Arc::new(self.settings);

@@ -64,7 +64,7 @@ impl Client {
         let queue = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.queue).unwrap_or_default();
         // An entry without a valid queue can only be in the shared set, or have been listed by this client.
         let client = self.for_queue(&queue).unwrap_or_else(|_| self.clone());
-        client.with_store(|store, connection| store.remove_delayed_entry(connection, entry))
+        client.with_store(|store, connection| store.cancel_entry(connection, entry))
     }
 }
 

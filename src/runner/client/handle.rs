@@ -273,6 +273,10 @@ impl Client {
         (&self.1.listener, &self.0.stop)
     }
 
+    pub(super) fn group_name(&self) -> &str {
+        &self.0.group
+    }
+
     pub(super) fn is_main_queue(&self) -> bool {
         Arc::ptr_eq(&self.0.main, &self.1)
     }

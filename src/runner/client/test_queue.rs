@@ -205,11 +205,9 @@ impl TestQueue {
         let is_duplicate = lock.as_ref().is_some_and(|lock| is_held(&tasks, &tasks[index].queue, task, lock));
         if let due @ DispatchedTask { state: State::Delayed, .. } = &mut tasks[index] {
             (due.state, due.lock) = (if is_duplicate { State::Ended } else { State::Waiting }, lock);
-            if is_duplicate {
-                // As on a server, it has no result.
-                due.tag.clear();
-            }
         }
+        drop(tasks);
+        self.update_batches();
         Ok(())
     }
 

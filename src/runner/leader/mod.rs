@@ -6,6 +6,7 @@
 //! changes nothing, see [`term`].
 
 mod backlog;
+mod cancellations;
 mod capacity;
 pub(crate) mod closures;
 mod delayed;

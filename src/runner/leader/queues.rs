@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
+use super::cancellations::Cancellations;
 use super::delayed::{DelayedScheduler, PAUSE_FACTOR};
 use super::periodic::PeriodicScheduler;
 use super::pruner::Pruner;
@@ -46,6 +47,7 @@ pub(super) struct QueueChores<'a> {
     delayed: DelayedScheduler,
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
+    cancellations: Cancellations,
     /// As set by the runners that serve the queue.
     delete_on_ack: bool,
     is_forgotten: bool,
@@ -71,6 +73,7 @@ impl<'a> QueueChores<'a> {
             delayed: DelayedScheduler::of(DelayedSet::Own),
             periodic: PeriodicScheduler::default(),
             sweeper: Sweeper::default(),
+            cancellations: Cancellations::default(),
             delete_on_ack: term.store().options.delete_on_ack,
             is_forgotten: false,
         }
@@ -106,6 +109,11 @@ impl<'a> QueueChores<'a> {
                 let Self { term, connection, sweeper, .. } = state.as_mut();
                 sweeper.run(&term.fenced, connection)
             }),
+            chore(now, |state| {
+                let Self { term, connection, cancellations, .. } = state.as_mut();
+                Ok(cancellations.run(term, connection)?)
+            })
+            .woken_by(Topic::TaskCancelled),
         ]
     }
 

@@ -27,7 +27,7 @@
 //! | delayed | due, but another task holds its unique lock | ended |
 //! | delayed | due, but unreadable or repeatedly too large to move | dead |
 //! | waiting | fetched | held |
-//! | held | it succeeds, or [belongs to another group](is_retry_of_other_group) | ended |
+//! | held | it succeeds, or [belongs to another group](belongs_to_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
 //! | held | [`Transition::Acknowledge`] | ended |
 //! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
@@ -51,6 +51,7 @@ use super::entry::Entry;
 use super::message::Retried;
 use super::retry::NextAttempt;
 use super::time::millis;
+use super::workflow::is_batch_of_other_group;
 use crate::runner::error::Error;
 
 /// What [`Client::cancel`](crate::runner::Client::cancel) has done.
@@ -186,11 +187,13 @@ impl RetryLimits {
     }
 }
 
-/// Whether an entry is the retry of a task that has failed in another group. In a queue that keeps its entries for other
-/// groups, each of them gets it.
-pub(crate) fn is_retry_of_other_group(entry: &Entry, group: &str, delete_on_ack: bool) -> bool {
+/// Whether an entry is another group's retry, or the final task of its batch. In a queue that keeps its entries for
+/// other groups, each of them gets it.
+pub(crate) fn belongs_to_other_group(entry: &Entry, group: &str, delete_on_ack: bool) -> bool {
     let is_of_other = |retried: Retried<'_>| !retried.group.is_empty() && retried.group != group;
-    !delete_on_ack && entry.retried().is_some_and(is_of_other)
+    let is_others_final =
+        || entry.finished_batch().is_some_and(|batch| is_batch_of_other_group(&batch.id, group));
+    !delete_on_ack && (entry.retried().is_some_and(is_of_other) || is_others_final())
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use error_pattern::error_pattern;
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
-    FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, is_retry_of_other_group,
+    FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, belongs_to_other_group,
 };
 pub(crate) use message::{
     DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,

@@ -7,7 +7,9 @@ use serde::Deserialize;
 
 use super::entry::Entry;
 use super::message::PreparedTask;
+use sha1::{Digest, Sha1};
 
+const NONCE_BYTES: usize = 16;
 const ID_ALPHABET: Alphabet = Alphabet::Rfc4648Lower { padding: false };
 
 /// How a [task with a result](crate::runner::TaskWithResult) has ended.
@@ -121,9 +123,21 @@ impl BatchInfo {
     }
 }
 
-/// A batch's id includes the queue that counts it, so that it can be found from the id alone.
-pub(crate) fn batch_id(nonce: &[u8], queue: &str) -> String {
-    format!("batch-{}-{}", base32::encode(ID_ALPHABET, nonce), base32::encode(ID_ALPHABET, queue.as_bytes()))
+/// A batch's id includes the queue that counts it, so that it can be found from the id alone. Its random part ends in a
+/// digest of its group.
+pub(crate) fn batch_id(nonce: [u8; NONCE_BYTES], group: &str, queue: &str) -> String {
+    let nonce = base32::encode(ID_ALPHABET, &[&nonce[..], &group_digest(group)].concat());
+    format!("batch-{nonce}-{}", base32::encode(ID_ALPHABET, queue.as_bytes()))
+}
+
+fn group_digest(group: &str) -> Vec<u8> {
+    Sha1::digest(group)[..4].to_vec()
+}
+
+/// Whether another group of the stream has opened this batch. The ids of release 9215a0f do not say.
+pub(crate) fn is_batch_of_other_group(id: &str, group: &str) -> bool {
+    let nonce = id.split('-').nth(1).and_then(|nonce| base32::decode(ID_ALPHABET, nonce)).unwrap_or_default();
+    nonce.len() > NONCE_BYTES && nonce[NONCE_BYTES..] != group_digest(group)
 }
 
 /// `None` if this is not the id of a batch.
@@ -153,6 +167,11 @@ impl<'a> Tag<'a> {
 
     pub(crate) fn is_empty(self) -> bool {
         self == Self::default()
+    }
+
+    /// To another group, a member is an ordinary task.
+    pub(crate) fn of_group(self, group: &str) -> Self {
+        Self { batch: self.batch.filter(|id| !is_batch_of_other_group(id, group)), ..self }
     }
 
     /// Applies the handler's own retention, if it has one: a producer may not know that the task has a result.

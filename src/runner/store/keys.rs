@@ -19,6 +19,10 @@ pub(crate) enum DelayedSet {
     Own,
 }
 
+impl DelayedSet {
+    pub(super) const ALL: [Self; 2] = [Self::Shared, Self::Own];
+}
+
 /// The names that belong to one consumer group and its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueueKeys {
@@ -145,6 +149,11 @@ impl QueueKeys {
     /// The sorted set of messages for other queues, by their numbers. It is in the stream's slot.
     pub(super) fn outbox(&self) -> String {
         self.beside_stream("outbox")
+    }
+
+    /// The sorted set of the locks of ended tasks that a script could not release. It is in the stream's slot.
+    pub(super) fn ended_locks(&self) -> String {
+        self.beside_stream("ended-locks")
     }
 
     /// The hash of the group's queues.

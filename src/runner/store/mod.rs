@@ -57,6 +57,7 @@ pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use script::{Script, fits_script, script};
 pub(crate) use settle::acknowledge::Acknowledged;
+pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
 pub(crate) use stats::timings::{ReportedTimes, TimingCollection, TimingField};

@@ -111,6 +111,12 @@ pub(super) fn pairs(value: Value) -> Option<Vec<(Value, Value)>> {
     }
 }
 
+/// The two numbers of an entry's id.
+pub(super) fn parse_id(id: &str) -> Option<(u64, u64)> {
+    let (ms, number) = id.split_once('-')?;
+    Some((ms.parse().ok()?, number.parse().ok()?))
+}
+
 impl Entry {
     /// Reads `[id, [field, value, ...]]`, as a first delivery. An entry that was deleted has no fields.
     pub(super) fn from_value(value: Value) -> Option<Self> {
@@ -125,9 +131,7 @@ impl Entry {
 
     /// The same for an entry that will be acknowledged. The server would refuse every batch with an invalid id in it.
     pub(super) fn from_delivery(value: Value) -> Option<Self> {
-        let is_number = |part: &str| part.parse::<u64>().is_ok();
-        let is_id = |id: &str| id.split_once('-').is_some_and(|(ms, n)| is_number(ms) && is_number(n));
-        Self::from_value(value).filter(|entry| is_id(&entry.id))
+        Self::from_value(value).filter(|entry| parse_id(&entry.id).is_some())
     }
 }
 

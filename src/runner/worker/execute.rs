@@ -17,7 +17,7 @@ use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{
     AnyTask, Effects, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance,
-    TaskMessage, TextError, Transition, UniqueLock, default_backoff, is_retry_of_other_group, millis,
+    TaskMessage, TextError, Transition, UniqueLock, belongs_to_other_group, default_backoff, millis,
     stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
@@ -65,7 +65,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     // Until the entry is settled it gets heartbeats, or another instance would run the task again.
     let fetched = FetchedEntry { batch: Arc::clone(batch), index };
     let entry = batch.entry(index);
-    if is_retry_of_other_group(entry, &queue.store.keys.group, queue.store.options.delete_on_ack) {
+    if belongs_to_other_group(entry, &queue.store.keys.group, queue.store.options.delete_on_ack) {
         return instance
             .settle(queue, Settlement::Acknowledge(Acknowledgement { entry: fetched, lock: None }));
     }

@@ -11,7 +11,7 @@ use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, S
 use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
-use crate::runner::model::{UniqueLock, is_retry_of_other_group};
+use crate::runner::model::{UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, retries_per_call,
@@ -109,7 +109,7 @@ impl Operation for Acknowledgement {
         let ids = items.iter().map(|item| &**item.entry.id());
         let locks = items.iter().filter_map(|item| item.lock.as_ref());
         let (entries, deletes) = (items.iter().map(|item| item.entry.entry()), store.options.delete_on_ack);
-        let ended = entries.filter(|entry| !is_retry_of_other_group(entry, &store.keys.group, deletes));
+        let ended = entries.filter(|entry| !belongs_to_other_group(entry, &store.keys.group, deletes));
         let acknowledged = store.acknowledge(context.connection, ids, locks, ended);
         let Acknowledged { deleted, mut unlocked } =
             acknowledged.map_err(|error| context.not_acknowledged(items.len(), error))?;

@@ -1,4 +1,4 @@
-//! The chore that forwards each queue's outbox and deletes its expired records.
+//! The chore that forwards each queue's outbox, releases the locks that scripts have left, and deletes its expired records.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,10 +26,12 @@ pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -
     Ok(Instant::now() + pause)
 }
 
-/// Forwards what the last tasks have left in the outbox, since this may be the queue's last instance.
+/// Sees to what the last tasks have left, since this may be the queue's last instance.
 pub(super) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    let (store, limit) = (&queue.store, connection.call_limit() / 4);
     if queue.has_records.load(Ordering::Relaxed)
-        && let Err(error) = forward(instance, queue, connection, connection.call_limit() / 4)
+        && let Err(error) = forward(instance, queue, connection, limit)
+            .and_then(|_| store.release_ended_locks(connection, limit))
     {
         instance.report_unless(&instance.exiting, error);
     }
@@ -53,8 +55,10 @@ fn keep_up_queue(
         );
         instance.callbacks.report(Error::new(ErrorKind::Lost, what));
     }
+    // First, so that a unique follow-up finds its lock free.
+    let has_locks = queue.store.release_ended_locks(connection, FORWARD_FOR);
     let has_messages = forward(instance, queue, connection, FORWARD_FOR)?;
-    Ok(if has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
+    Ok(if has_locks? || has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
 }
 
 fn forward(

@@ -87,12 +87,15 @@ pub(super) fn an_outbox_is_forwarded_once(fixture: Fixture) {
     Listing::expect(&client, &[main, delivered].concat());
 
     let source = Instance::start(&redis, "orders", [Task::new("close")], |builder, _| builder);
-    source.expect_runs(&main);
+    // The leader ends the cancelled member, although no instance serves its queue.
+    let runs = source.expect_runs(&[&main[..], &["close marked final waiting"]].concat());
+    let marked = find(&runs, "close marked final waiting").1.finished_batch.as_ref().map(counts);
+    assert_eq!(marked.as_deref(), Some("0 + 0 + 1 of 1, cancelled"));
     redis.expect_no_keys("*:outbox:orders");
     let dispatch_label = || label().dispatch(&client, "unique").map_err(|error| error.kind());
     assert_eq!(dispatch_label(), Err(ErrorKind::Duplicate));
     let shipping = client.for_queue("shipping").and_then(|it| it.stats()).expect("statistics");
-    assert_eq!((shipping.waiting, shipping.limited), (6, 1));
+    assert_eq!((shipping.waiting, shipping.limited), (5, 1));
 
     let tasks = [ship(), pack(), label(), Task::new("close")];
     source.stop();
@@ -105,14 +108,13 @@ pub(super) fn an_outbox_is_forwarded_once(fixture: Fixture) {
         "pack box 2 traced",
         "label unique traced",
         "ship last traced",
-        "close marked final waiting",
     ]);
     let position = |label| find(&runs, label).0;
     assert!(position("pack box 1 traced") < position("pack box 2 traced"));
     assert!(position("ship remote follow-up") < position("ship remote final waiting"));
     let batch = |label| find(&runs, label).1.finished_batch.as_ref().map(counts);
     assert_eq!(batch("ship remote final waiting").as_deref(), Some("2 + 0 + 0 of 2"));
-    assert_eq!(batch("close marked final waiting").as_deref(), Some("0 + 0 + 1 of 1, cancelled"));
+
     redis.expect_no_keys("*:cancelled:orders");
     both.stop();
 

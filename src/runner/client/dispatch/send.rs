@@ -71,8 +71,20 @@ impl<'a> Dispatcher<'a> {
         &self,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
     ) -> Vec<Result<String, Error>> {
+        self.now_with(payloads, |_| ())
+    }
+
+    /// The same, and shows each task to `note` before it is sent.
+    pub(in crate::runner::client) fn now_with<B: Serialize + ?Sized>(
+        &self,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+        mut note: impl FnMut(&PreparedTask),
+    ) -> Vec<Result<String, Error>> {
         let preparer = self.preparer();
-        self.client.add_all(self.task, payloads.into_iter().map(|payload| preparer.prepare(payload.borrow())))
+        self.client.add_all(
+            self.task,
+            payloads.into_iter().map(|payload| preparer.prepare(payload.borrow()).inspect(&mut note)),
+        )
     }
 
     /// Adds delayed tasks.

@@ -76,6 +76,13 @@ impl TestQueue {
         self.tasks().iter().find(is_it)?.outcome()
     }
 
+    /// Notes that a task has a result. Its producer may not know that, and no runner has registered it.
+    pub(in crate::runner::client) fn expect_result(&self, id: &str, result_ms: u64) {
+        for task in self.tasks().iter_mut().filter(|task| task.id == id) {
+            task.tag = Tag::parse(&task.tag).with_result_ms(result_ms).to_string();
+        }
+    }
+
     pub(in crate::runner::client) fn progress(&self, id: &str) -> Option<Progress> {
         self.tasks().iter().find(|task| task.id == id)?.run.saved.progress
     }
@@ -100,6 +107,7 @@ impl TestQueue {
             (BatchChange::Abandon(_), Some(batch)) => {
                 (batch.is_sealed, batch.info.is_cancelled, batch.final_task) = (true, true, None);
                 batch.info.is_abandoned = true;
+                self.tasks().iter_mut().filter(|task| task.is_in(id)).for_each(|task| task.lock = None);
             }
         }
         drop(batches);

@@ -11,20 +11,22 @@ use crate::runner::client::dispatch::{Dispatch, Dispatcher, SendOptions};
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::random_bytes;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, BatchInfo, Task, batch_id, queue_of_batch};
+use crate::runner::model::{AnyTask, BatchInfo, Task, UniqueLock, batch_id, queue_of_batch};
 use crate::runner::store::{BatchChange, RecordName};
 
 /// Any number of tasks, and a final task that is enqueued once when they have all ended. See [`Client::batch`], and
 /// [Batches](crate::guide::workflows#batches) for an example.
 ///
 /// Members start as soon as they are added, but the batch cannot finish before it is [sealed](Self::seal). Dropping it
-/// unsealed cancels its members, and its final task never runs.
+/// unsealed cancels its members and releases their unique locks, so that it can be built again. Its final task never runs.
 #[must_use = "a batch is cancelled unless you seal() it"]
 pub struct Batch {
     client: Client,
     id: String,
     options: SendOptions,
     members: u64,
+    /// Those of its unique members, which have no index.
+    locks: Vec<UniqueLock>,
     stage: BatchStage,
 }
 
@@ -109,7 +111,8 @@ impl Batch {
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
         // Set first, since the caller's iterator can panic.
         self.stage = BatchStage::Uncounted;
-        let added = dispatcher.now(payloads);
+        let added = dispatcher
+            .now_with(payloads, |task| self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone())));
         self.members += added.iter().flatten().count() as u64;
         if let Some(error) =
             added.iter().filter_map(|id| id.as_ref().err()).find(|error| error.kind() == ErrorKind::Unknown)
@@ -118,6 +121,18 @@ impl Batch {
         }
         self.stage = BatchStage::Open;
         added.into_iter().collect()
+    }
+
+    /// Releases the members' locks if the batch is abandoned. Its seal may have arrived after all.
+    fn release_locks(&self) -> Result<(), Error> {
+        let (client, locks) = (&self.client, &self.locks);
+        if locks.is_empty()
+            || matches!(client.backend(), Backend::Test(_))
+            || !client.batch_info(&self.id)?.is_some_and(|batch| batch.is_abandoned)
+        {
+            return Ok(());
+        }
+        client.with_store(|store, connection| store.release_requested(connection, locks))
     }
 
     fn closed(&self) -> Error {
@@ -140,10 +155,13 @@ impl Drop for Batch {
         let members = (self.stage != BatchStage::Uncounted).then_some(self.members);
         match self.client.change_batch(id, BatchChange::Abandon(members)) {
             Ok(_) if self.stage == BatchStage::Sealing => {
-                log::warn!("batch {id} is cancelled, unless its seal arrived");
+                log::warn!("batch {id} is cancelled, unless its seal arrived")
             }
             Ok(_) => log::warn!("batch {id} was dropped without seal(), so it is cancelled"),
-            Err(error) => log::warn!("{error}; its members may run without their final task"),
+            Err(error) => return log::warn!("{error}; its members may run without their final task"),
+        }
+        if let Err(error) = self.release_locks() {
+            log::warn!("{error}; those of batch {id} stay until its members have ended");
         }
     }
 }
@@ -174,14 +192,21 @@ impl<P> Dispatch<'_, Task<P>> {
             return Err(Error::options(what));
         }
         let final_task = Dispatcher::new(self.client, task, &self.options)?.preparer().prepare(payload)?;
-        let id = batch_id(&random_bytes()?, &final_task.queue);
+        let id = batch_id(random_bytes()?, self.client.group_name(), &final_task.queue);
         self.client.change_batch(&id, BatchChange::Open(final_task))?;
         let options = SendOptions {
             headers: self.options.headers.clone(),
             batch: Some(id.clone()),
             ..SendOptions::default()
         };
-        Ok(Batch { client: self.client.clone(), id, options, members: 0, stage: BatchStage::Open })
+        Ok(Batch {
+            client: self.client.clone(),
+            id,
+            options,
+            members: 0,
+            locks: Vec::new(),
+            stage: BatchStage::Open,
+        })
     }
 }
 
@@ -201,8 +226,9 @@ impl Client {
         final_task.into().prepare(self).batch(payload)
     }
 
-    /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the others are skipped when their
-    /// turn comes, which for a failing one is after its backoff.
+    /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the group's leader ends the others
+    /// in the background. Members that were deleted, or have ended on a Go worker, count as cancelled.
+    ///
     /// The final task still runs if the batch is sealed. Returns false if the batch has finished or does not exist.
     ///
     /// # Errors

@@ -42,8 +42,7 @@ impl<P> Task<P> {
 
 impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     /// Waits until the task with this id has ended, in [its queue](Task::queue) or else the client's. Returns `None` if
-    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired. A delayed
-    /// task that the leader drops as a duplicate, or cannot move to the queue, has no result either.
+    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired.
     ///
     /// For a task that was sent to another queue, use [`wait_for`](Self::wait_for).
     ///
@@ -94,6 +93,9 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
 
     fn wait_in(&self, client: &Client, id: &str, timeout: Duration) -> Result<Option<Completion<R>>, Error> {
         let task = self.task.as_ref();
+        if let Backend::Test(queue) = client.backend() {
+            queue.expect_result(id, task.result_ms());
+        }
         Ok(match client.wait_until(RecordName::Result(id), timeout, || client.result_json(id))? {
             Some(Completion::Succeeded(json)) => {
                 Some(Completion::Succeeded(serde_json::from_str(&json).map_err(|error| {

@@ -494,8 +494,8 @@ fn a_user_who_lacks_any_right_that_a_move_needs_moves_nothing_at_all() {
         add(&server, "1", &member(1, "plain", "1"));
         add(&server, "2", &member(2, "unique", "\"a\""));
         add(&server, "3", "poison");
-        let needed = ["-zrem", "-zscore", "-xadd", "-get", "-zrange"];
-        let others: &[_] = if is_cluster { &[] } else { &["-type"] };
+        let needed = ["-zrem", "-xadd", "-get", "-zrange"];
+        let others: &[_] = if is_cluster { &[] } else { &["-type", "-zscore"] };
         for right in needed.iter().chain(others) {
             leader.is_user_with(&server, &["~*", "&*", "+@all", right]);
             for _ in 0..3 {

@@ -98,7 +98,14 @@ impl BoundedConnection {
 
     /// Sends a command about this key, and returns its reply.
     pub(in crate::runner::store) fn send(&mut self, key: &str, command: &Cmd) -> Reply {
-        self.send_after(key, &[], command).pop().expect("one reply for each command")
+        let (pool, limit) = (Arc::clone(&self.pool), self.call_limit);
+        self.as_one_call(|connection| {
+            let short = pool.digests.shorten(command, key, |probe| connection.send_within(limit, key, probe));
+            let reply = short.map(|short| connection.send_within(limit, key, &short));
+            reply
+                .filter(|reply| !pool.digests.needs_text(reply))
+                .unwrap_or_else(|| connection.send_within(limit, key, command))
+        })
     }
 
     /// Like [`send`](Self::send), and decodes the reply.
@@ -108,24 +115,6 @@ impl BoundedConnection {
         command: &Cmd,
     ) -> Result<T, CallError> {
         T::from_redis_value(self.send(key, command)?).map_err(|_| malformed())
-    }
-
-    /// Like [`send_all`](Self::send_all), where the last command may be a large script.
-    pub(in crate::runner::store) fn send_after(
-        &mut self,
-        key: &str,
-        before: &[Cmd],
-        last: &Cmd,
-    ) -> Vec<Reply> {
-        let (pool, limit) = (Arc::clone(&self.pool), self.call_limit);
-        self.as_one_call(|connection| {
-            let short = pool.digests.shorten(last, key, |probe| connection.send_within(limit, key, probe));
-            let mut replies = connection.send_all(key, before.iter().chain([short.as_ref().unwrap_or(last)]));
-            if short.is_some() && replies.pop_if(|reply| pool.digests.needs_text(reply)).is_some() {
-                replies.push(connection.send_within(limit, key, last));
-            }
-            replies
-        })
     }
 
     /// Like [`send`](Self::send), with another time limit.

@@ -55,7 +55,7 @@ impl QueueStore {
         if !self.keys.is_cluster && fits_script(entry) {
             let PendingDeadLetter { error, lock, .. } = &*dead_letter;
             let counts = (entry.deliveries, i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()));
-            let tag = entry.tag().with_result_ms(dead_letter.result_ms).to_string();
+            let tag = entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string();
             let moved =
                 self.move_on_server(connection, &entry.id, counts, consumer, (error, &tag), lock.as_ref());
             let moved_to = match moved.map_err(failed)? {
@@ -162,16 +162,10 @@ impl QueueStore {
     ) -> Result<Moved, CallError> {
         let keys = &self.keys;
         let lock_key = lock.map(|lock| unique_lock(&lock.name));
-        let others = [keys.cancelled(), keys.stream_index(), keys.dead_index()];
-        let all = [&keys.stream, &keys.dead_letters]
-            .into_iter()
-            .chain(&others)
-            .chain(&lock_key)
-            .map(String::as_str);
-        let mut eval = keys.eval_ending(MOVE_DEAD_LETTER, &all.collect::<Vec<_>>());
-        let deletes = u8::from(self.options.delete_on_ack);
-        eval.arg(&keys.group).arg(id).arg(deletes).arg(deliveries).arg(consumer).arg(error).arg(attempts);
-        eval.arg(lock.map_or("", |lock| &lock.value)).arg(tag);
+        let index = keys.dead_index();
+        let own = [&keys.dead_letters, &index].into_iter().chain(&lock_key).map(String::as_str);
+        let mut eval = self.eval_ending(MOVE_DEAD_LETTER, &Vec::from_iter(own));
+        eval.arg(id).arg(deliveries).arg(consumer).arg(error).arg(attempts).arg(tag);
         let reply = connection.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {
             None => Moved::NotPending,

@@ -23,7 +23,7 @@ use self::letter::{
 };
 use super::connection::USAGE;
 use super::keys::unique_lock;
-use super::reply::{list, malformed, text, unsigned};
+use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 use crate::redis::CallError;
@@ -169,7 +169,7 @@ fn requeue_by_script(
     for (entry, outcome) in entries.iter().zip(outcomes) {
         match (text(&outcome), &outcome) {
             (Some("requeued"), _) => done.tasks += 1,
-            (Some("held"), _) => done.duplicates.push(entry.id.to_string()),
+            (Some("duplicate"), _) => done.duplicates.push(entry.id.to_string()),
             (_, Value::ServerError(error)) => _ = refused.get_or_insert_with(|| USAGE.refused(error)),
             _ => {}
         }
@@ -267,9 +267,4 @@ pub(super) fn read_letters(
 
 fn reading(keys: &QueueKeys, error: CallError) -> Error {
     Error::call(format!("read the dead letters in {:?}", keys.dead_letters), error)
-}
-
-fn parse_id(id: &str) -> Option<(u64, u64)> {
-    let (ms, number) = id.split_once('-')?;
-    Some((ms.parse().ok()?, number.parse().ok()?))
 }

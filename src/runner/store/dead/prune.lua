@@ -9,6 +9,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
+--#include "../includes/messages.lua"
 
 local dead, index = KEYS[1], KEYS[2]
 local kept_for, most_kept, spares, skip_to, counted_to = ARGV[1], ARGV[2], ARGV[3] == '1', ARGV[4], ARGV[5]
@@ -52,12 +53,7 @@ local has_more = scan(skip_to, function() return #ids < excess - spared and '+' 
     skip_to = id
     return
   end
-  local name = ''
-  for i = 1, #fields, 2 do
-    local key = ({payload = 'task_name', delayed = 'task'})[fields[i]]
-    -- The name comes before the payload, which could have such a text, too.
-    if key then name = string.match(fields[i + 1], '"' .. key .. '":%s*"([^"]*)"') or '' end
-  end
+  local name = task_name(value_of(fields, 'payload') or value_of(fields, 'delayed') or '')
   indexed[#indexed + 1] = dead_letters(dead).task(id, fields) .. ' ' .. id
   ids[#ids + 1], tasks[#tasks + 1] = id, string.sub(name, 1, 100)
 end)

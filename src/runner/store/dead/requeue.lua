@@ -5,27 +5,23 @@
 -- ARGV, seven for each: its id; its task's id; how many of its values the task had in the queue, which come first (0 for
 -- a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock, for how many
 -- ms that lasts, and the key that its message names (all empty if it has no lock).
--- Returns for each 'requeued'; 'held' if another task holds its lock, in which case it stays; 'gone' if it is no longer
+-- Returns for each 'requeued'; 'duplicate' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
 --#include "../includes/index.lua"
 --#include "../includes/append.lua"
 --#include "../locks/rules.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/access.lua"
 
 local dead, stream, shared_delayed, dead_index, stream_index, own_delayed = unpack(KEYS, 1, 6)
 
--- Redis rolls nothing back, so the removal is tried first, with an id that no entry has: a missing right fails here. And
--- after a script's first write, a server that is out of memory lets it finish.
-redis.call('XDEL', dead, '0-0')
+check_access(dead, 'XDEL')
 
 -- Makes the message among these fields name another lock. Returns whether that was possible.
 local function rename_lock(fields, lock)
-  for i = 1, #fields, 2 do
-    if fields[i] == 'payload' then
-      fields[i + 1] = with_lock(fields[i + 1], lock)
-      return fields[i + 1] ~= nil
-    end
-  end
+  local message, at = value_of(fields, 'payload')
+  fields[at] = with_lock(message, lock)
+  return fields[at] ~= nil
 end
 
 local unindexed, moved = {}, {}
@@ -40,7 +36,7 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
   else
     local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
     if lock_at then
-      if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'held' end
+      if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'duplicate' end
       local taken = redis.pcall('SET', lock, value, 'PX', lasts)
       if taken.err then return taken end
     end

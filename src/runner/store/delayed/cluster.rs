@@ -17,7 +17,6 @@ use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
 
-const CHECK_REMOVAL: Script = script!("delayed/check_removal");
 const ADD_DEAD_LETTERS: Script = script!("delayed/add_dead_letters");
 const REMOVE_DELAYED: Script = script!("delayed/remove");
 
@@ -47,7 +46,7 @@ impl FencedStore<'_> {
         let keys = self.keys();
         let source = source_key(keys, moves);
         // Entries that cannot be removed would be added again and again.
-        let check = self.eval(CHECK_REMOVAL, &[&source]);
+        let check = self.eval(REMOVE_DELAYED, &[&source]);
         self.send(connection, &source, &check, || moving(keys, moves))?;
         let LockReport { mut results, taken, named, error } = self.take_locks(connection, moves)?;
         let (ids, add_error) = match self.add_moved(connection, moves, &named, &mut results) {
@@ -188,7 +187,10 @@ impl FencedStore<'_> {
         let keys = self.keys();
         let source = source_key(keys, moves);
         let mut remove = self.eval(REMOVE_DELAYED, &[&source]);
-        let removed = moves.iter().zip(&report.results).filter(|(_, result)| **result != MoveResult::Refused);
+        let removed = moves.iter().zip(&report.results).filter(|(planned, result)| match result {
+            MoveResult::Duplicate => !self.store.is_awaited(&planned.entry),
+            result => **result != MoveResult::Refused,
+        });
         removed.for_each(|(planned, _)| _ = remove.arg(&planned.entry));
         let Err(error) = self.send(connection, &source, &remove, || moving(keys, moves)) else {
             return Ok(report);

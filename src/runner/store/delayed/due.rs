@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::Value;
 
 use crate::runner::error::{Error, counted};
-use crate::runner::model::{Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
+use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{bytes, list, malformed, text};
 use crate::runner::store::script::id_seed;
@@ -131,9 +131,37 @@ impl FencedStore<'_> {
         connection: &mut BoundedConnection,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
-        if self.keys().is_cluster {
-            return self.move_on_cluster(connection, moves);
+        let mut report = match self.keys().is_cluster {
+            true => self.move_on_cluster(connection, moves)?,
+            false => self.move_on_server(connection, moves)?,
+        };
+        let (store, source) = (self.store, source_key(self.keys(), moves));
+        for (planned, result) in moves.iter().zip(&mut report.results) {
+            let ended = match (*result, &planned.target) {
+                (MoveResult::Duplicate, _) if store.is_awaited(&planned.entry) => store
+                    .cancel_member(connection, &source, &planned.entry)
+                    .map(drop)
+                    .inspect_err(|_| *result = MoveResult::Refused),
+                (MoveResult::Moved, MoveTarget::DeadLetters(why)) if store.is_awaited(&planned.entry) => {
+                    store.end_delayed(connection, None, &[&planned.entry], (Ending::Dead, why)).map(drop)
+                }
+                _ => continue,
+            };
+            if let Err(error) = ended {
+                report.error.get_or_insert(Error::call(
+                    "store the result of a delayed task that will not run",
+                    error,
+                ));
+            }
         }
+        Ok(report)
+    }
+
+    fn move_on_server(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
         let keys = self.keys();
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
@@ -146,7 +174,9 @@ impl FencedStore<'_> {
         for PlannedMove { entry, retry, headers, target, .. } in moves {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),
-                MoveTarget::Stream { message, lock: Some(lock) } => ("unique", message, Some(lock)),
+                MoveTarget::Stream { message, lock: Some(lock) } => {
+                    (if self.store.is_awaited(entry) { "awaited" } else { "plain" }, message, Some(lock))
+                }
                 MoveTarget::DeadLetters(why) => ("dead", why, None),
             };
             eval.arg(kind).arg(entry).arg(text).arg(retry);
@@ -167,7 +197,7 @@ impl FencedStore<'_> {
             }
             reply => match text(&reply)? {
                 "moved" => Some(MoveResult::Moved),
-                "held" => Some(MoveResult::Duplicate),
+                "duplicate" => Some(MoveResult::Duplicate),
                 _ => Some(MoveResult::Gone),
             },
         });

@@ -10,7 +10,7 @@ use redis::Cmd;
 use super::dispatch::parts::{DispatchCommands, send_in_parts};
 use super::dispatch::{MAX_TASKS_IN_PART, dispatching};
 use super::registry::Registry;
-use super::reply::{int, unexpected, unsigned};
+use super::reply::{unexpected, unsigned};
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
@@ -96,20 +96,6 @@ impl QueueStore {
     ) -> Vec<Result<(u64, String), Error>> {
         let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
         send_in_parts(connection, replicas, task, &DelayedCommands { task, set, key, channel, due }, drafts)
-    }
-
-    /// Removes this entry from the delayed tasks. Returns whether it was there.
-    pub(crate) fn remove_delayed_entry(
-        &self,
-        connection: &mut BoundedConnection,
-        entry: &str,
-    ) -> Result<bool, Error> {
-        let mut remove = |key: &str| {
-            let reply = connection.send(key, &self.cancel_delayed_command(key, entry.as_bytes()));
-            let removed = reply.and_then(|reply| int(&reply).ok_or_else(|| unexpected(&reply)));
-            removed.map(|count| count > 0).map_err(|error| Error::call("cancel a delayed task", error))
-        };
-        Ok(remove(&self.keys.delayed)? || remove(&self.keys.own_delayed())?)
     }
 }
 

@@ -1,14 +1,15 @@
 -- Moves delayed tasks that are still there to a stream.
 -- KEYS: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), the index of the
 -- queue's stream, then both keys of the lock of each unique task.
--- ARGV, seven for each task: 'plain', 'unique' or 'dead'; the entry; its message, or what is wrong with it; the field
--- `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
--- Returns for each task 'moved'; 'held' if another task holds the lock, in which case the entry is dropped; 'gone' if
--- it was cancelled or moved before; or the error with which the server refuses it, in which case it stays.
+-- ARGV, seven for each task: 'plain', 'awaited' (if it has a result) or 'dead'; the entry; its message, or what is wrong with
+-- it; the field `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
+-- Returns for each task 'moved'; 'duplicate' if another task holds the lock, in which case the entry is dropped unless it is
+-- awaited; 'gone' if it was cancelled or moved before; or the error with which the server refuses it, in which case it stays.
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
 --#include "../includes/append.lua"
 --#include "../locks/rules.lua"
+--#include "../includes/access.lua"
 
 local delayed, stream, index = unpack(KEYS, 1, 3)
 
@@ -18,12 +19,7 @@ for i, expected in ipairs({'zset', 'stream'}) do
     return redis.error_reply('WRONGTYPE the key ' .. KEYS[i] .. ' is a ' .. found .. ' and must be a ' .. expected)
   end
 end
--- Redis rolls nothing back, so the removal is tried first, with a name that no entry has: a missing right fails here.
--- And after a script's first write, a server that is out of memory lets it finish: only running the tasks frees its
--- memory.
-local none = ''
-while redis.call('ZSCORE', delayed, none) do none = none .. '-' end
-redis.call('ZREM', delayed, none)
+check_access(delayed, 'ZREM')
 
 local function add(kind, member, message, retry, headers)
   if kind == 'dead' then return redis.pcall('XADD', stream, '*', 'delayed', member, 'format', 2, 'error', message) end
@@ -35,15 +31,15 @@ local outcomes, moved, next_lock = {}, {}, 4
 for i = 1, #ARGV, 7 do
   local kind, member, message, retry, value, lasts, headers = unpack(ARGV, i, i + 6)
   local lock, is_own = nil, false
-  if kind == 'unique' then
+  if value ~= '' then
     lock, is_own = choose_lock(KEYS[next_lock], KEYS[next_lock + 1], value)
     if lock == KEYS[next_lock + 1] then message = with_lock(message, lock) end
     next_lock = next_lock + 2
   end
   local outcome = 'gone'
   if redis.call('ZSCORE', delayed, member) then
-    if kind == 'unique' and (is_own or not lock) then
-      outcome = 'held'
+    if value ~= '' and (is_own or not lock) then
+      outcome = 'duplicate'
     else
       -- Sets nothing, since there is no such lock. It only shows whether the server would refuse it.
       local added = lock and redis.pcall('SET', lock, value, 'XX', 'PX', lasts)
@@ -57,7 +53,7 @@ for i = 1, #ARGV, 7 do
         if lock then redis.call('SET', lock, value, 'NX', 'PX', lasts) end
       end
     end
-    if type(outcome) == 'string' then redis.call('ZREM', delayed, member) end
+    if outcome == 'moved' or outcome == 'duplicate' and kind ~= 'awaited' then redis.call('ZREM', delayed, member) end
   end
   outcomes[#outcomes + 1] = outcome
 end

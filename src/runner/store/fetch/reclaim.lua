@@ -14,6 +14,7 @@
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
 -- consumers have more; and after how many ms to look again, or nil if another consumer searches.
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 
 local stream, search = KEYS[1], KEYS[2]
 local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
@@ -21,9 +22,7 @@ local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]
 local most_idle, channel = ARGV[10], ARGV[11]
 
 local left = tonumber(most)
--- Changes nothing. A replica refuses the script here; and after a script's first write, a server that is out of memory
--- lets it finish.
-redis.call('XACK', stream, group, '0-0')
+check_access(stream, 'XACK')
 local now = server_millis()
 
 local claimed, deleted = {}, {}

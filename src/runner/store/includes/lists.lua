@@ -5,6 +5,13 @@ local function to_map(list)
   return map
 end
 
+-- The first value with this name in such a list, and its position.
+local function value_of(list, name)
+  for i = 1, #list, 2 do
+    if list[i] == name then return list[i + 1], i + 1 end
+  end
+end
+
 -- The total length of a list of texts.
 local function size_of(fields)
   local size = 0

@@ -1,6 +1,11 @@
---#include "take_keys.lua"
--- The keys of the limits come last, so they are taken first.
+-- The keys and arguments that `QueueStore::eval_ending` adds to a script's own. They are taken off KEYS and ARGV, after
+-- those of these two includes.
 --#include "../limits/keys.lua"
+--#include "append.lua"
 
--- The keys that `QueueKeys::eval_ending` adds after a script's own, followed by those of the limits.
-local queue_keys = take_keys({'stream', 'cancelled', 'records', 'expiries', 'outbox'})
+local queue_keys = {}
+for _, name in ipairs({'locks', 'outbox', 'expiries', 'records', 'cancelled', 'index', 'stream'}) do
+  queue_keys[name] = table.remove(KEYS)
+end
+-- `results` is a JSON object with the ms for which each task's result is kept, or empty.
+local queue_options = {group = table.remove(ARGV, 1), deletes = table.remove(ARGV, 1) == '1', results = table.remove(ARGV, 1)}

@@ -41,6 +41,19 @@ local function walk_set(key, cursor, limit, visit)
   return score .. ' ' .. (rank - seek(key, score, prefix)) .. ' ' .. prefix, score
 end
 
+-- Like `walk_set`, for a script that removes the members it visits. The cursor starts with how many are left of the initial
+-- number, so that new members do not prolong the walk.
+local function drain_set(key, cursor, limit, visit)
+  local left, at = string.match(cursor == '' and redis.call('ZCARD', key) .. ' ' or cursor, '^(%d+) (.*)$')
+  left = tonumber(left)
+  at = walk_set(key, at, math.min(left, limit), function(member)
+    left = left - 1
+    visit(member)
+  end)
+  -- The members that the cursor would skip are gone.
+  return at and left > 0 and left .. ' ' .. string.gsub(at, ' %d+ ', ' 0 ', 1)
+end
+
 -- The id, fields and error of a failing task.
 local function unpack_failing(member)
   local is_ours, id, fields, why = pcall(cmsgpack.unpack, member)

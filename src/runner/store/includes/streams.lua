@@ -50,6 +50,12 @@ local function queue_stream(key, group)
   -- Nothing if the group has acknowledged the entry. Otherwise its XPENDING row, which is empty if it was not fetched.
   function self.open(id) return is_before(self.delivered, id) and {} or pending(id, id) end
 
+  -- The state of an unacknowledged entry that this consumer has, or that nobody has.
+  function self.state(consumer)
+    if not consumer or consumer == group .. ':returned' then return 'waiting' end
+    return string.find(consumer, group .. ':unknown:', 1, true) == 1 and 'unhandled' or 'running'
+  end
+
   -- Where the range of unacknowledged entries starts.
   function self.start()
     local first = pending('-', '+')
@@ -71,17 +77,17 @@ local function dead_letters(key, group)
   return self
 end
 
--- Visits the entries in a state: those that its consumers hold, by consumer, and then the waiting ones up to `to`.
--- Returns the next cursor, which is an id and a consumer, or nil at the end.
+-- Visits the entries in a state, or all that were 'handed back': those that consumers have, by consumer, and then the
+-- waiting ones up to `to`. Returns the next cursor, which is an id and a consumer, or nil at the end.
 local function walk_queue(queue, state, cursor, to, limit, visit)
   local after, current = string.match(cursor, '^(%S+) (.*)$')
-  local unknown, consumers, bytes_left = queue.group .. ':unknown:', {}, 1048576
+  local consumers, bytes_left = {}, 1048576
   if queue.has_group and current ~= '' then
     for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', queue.key, queue.group)) do
       info = to_map(info)
-      local holds = info.name == queue.group .. ':returned' and 'waiting'
-        or string.sub(info.name, 1, #unknown) == unknown and 'unhandled' or 'running'
-      if holds == state and info.pending > 0 and info.name >= (current or '') then table.insert(consumers, info.name) end
+      local own = queue.state(info.name)
+      local matches = own == state or state == 'handed back' and own ~= 'running'
+      if matches and info.pending > 0 and info.name >= (current or '') then table.insert(consumers, info.name) end
     end
   end
   table.sort(consumers)

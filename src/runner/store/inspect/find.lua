@@ -99,7 +99,7 @@ function find.queue()
   end
   local limits = limit_records({limits = limits_key, lanes = lanes_key, tasks = tasks_key})
   local limited = limits.task(wanted)
-  if limited and limited.fields then return limited_row(limits, limited) end
+  if limited and limited.fields then return limited_row(limits, limited, limits.list_fields(wanted, limited.fields)) end
   return look_up_entry(queue, place_index, limited and limited.entry) or score and look_up_member('failing', retries, score, prefix)
     or scan_stream(queue, place_index) or scan_set('failing', retries, matches, scan_to)
 end

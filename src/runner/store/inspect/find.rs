@@ -4,6 +4,7 @@ use super::queue::InspectedQueue;
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
+use crate::runner::store::reply::parse_id;
 use crate::runner::store::{BoundedConnection, Script, script};
 
 const FIND: Script = script!("inspect/find");
@@ -89,12 +90,10 @@ fn due_micros_of(id: &str) -> Option<u64> {
 
 /// The score that a delayed task with this id has, or `any` if the id does not say.
 fn delayed_score(id: &str) -> String {
-    let is_entry_id =
-        id.split_once('-').is_some_and(|(ms, number)| ms.parse::<u64>().and(number.parse::<u64>()).is_ok());
     match due_micros_of(id) {
         Some(micros) => format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000),
         // Such a task was dispatched without a delay, so a scan would be wasted.
-        None if is_entry_id => "0".to_owned(),
+        None if parse_id(id).is_some() => "0".to_owned(),
         None => "any".to_owned(),
     }
 }

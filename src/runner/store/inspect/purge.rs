@@ -1,23 +1,21 @@
 //! Deleting the tasks of a queue.
 
-use redis::{FromRedisValue, Value};
+use redis::Value;
 
 use super::queue::InspectedQueue;
-use crate::clock::Instant;
+use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, counted};
-use crate::runner::model::{TaskMessage, TaskState, UniqueLock};
-use crate::runner::store::dead::letter::without_cut_payload;
+use crate::runner::model::{Ending, TaskState};
+use crate::runner::settings::Queue;
 use crate::runner::store::fetch::OTHER_GROUPS;
-use crate::runner::store::limits::inspect::PURGE_LIMITED;
 use crate::runner::store::reply::{bytes, list, malformed};
-use crate::runner::store::script::id_seed;
 use crate::runner::store::{BoundedConnection, Script, script};
 
-const PURGE: Script = script!("inspect/purge");
+const PURGE: Script = script!("settle/purge");
+const PURGE_SHARED: Script = script!("delayed/purge_shared");
+const PURGE_DEAD: Script = script!("dead/purge");
 
-/// For how many call limits a step keeps releasing locks despite failures.
-const RELEASE_CALL_LIMITS: u32 = 10;
 /// The order in which tasks move, so that one that moves meanwhile is deleted in its next state.
 const ORDER: [TaskState; 6] = [
     TaskState::Delayed,
@@ -46,80 +44,73 @@ impl InspectedQueue {
                 store.name, keys.group,
             )));
         }
-        let mut deleted = 0;
+        if states.iter().any(|state| matches!(state, TaskState::Waiting | TaskState::Limited)) {
+            // Follow-ups for this queue can wait in any queue's outbox.
+            for name in store.queue_names(connection)? {
+                if let Err(error) =
+                    store.sibling(&Queue::named(name)).and_then(|queue| queue.drain_outbox(connection))
+                {
+                    log::warn!("the purge may miss follow-ups that are still in an outbox: {error}");
+                }
+            }
+        }
+        let (mut deleted, mut can_release) = (0, true);
         for state in ORDER.into_iter().filter(|state| states.contains(state)) {
             for key in self.keys_of(state) {
-                let result = self.purge_key(connection, state, &key, is_shared, |count| {
-                    deleted += count;
-                    progress(deleted);
-                });
-                result.map_err(|error| {
-                    let (queue, tasks) = (&self.store.name, counted(deleted, "task"));
-                    Error::call(format!("finish purging queue {queue:?} after deleting {tasks}"), error)
-                        .and("; the unique locks of the last step may stay until they expire")
-                })?;
+                let mut cursor = Some(Vec::new());
+                while let Some(from) = cursor {
+                    let (next, count) =
+                        self.purge_step(connection, (state, &key), is_shared, &from).map_err(|error| {
+                            let tasks = counted(deleted, "task");
+                            Error::call(
+                                format!("finish purging queue {:?} after deleting {tasks}", store.name),
+                                error,
+                            )
+                        })?;
+                    (cursor, deleted) = (bytes(next), deleted + count);
+                    if count > 0 {
+                        progress(deleted);
+                        can_release = can_release && store.clean_up_for_client(connection).is_ok();
+                    }
+                }
             }
         }
-        store.forward_for_client(connection);
-        Ok(deleted)
+        // Also for the locks that an earlier step or purge has left.
+        let after = format!(" (after deleting {})", counted(deleted, "task"));
+        store.clean_up_for_client(connection).map(|()| deleted).map_err(|error| error.and(&after))
     }
 
-    /// Goes on after a failure, since the tasks are gone and other cluster nodes may work. Returns the first error.
-    fn release_all(&self, connection: &mut BoundedConnection, locks: &[UniqueLock]) -> Result<(), CallError> {
-        let (mut result, end) = (Ok(()), Instant::now() + connection.call_limit() * RELEASE_CALL_LIMITS);
-        for locks in locks.chunks(self.store.locks_per_call()) {
-            result = result.and(self.store.release_locks(connection, locks).collect());
-            if result.is_err() && Instant::now() >= end {
-                break;
-            }
-        }
-        result
-    }
-
-    fn purge_key(
+    /// Returns the next cursor, and the number of deleted tasks.
+    fn purge_step(
         &self,
         connection: &mut BoundedConnection,
-        state: TaskState,
-        key: &str,
+        (state, key): (TaskState, &str),
         is_shared: bool,
-        mut on_deleted: impl FnMut(u64),
-    ) -> Result<(), CallError> {
+        cursor: &[u8],
+    ) -> Result<(Value, u64), CallError> {
         let (store, keys) = (&self.store, &self.store.keys);
-        let (other_keys, keeps) = match state {
-            TaskState::Delayed => (Vec::new(), self.has_other_main && key == keys.delayed),
-            TaskState::Limited => (Vec::new(), false),
-            TaskState::Failing => (vec![keys.retries_index(), keys.cancelled()], false),
-            TaskState::Dead => (vec![keys.dead_index()], is_shared),
-            // Runners that delete what they acknowledge would never remove skipped entries.
-            _ => (
-                vec![keys.stream_index(), keys.cancelled()],
-                !store.options.delete_on_ack || (is_shared && !self.has_registered_options),
-            ),
-        };
-        let script_keys = Vec::from_iter([key].into_iter().chain(other_keys.iter().map(String::as_str)));
-        let name = serde_json::Value::from(&*store.name).to_string();
-        let script = if state == TaskState::Limited { PURGE_LIMITED } else { PURGE };
-        let mut cursor = Some(Vec::new());
-        while let Some(from) = cursor {
-            // The other keys can be in other slots, and nothing follows from deleting their tasks.
-            let ends_tasks = state != TaskState::Dead && key != keys.delayed;
-            let mut eval = if ends_tasks {
-                keys.eval_ending(script, &script_keys)
-            } else {
-                PURGE.eval_with(&script_keys, &[id_seed()])
-            };
-            eval.arg(state.as_str()).arg(&keys.group).arg(from).arg(u8::from(keeps)).arg(&name);
-            let (next, count, messages): (Value, u64, Vec<Value>) =
-                FromRedisValue::from_redis_value(connection.send(key, &eval)?).map_err(|_| malformed())?;
-            let lock = |message| TaskMessage::parse(&without_cut_payload(&bytes(message)?)).ok()?.lock();
-            let released =
-                self.release_all(connection, &Vec::from_iter(messages.into_iter().filter_map(lock)));
-            if count > 0 {
-                on_deleted(count);
+        let mut eval = match state {
+            TaskState::Dead => {
+                let mut eval = PURGE_DEAD.eval(&[key, &keys.dead_index()]);
+                return connection.query(key, eval.arg(&keys.group).arg(cursor).arg(is_shared));
             }
-            released?;
-            cursor = bytes(next);
-        }
-        Ok(())
+            TaskState::Delayed if key == keys.delayed => {
+                let mut eval = PURGE_SHARED.eval(&[key]);
+                let (next, heads): (_, Vec<Vec<u8>>) =
+                    connection.query(key, eval.arg(cursor).arg(self.has_other_main).arg(&*store.name))?;
+                let awaited =
+                    Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| store.is_awaited(head)));
+                if !awaited.is_empty() {
+                    store.end_delayed(connection, None, &awaited, (Ending::Cancelled, ""))?;
+                }
+                return Ok((next, heads.len() as u64));
+            }
+            TaskState::Delayed => store.eval_ending(PURGE, &[key]),
+            TaskState::Failing => store.eval_ending(PURGE, &[key, &keys.retries_index()]),
+            _ => store.eval_ending(PURGE, &[]),
+        };
+        // Runners that delete what they acknowledge would never remove skipped entries.
+        let keeps = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);
+        connection.query(key, eval.arg(state.as_str()).arg(cursor).arg(keeps))
     }
 }

@@ -50,7 +50,10 @@ impl QueueStore {
             .arg(&*entry.id)
             .arg(consumer)
             .arg(entry.deliveries);
-        eval.arg(entry.task_id()).arg(lanes.as_str()).arg(2 * entry.task_fields().len());
+        eval.arg(entry.task_id())
+            .arg(entry.tag().batch.unwrap_or_default())
+            .arg(lanes.as_str())
+            .arg(2 * entry.task_fields().len());
         eval.arg(counts.to_field().map(|counts| (COUNTS_FIELD, counts)))
             .arg(RETRY_FIELD)
             .arg(retried.to_field());

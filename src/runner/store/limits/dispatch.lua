@@ -10,8 +10,8 @@ local stream = KEYS[1]
 local packed = ARGV[1]
 
 local limits, tasks, lock_at = open_limits(stream), cmsgpack.unpack(packed), 2
--- Changes nothing, but a server that is out of memory refuses it.
-redis.call('ZADD', limits.keys.held, 'XX', '0', '')
+-- First, so that a server that is out of memory refuses the tasks.
+check_access(limits.keys.held, 'ZADD')
 -- Reserving the last id reserves those before it.
 local ids = {}
 for i = 1, #tasks do ids[i] = i < #tasks and limits.entry_id() or limits.reserve_id() end

@@ -1,4 +1,4 @@
-//! Reading limits, and listing and purging the tasks that they hold back.
+//! Reading limits, and listing the tasks that they hold back.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,7 +10,6 @@ use crate::runner::store::reply::{pairs, text};
 use crate::runner::store::{Script, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
-pub(crate) const PURGE_LIMITED: Script = script!("limits/purge");
 
 #[derive(Deserialize)]
 struct StoredLimit {

@@ -1,4 +1,3 @@
---#include "../includes/take_keys.lua"
-
--- The keys that `QueueKeys::eval_limits` adds after a script's own.
-local limit_keys = take_keys({'limits', 'lanes', 'tasks', 'held', 'timers', 'checks'})
+-- The keys that `QueueKeys::eval_limits` adds after a script's own. They are taken off KEYS.
+local limit_keys = {}
+for _, name in ipairs({'checks', 'timers', 'held', 'tasks', 'lanes', 'limits'}) do limit_keys[name] = table.remove(KEYS) end

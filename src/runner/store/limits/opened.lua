@@ -13,17 +13,13 @@ local function used_limits()
   return opened_limits
 end
 
--- Fails now if committing the limits would, so that a script which is repeated has written nothing.
+-- Fails now if admitting tasks would.
 local are_limits_checked = false
 local function check_limits()
-  local keys = limit_keys
-  if not are_limits_checked
-    and (opened_limits or redis.call('EXISTS', keys.limits, keys.lanes, keys.tasks, keys.held, keys.timers, keys.checks) > 0)
-  then
-    opened_limits = opened_limits or open_limits(queue_keys.stream)
-    opened_limits.check_access()
-    redis.call('HGET', keys.limits, '')
-    redis.call('HGET', keys.lanes, '')
-  end
+  if are_limits_checked then return end
+  opened_limits.check_access()
+  check_access(limit_keys.limits, 'HGET')
+  check_access(limit_keys.lanes, 'HMGET')
+  check_append(queue_keys.locks)
   are_limits_checked = true
 end

@@ -3,6 +3,7 @@
 --#include "records.lua"
 --#include "line.lua"
 --#include "../includes/append.lua"
+--#include "../includes/access.lua"
 
 -- For how many seconds only looser declarations must arrive before they apply.
 local LOOSEN_AFTER = 3
@@ -229,16 +230,13 @@ local function open_limits(stream)
     self.save_scores(keys.timers, timers)
   end
 
-  -- Redis rolls nothing back, so a missing permission or a wrong type has to fail before the first change.
   function self.check_access()
     if self.is_checked then return end
-    redis.call('HDEL', keys.tasks, '')
-    redis.call('HSET', keys.tasks, '', '')
-    redis.call('HDEL', keys.tasks, '')
-    redis.call('XDEL', stream, '0-0')
-    redis.call('ZRANGE', keys.timers, '1', '0')
-    redis.call('ZREM', keys.checks, '')
-    redis.call('ZADD', keys.held, 'XX', '0', '')
+    check_access(keys.tasks, 'HDEL', 'HSET')
+    check_access(stream, 'XDEL')
+    check_access(keys.timers, 'ZRANGE')
+    check_access(keys.checks, 'ZREM')
+    check_access(keys.held, 'ZADD')
     self.is_checked = true
   end
 

@@ -1,20 +1,20 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: stream, cancelled tasks, the stream's index, the limits' keys.
 -- ARGV: group, whether to delete entries (1 or 0), the entry's id, consumer and number of deliveries, the task's id, its
--- lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
+-- batch (or nothing), its lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "records.lua"
 --#include "rules.lua"
+--#include "../includes/access.lua"
 
 local stream, cancelled, index = unpack(KEYS, 1, 3)
 local group, deletes, entry, consumer, deliveries, id = ARGV[1], ARGV[2] == '1', ARGV[3], ARGV[4], ARGV[5], ARGV[6]
-local lane_list, kept_values = ARGV[7], ARGV[8]
+local batch, lane_list, kept_values = unpack(ARGV, 7, 9)
 
--- After a script's first write, a server that is out of memory lets it finish.
-redis.call('XACK', stream, group, '0-0')
+check_access(stream, 'XACK')
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return {'gone', false} end
-if redis.call('ZSCORE', cancelled, id) then return {'cancelled', false} end
+if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
 local limits = open_limits(stream)
 local task = limits.task(id) or limits.new_task(id, entry)
@@ -58,7 +58,7 @@ task.fields = {}
 for i = 1, tonumber(kept_values), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
-for i = 9, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
+for i = 10, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
 limits.checks[id] = false
 limits.commit(true)
 redis.call('XACK', stream, group, entry)

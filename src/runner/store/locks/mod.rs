@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, Value, cmd};
 
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{list, malformed, text};
 use super::{BoundedConnection, QueueStore, Script, script};
+use crate::clock::Instant;
 use crate::redis::{CallError, Reply};
+use crate::runner::error::Error;
 use crate::runner::model::{UniqueLock, millis};
 
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");
+
+/// How many locks one call releases.
+const MAX_LOCKS: usize = 1000;
 
 /// A unique lock that is taken in a step of its own, because a cluster can have it on another node than the stream.
 pub(crate) struct LockRequest<'a> {
@@ -61,7 +66,60 @@ impl LockRequest<'_> {
 impl QueueStore {
     /// How many locks one call of [`Self::release_locks`] can release.
     pub(crate) fn locks_per_call(&self) -> usize {
-        if self.keys.is_cluster { 1 } else { 1000 }
+        if self.keys.is_cluster { 1 } else { MAX_LOCKS }
+    }
+
+    /// Releases some of the locks that `end.lua` has listed, for about this long. Returns whether there may be more.
+    pub(crate) fn release_ended_locks(
+        &self,
+        connection: &mut BoundedConnection,
+        limit: Duration,
+    ) -> Result<bool, Error> {
+        let (key, end) = (self.keys.ended_locks(), Instant::now() + limit);
+        let failed = |error| {
+            Error::call(
+                format!("release the locks of unique tasks that have ended in queue {:?}", self.name),
+                error,
+            )
+        };
+        let listed: Vec<Vec<u8>> =
+            connection.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1)).map_err(failed)?;
+        let (mut done, mut result) = (Vec::new(), Ok(()));
+        // It goes on after a failure, since other cluster nodes may work.
+        for members in listed.chunks(self.locks_per_call()).take_while(|_| Instant::now() < end) {
+            let parse = |member: &Vec<u8>| serde_json::from_slice(member).unwrap_or_default();
+            let locks =
+                Vec::from_iter(members.iter().map(parse).map(|(name, value)| UniqueLock { name, value }));
+            for (member, released) in members.iter().zip(self.release_locks(connection, &locks)) {
+                match released {
+                    // With a key of another type, there is no lock to release.
+                    Err(error) if !error.to_string().contains("WRONGTYPE") => result = result.and(Err(error)),
+                    _ => done.push(member),
+                }
+            }
+        }
+        if !done.is_empty() {
+            connection.send(&key, cmd("ZREM").arg(&key).arg(&done)).map_err(failed)?;
+        }
+        result.map_err(failed).map(|()| listed.len() == MAX_LOCKS || done.len() < listed.len())
+    }
+
+    /// Releases the locks that dispatches have asked for, whichever key each has taken. Stops at the first failure.
+    pub(crate) fn release_requested(
+        &self,
+        connection: &mut BoundedConnection,
+        locks: &[UniqueLock],
+    ) -> Result<(), Error> {
+        for locks in locks.chunks(self.locks_per_call()) {
+            let keys = Vec::from_iter(locks.iter().map(|lock| self.keys.lock_keys(&lock.name, lock.scope())));
+            let commands = keys
+                .iter()
+                .zip(locks)
+                .map(|([shared, scoped], lock)| UNLOCK.eval_with(&[shared, scoped], &[&lock.value]));
+            let released: Result<(), _> = confirmations(connection.send_all(&keys[0][0], commands)).collect();
+            released.map_err(|error| Error::call("release the locks of unique tasks", error))?;
+        }
+        Ok(())
     }
 
     /// Releases the locks of unique tasks. `locks` must not be empty.

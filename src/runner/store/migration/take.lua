@@ -10,6 +10,7 @@
 --#include "../includes/lists.lua"
 --#include "common.lua"
 --#include "add.lua"
+--#include "../includes/access.lua"
 
 local outbox, source, cancelled, target = unpack(KEYS, 1, 4)
 local kind, group, scope, is_shared, deletes = ARGV[1], ARGV[2], ARGV[3], ARGV[4] == '1', ARGV[5] == '1'
@@ -38,8 +39,7 @@ function read.tasks()
   -- An instance may have started since the survey.
   if not info or (others > 0 and scope ~= 'claimed') or #active_consumers(source, group, least_idle) > 0 then return end
   local delivered, ids, bytes = info['last-delivered-id'], {}, 0
-  redis.call('XACK', source, group, '0-0')
-  redis.call('XDEL', source, '0-0')
+  check_access(source, 'XACK', 'XDEL')
   redis.call('XGROUP', 'SETID', source, group, delivered)
 
   local function add_task(id, fields, deliveries)
@@ -81,7 +81,7 @@ end
 
 function read.retries()
   if redis.call('EXISTS', source) == 0 then return end
-  redis.call('ZREM', source, '')
+  check_access(source, 'ZREM')
   local bytes = 0
   while #items < MAX_ENTRIES and bytes < MAX_BYTES do
     local item = redis.call('ZRANGE', source, #items, #items, 'WITHSCORES')
@@ -96,7 +96,7 @@ end
 function read.dead()
   if not is_stream(source) then return end
   local cursor, ids = redis.call('HGET', outbox, 'cursor') or '0-0', {}
-  redis.call('XDEL', source, '0-0')
+  check_access(source, 'XDEL')
   redis.call('HSET', outbox, 'cursor', cursor)
   local has_more = scan(source, cursor, '+', function(id, fields)
     local written_by = owner(fields)

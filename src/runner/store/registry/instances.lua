@@ -1,10 +1,10 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 
 -- Records that an instance is alive. `where` has its host and its stream, with a tab between them. Only a new instance
 -- also deletes the records older than `lasts` ms: in a large group the server would otherwise be busy with that.
 local function record_instance(instances, id, where, workers, lasts)
-  -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
-  redis.call('HDEL', instances, '')
+  check_access(instances, 'HDEL')
   local now = server_millis()
   if redis.call('HSET', instances, id, digits(now) .. ' ' .. workers .. ' ' .. where) == 0 then return end
   local all = redis.call('HGETALL', instances)

@@ -48,6 +48,8 @@ struct RegisteredOptions {
     dead_max_age_ms: Option<u64>,
     dead_max_count: Option<u64>,
     spares_format_1: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    results: BTreeMap<String, u64>,
 }
 
 impl Registry {
@@ -64,7 +66,12 @@ impl Registry {
         let queue = Queue::named(name);
         let Some(options) = &self.queues.get(name)?.options else { return Some(queue) };
         let reclaim_delay = Duration::from_millis(options.reclaim_delay_ms);
-        Some(queue.delete_on_ack(options.delete_on_ack).reclaim_delay(reclaim_delay))
+        Some(
+            queue
+                .delete_on_ack(options.delete_on_ack)
+                .reclaim_delay(reclaim_delay)
+                .with_results(&options.results),
+        )
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -110,6 +117,15 @@ impl QueueStore {
         self.parse_registry(connection.send(&key, &READ_REGISTRY.eval(&[&key])), "read")
     }
 
+    /// This queue with the options that its runners have registered, or with its own if those are unknown.
+    pub(crate) fn with_registered_options(&self, connection: &mut BoundedConnection) -> Result<Self, Error> {
+        // A registration without queues only reads, and respects a producer's ACL.
+        let reply = self.send_registration(connection, connection.call_limit() / 4, "[]");
+        let registry = self.parse_registry(reply, "read").unwrap_or_default();
+        let registered = registry.get(&self.name).filter(|_| registry.retention(&self.name).is_some());
+        self.sibling(registered.as_ref().unwrap_or(&self.options))
+    }
+
     /// Registers this queue by name, within `limit`. Returns an empty registry after a failure that need not affect the
     /// queue itself: a refusal, or the outage of another cluster node.
     pub(crate) fn register(
@@ -145,6 +161,7 @@ impl QueueStore {
                 dead_max_age_ms: max_age.map(millis),
                 dead_max_count: max_count,
                 spares_format_1,
+                results: queue.results.clone(),
             };
             let options = if queue.weight > 0 { json!(options).to_string() } else { String::new() };
             json!([
@@ -197,7 +214,14 @@ impl QueueStore {
     /// Whether the queue has no task in any state, no schedule and no pause.
     pub(crate) fn is_unused(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let keys = &self.keys;
-        let beside = [keys.retries(), keys.own_delayed(), keys.limit_held(), keys.schedules(), keys.paused()];
+        let beside = [
+            keys.retries(),
+            keys.own_delayed(),
+            keys.limit_held(),
+            keys.outbox(),
+            keys.schedules(),
+            keys.paused(),
+        ];
         let mut any = |command, keys: &[String]| self.is_nonzero(connection, command, keys);
         Ok(!any("EXISTS", &beside)?
             && !any("XLEN", std::slice::from_ref(&keys.stream))?
@@ -205,7 +229,7 @@ impl QueueStore {
     }
 
     /// Runs a command that counts, on keys of one slot.
-    pub(super) fn is_nonzero(
+    pub(crate) fn is_nonzero(
         &self,
         connection: &mut BoundedConnection,
         command: &str,

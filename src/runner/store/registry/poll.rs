@@ -110,6 +110,7 @@ impl QueueStore {
             &schedules,
             &own_delayed,
             &registry,
+            &keys.cancelled(),
         ];
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
         eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
@@ -127,8 +128,19 @@ impl QueueStore {
 }
 
 fn parse(reply: Value) -> Option<PollReply> {
-    let [pending, retries, delayed, capacity, schedules, paused, groups, own_delayed, queues, limits] =
-        array(reply)?;
+    let [
+        pending,
+        retries,
+        delayed,
+        capacity,
+        schedules,
+        paused,
+        groups,
+        own_delayed,
+        queues,
+        limits,
+        cancelled,
+    ] = array(reply)?;
     let due = [
         (Topic::EntriesReturned, pending),
         (Topic::RetryAdded, retries),
@@ -140,6 +152,7 @@ fn parse(reply: Value) -> Option<PollReply> {
         (Topic::CapacityChanged, capacity),
         (Topic::SchedulesChanged, schedules),
         (Topic::PauseChanged, paused),
+        (Topic::TaskCancelled, cancelled),
     ];
     Some(PollReply {
         registry: parse_registry_reply(queues),

@@ -1,4 +1,5 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 
 -- Adds queues to the registry or renews them, and returns the server's time in ms and the whole registry.
 -- An entry is `<when it was last used> <when it was last a runner's main queue> <options>`, with times in Unix ms.
@@ -6,8 +7,7 @@
 local function register_queues(key, queues, channel)
   local now = digits(server_millis())
   for i, queue in ipairs(cjson.decode(queues)) do
-    -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
-    if i == 1 then redis.call('HDEL', key, '') end
+    if i == 1 then check_access(key, 'HDEL') end
     local main, options = string.match(redis.call('HGET', key, queue[1]) or '', '^%d+ (%d+) (.*)$')
     if queue[2] then main = now end
     if queue[3] ~= '' then options = queue[3] end

@@ -86,19 +86,11 @@ impl QueueStore {
         // On a cluster the locks can be on other nodes.
         let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
         let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
-        let all = [
-            keys.stream.clone(),
-            keys.retries(),
-            keys.cancelled(),
-            keys.stream_index(),
-            keys.retries_index(),
-        ];
-        let all: Vec<_> = all.into_iter().chain(locks).collect();
-        let mut eval =
-            keys.eval_ending(SCHEDULE_RETRIES, &all.iter().map(String::as_str).collect::<Vec<_>>());
+        let own = Vec::from_iter([keys.retries(), keys.retries_index()].into_iter().chain(locks));
+        let mut eval = self.eval_ending(SCHEDULE_RETRIES, &Vec::from_iter(own.iter().map(String::as_str)));
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         let channel = if is_soon { keys.retries_channel() } else { String::new() };
-        eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(channel);
+        eval.arg(channel);
         for retry in retries.clone() {
             let entry = retry.entry;
             eval.arg(&*entry.id)

@@ -8,13 +8,12 @@
 --#include "../includes/index.lua"
 --#include "../includes/append.lua"
 --#include "../limits/moved.lua"
+--#include "../includes/access.lua"
 
 local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
 local ahead = ARGV[1]
 
--- Redis rolls nothing back, so the removal is tried first, with a name that no task has: a missing right fails here. And
--- after a script's first write, a server that is out of memory lets it finish: only running the tasks frees its memory.
-redis.call('ZREM', retries, '')
+check_access(retries, 'ZREM')
 local now = server_millis()
 local function due_by(time, count, ...)
   return redis.call('ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)

@@ -4,18 +4,12 @@
 -- Unix ms, and how many tasks that are due then to skip. The first call has no time.
 -- Returns how many it has made due, and where to go on if there are more.
 --#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
+--#include "../includes/messages.lua"
+--#include "../includes/sets.lua"
 
 local retries, index = KEYS[1], KEYS[2]
 local name, channel, at, skipped = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
-
--- The name comes before the payload, which could contain the same text.
-local function task_name(task)
-  local from = string.match(task, '"task_name":%s*()"')
-  local to = from and string.find(task, '["\\]', from + 1)
-  while to and string.sub(task, to, to) ~= '"' do to = string.find(task, '["\\]', to + 2) end
-  local is_json, decoded = pcall(cjson.decode, to and string.sub(task, from, to))
-  return is_json and decoded
-end
 
 local now = digits(server_millis())
 -- Those that are due already come first.
@@ -27,10 +21,10 @@ for _ = 1, 1000 do
   has_more = task ~= nil
   if not task or left < 0 then break end
   if due ~= at then at, skipped = due, 0 end
-  if name == '' or task_name(task) == name then
+  local id, fields = unpack_failing(task)
+  if name == '' or task_name(value_of(fields, 'payload') or '') == name then
     redis.call('ZADD', retries, now, task)
-    local is_ours, _, id = pcall(cmsgpack.unpack_one, task)
-    if is_ours and type(id) == 'string' then redis.pcall('ZADD', index, 'XX', now, id) end
+    redis.pcall('ZADD', index, 'XX', now, id)
     count = count + 1
   else
     skipped = skipped + 1

@@ -10,6 +10,7 @@
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
 -- Returns for 'read' the server's time in ms and all fields of the schedules.
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 
 local schedules, declarations, instances = unpack(KEYS, 1, 3)
 local action, caller, declared_json, channel, record_lasts, records_json = unpack(ARGV, 1, 6)
@@ -42,8 +43,7 @@ local function put(hash, kind, name, value)
   if type(value) == 'number' then value = digits(value) end
   if hash[kind][name] == value then return false end
   local key, field = hash == stored and schedules or declarations, kind .. ':' .. name
-  -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
-  if not has_written then redis.call('HDEL', key, '') end
+  if not has_written then check_access(key, 'HDEL') end
   if value then redis.call('HSET', key, field, value) else redis.call('HDEL', key, field) end
   hash[kind][name], has_written = value, true
   return true

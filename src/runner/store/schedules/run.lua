@@ -2,7 +2,7 @@
 -- KEYS: schedules, stream, and both keys of the lock if this script takes one.
 -- ARGV: the schedule's name, up to when it was done, up to when it is done now, message, the value of the lock and
 -- for how many ms it lasts, whether to wait for the lock (1 or 0), then the times at which the tasks were due.
--- Returns 'done'; 'held' if another task holds the lock, in which case none is added, and the schedule advances unless
+-- Returns 'done'; 'duplicate' if another task holds the lock, in which case none is added, and the schedule advances unless
 -- it waits; or 'changed' if the schedule has advanced or was retired since it was read.
 --#include "../includes/fence.lua"
 --#include "../includes/append.lua"
@@ -19,7 +19,7 @@ if shared_lock then
   local lock = choose_lock(shared_lock, scoped_lock, lock_value)
   if not lock then
     if waits == '0' then redis.call('HSET', schedules, 'done:' .. name, done_now) end
-    return 'held'
+    return 'duplicate'
   end
   if lock == scoped_lock then message = with_lock(message, lock) end
   redis.call('SET', lock, lock_value, 'PX', lasts)

@@ -1,19 +1,20 @@
 //! Ending tracked tasks: those from whose end something follows. Unlike a plain acknowledgement, it takes effect only
 //! for the delivery that still holds the entry, and so once.
 
+use std::collections::BTreeMap;
 use std::slice;
 
 use redis::Value;
 
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
-use crate::runner::store::locks::release_command;
+use crate::runner::store::keys::unique_lock;
 use crate::runner::store::pack::Packer;
-use crate::runner::store::reply::malformed;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const END_RUNS: Script = script!("settle/end_runs");
-const MAX_TASKS: usize = 1000;
+/// Each can take three arguments, and some hosted servers refuse commands with a few thousand.
+const MAX_TASKS: usize = 900;
 /// Of follow-ups and results in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;
 
@@ -27,9 +28,10 @@ pub(crate) struct EndRequest<'a> {
 }
 
 impl EndRequest<'_> {
-    fn pack_effects(&self, queue: &str, values: &mut Packer) {
+    fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
         let Self { entry, ending, effects, .. } = *self;
-        let (tag, follow_ups) = (entry.tag().with_result_ms(effects.result_ms), &effects.follow_ups);
+        let (tag, follow_ups) =
+            (entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms), &effects.follow_ups);
         if ending == Ending::Succeeded && tag.is_empty() && follow_ups.is_empty() {
             values.text_or_false(None::<&str>);
             return;
@@ -38,7 +40,7 @@ impl EndRequest<'_> {
         values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
         if !follow_ups.is_empty() {
             values.list(follow_ups.len());
-            follow_ups.iter().for_each(|task| task.pack_follow_up(queue, values));
+            follow_ups.iter().for_each(|task| task.pack_follow_up(&store.name, values));
         }
     }
 }
@@ -46,7 +48,7 @@ impl EndRequest<'_> {
 pub(crate) struct RunsEnded {
     /// The locks that the caller has to release.
     pub(crate) unreleased: Vec<UniqueLock>,
-    /// Whether a record or the outbox was written.
+    /// Whether a record, the outbox or the list of locks was written.
     pub(crate) needs_upkeep: bool,
 }
 
@@ -68,14 +70,17 @@ impl QueueStore {
         mut tasks: Vec<EndRequest<'_>>,
     ) -> Result<RunsEnded, CallError> {
         let keys = &self.keys;
-        // The locks go first, so that whatever follows from a task finds its lock free.
-        let locks = Vec::from_iter(tasks.iter().filter_map(|task| task.lock.filter(|_| !keys.is_cluster)));
-        let awaited = tasks.iter().filter(|task| keys.is_cluster && !task.effects.is_empty());
-        for lock in awaited.filter_map(|task| task.lock) {
-            // The caller releases them again, and reports a failure.
-            if self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err()) {
-                break;
+        let (mut locks, mut unreleased, mut is_failing) = (Vec::new(), Vec::new(), false);
+        for (task, lock) in tasks.iter().filter_map(|task| Some((task, task.lock?))) {
+            if !keys.is_cluster {
+                locks.push(lock);
+                continue;
             }
+            // Ahead of the script, so that whatever follows from the task finds its lock free.
+            let is_tried = !task.effects.is_empty() && !is_failing;
+            is_failing |= is_tried
+                && self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err());
+            unreleased.extend((is_failing || !is_tried).then(|| lock.clone()));
         }
         // The script reads the pending entries in ranges.
         tasks.sort_by_cached_key(|task| {
@@ -88,18 +93,13 @@ impl QueueStore {
             let next_consumer = (previous.replace(consumer) != Some(consumer)).then_some(consumer);
             values.text(&*entry.id).text_or_false(next_consumer).number(entry.deliveries);
             values.text(entry.task_id()).text_or_false(entry.only_lane());
-            task.pack_effects(&self.name, &mut values);
+            task.pack_effects(self, &mut values);
         }
-        let mut eval = keys.eval_ending(END_RUNS, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
-        eval.arg(&keys.group).arg(u8::from(self.options.delete_on_ack)).arg(values.0);
-        let releases = Vec::from_iter(locks.into_iter().map(release_command));
-        let mut replies = connection.send_after(&keys.stream, &releases, &eval);
-        let needs_upkeep = replies.pop().ok_or_else(malformed)?? == Value::Int(1);
-        let unreleased = tasks
-            .iter()
-            .filter_map(|task| task.lock.filter(|_| keys.is_cluster || replies.iter().any(Result::is_err)))
-            .cloned()
-            .collect();
-        Ok(RunsEnded { unreleased, needs_upkeep })
+        let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
+        let lock_keys = Vec::from_iter(lock_keys.iter().map(String::as_str));
+        let mut eval = self.eval_ending_by(|keys| END_RUNS.eval(keys), &lock_keys, &BTreeMap::new());
+        eval.arg(values.0);
+        locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
+        Ok(RunsEnded { needs_upkeep: connection.send(&keys.stream, &eval)? == Value::Int(1), unreleased })
     }
 }

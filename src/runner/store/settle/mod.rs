@@ -1,18 +1,116 @@
-//! What all scripts that end a task have in common.
+//! Ending tasks: after their run, by cancelling them, and by purging them. `includes/end.lua` does it for all of these.
 
 pub(super) mod acknowledge;
 pub(super) mod cancel;
+pub(super) mod cancelled;
 pub(super) mod end_runs;
 
-use redis::Cmd;
+use std::collections::BTreeMap;
 
-use super::{QueueKeys, Script};
+use redis::{Cmd, cmd};
+use serde_json::json;
 
-impl QueueKeys {
-    /// The command that runs a script which includes `queue_keys.lua`, on its own keys followed by those. All of them are
-    /// in the stream's slot.
-    pub(super) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
-        let shared = [&self.stream, &self.cancelled(), &self.records(), &self.expiries(), &self.outbox()];
-        self.eval_limits(script, &[own, &shared.map(String::as_str)].concat())
+use super::script::id_seed;
+use super::workflow::outbox::Forwarder;
+use super::{BoundedConnection, QueueStore, Script, script};
+use crate::log;
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::model::{DelayedMessage, Ending, Tag};
+
+const END_DELAYED: Script = script!("settle/end_delayed");
+
+/// For how many call limits a client keeps releasing locks despite failures.
+const RELEASE_CALL_LIMITS: u32 = 10;
+
+impl QueueStore {
+    /// The command that runs a script which includes `end.lua`. All keys that it adds are in the stream's slot.
+    pub(crate) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
+        self.eval_ending_by(|keys| script.eval(keys), own, &self.options.results)
+    }
+
+    /// The same, where `eval` can add a fence. A script that is told about each task's result needs no `results`.
+    pub(crate) fn eval_ending_by(
+        &self,
+        eval: impl FnOnce(&[&str]) -> Cmd,
+        own: &[&str],
+        results: &BTreeMap<String, u64>,
+    ) -> Cmd {
+        let keys = &self.keys;
+        let shared = [
+            keys.stream_index(),
+            keys.cancelled(),
+            keys.records(),
+            keys.expiries(),
+            keys.outbox(),
+            keys.ended_locks(),
+        ];
+        let (limits, results) =
+            (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));
+        let added = [&keys.stream].into_iter().chain(&shared).chain(&limits).map(String::as_str);
+        let mut eval = eval(&Vec::from_iter(own.iter().copied().chain(added)));
+        eval.arg(id_seed())
+            .arg(&keys.group)
+            .arg(self.options.delete_on_ack)
+            .arg(results.unwrap_or_default())
+            .take()
+    }
+
+    /// Ends delayed tasks that are in `set`, or that were removed from theirs. Returns how many.
+    pub(crate) fn end_delayed(
+        &self,
+        connection: &mut BoundedConnection,
+        set: Option<&str>,
+        members: &[&[u8]],
+        (ending, error): (Ending, &str),
+    ) -> Result<u64, CallError> {
+        let mut eval = self.eval_ending(END_DELAYED, set.as_slice());
+        connection.query(&self.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
+    }
+
+    /// Whether anything follows from the end of a delayed task.
+    pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
+        let has_result = |task: &str| self.options.results.contains_key(task);
+        DelayedMessage::parse(member)
+            .is_ok_and(|it| it.headers.contains_key(Tag::HEADER) || has_result(&it.task))
+    }
+
+    /// Cancels a member of a set of delayed tasks. Returns whether it was there.
+    pub(crate) fn cancel_member(
+        &self,
+        connection: &mut BoundedConnection,
+        set: &str,
+        member: &[u8],
+    ) -> Result<bool, CallError> {
+        let (is_awaited, cancelled) = (self.is_awaited(member), (Ending::Cancelled, ""));
+        if is_awaited && set != self.keys.delayed {
+            return Ok(self.end_delayed(connection, Some(set), &[member], cancelled)? == 1);
+        }
+        // A producer's ACL allows this much, and the shared set can be in another slot.
+        let was_there = connection.query(set, cmd("ZREM").arg(set).arg(member))?;
+        if was_there
+            && is_awaited
+            && let Err(error) = self.end_delayed(connection, None, &[member], cancelled)
+        {
+            log::warn!("a delayed task was cancelled, but its result could not be stored: {error}");
+        }
+        Ok(was_there)
+    }
+
+    /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
+    pub(crate) fn clean_up_for_client(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let limit = connection.call_limit();
+        let mut released = Ok(true);
+        while matches!(released, Ok(true)) {
+            released = self.release_ended_locks(connection, limit * RELEASE_CALL_LIMITS);
+        }
+        let warn =
+            |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
+        if self.has_outbox(connection).unwrap_or(false)
+            && let Err(error) = self.forward(connection, &mut Forwarder::default(), limit, warn)
+        {
+            warn(error);
+        }
+        released.map(drop).map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 }

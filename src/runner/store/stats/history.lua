@@ -1,10 +1,10 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 
 -- Adds runs, and perhaps a sample of the depth, to both rings of a history. history.rs describes the format.
 -- Returns the number of seconds until the next minute.
 local function add_to_history(key, succeeded, failed, depth)
-  -- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
-  redis.call('HDEL', key, '')
+  check_access(key, 'HDEL')
   local now = math.floor(server_millis() / 1000)
   for _, ring in ipairs({{'hour', 60, 60}, {'day', 600, 144}}) do
     local name, step, length = unpack(ring)

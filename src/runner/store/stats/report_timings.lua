@@ -2,11 +2,12 @@
 -- KEYS: timings, the number of the reporter's last report.
 -- ARGV: the number of this report, for how many ms to remember it, a JSON list of [field, amount].
 -- Returns {index of the pair, error} for each pair that was refused. If all were, nothing is changed.
+--#include "../includes/access.lua"
+
 local timings, last_report = KEYS[1], KEYS[2]
 local number, lasts, json = unpack(ARGV, 1, 3)
 
--- Changes nothing. After a script's first write, a server that is out of memory lets it finish.
-redis.call('HDEL', timings, '')
+check_access(timings, 'HDEL')
 local last = redis.call('GET', last_report) or '0'
 if tonumber(last) >= tonumber(number) then return {} end
 -- The number is stored first: if that is refused, nothing has been added.

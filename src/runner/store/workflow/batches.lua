@@ -14,10 +14,23 @@ function batches.load(id)
   return json and cjson.decode(json)
 end
 
+-- Whether every queue has reported that it has no member of a cancelled batch left. The batch's own queue has no name here.
+local function is_fully_swept(batch)
+  for _, queue in ipairs(batch.marked or {}) do
+    if not (batch.swept and batch.swept[queue]) then return false end
+  end
+  return batch.swept and batch.swept['']
+end
+
 -- Stores an unfinished batch, and finishes it if all its tasks have ended.
 function batches.save(id, batch)
   local name, final = 'batch:' .. id, 'final:' .. id
-  if not batch.members or batch.succeeded + batch.dead + batch.cancelled < batch.members + batch.added then
+  local open = batch.members and batch.members + batch.added - batch.succeeded - batch.dead - batch.cancelled
+  if open and open > 0 and is_fully_swept(batch) then
+    -- They were deleted, or have ended on an instance that counts nothing.
+    batch.cancelled, batch.is_uncounted, open = batch.cancelled + open, true, 0
+  end
+  if not open or open > 0 then
     local lasts = (batch.members and 30 or 1) * records.DAY
     records.put(final, lasts)
     return records.put(name, lasts, cjson.encode(batch))
@@ -25,7 +38,7 @@ function batches.save(id, batch)
   -- Without a count of its members, more of them may still be waiting.
   local unmarks = batch.is_cancelled and not batch.is_uncounted
   local other_queues = unmarks and batch.marked or {}
-  batch.is_finished, batch.marked = true, nil
+  batch.is_finished, batch.marked, batch.swept = true, nil, nil
   local task = not batch.is_abandoned and records.get(final)
   if task then
     task = cmsgpack.unpack(task)
@@ -40,11 +53,12 @@ function batches.save(id, batch)
   records.announce(name)
 end
 
--- Adds to a batch's counts. Returns false if this queue does not have it.
-function batches.count(id, counts)
+-- Adds to a batch's counts, and perhaps notes that a queue is swept. Returns false if this queue does not have it.
+function batches.count(id, counts, swept_queue)
   local batch = batches.load(id)
   if batch and not batch.is_finished then
     for name, count in pairs(counts) do batch[name] = batch[name] + count end
+    if swept_queue and batch.swept then batch.swept[swept_queue] = true end
     batches.save(id, batch)
   end
   return batch

@@ -1,15 +1,13 @@
 //! Changing and reading a batch, in the queue of its final task.
 
-use std::collections::BTreeSet;
-
-use redis::cmd;
-
 use super::records::RecordName;
+use crate::log;
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::reply::{array, malformed, text, texts};
+use crate::runner::store::reply::{lossy, malformed, text};
+use crate::runner::store::settle::cancel::scan_for;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
@@ -48,7 +46,7 @@ impl QueueStore {
         let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_));
         let mut others = if cancels { self.queue_names(connection)? } else { Vec::new() };
         others.retain(|name| *name != *self.name);
-        let mut eval = self.keys.eval_ending(CHANGE_BATCH, &[]);
+        let mut eval = self.eval_ending(CHANGE_BATCH, &[]);
         eval.arg(action).arg(id).arg(value).arg(self.keys.cancel_channel()).arg(&others);
         let (key, limit) = (&self.keys.stream, connection.call_limit());
         let reply = match replicas {
@@ -58,8 +56,14 @@ impl QueueStore {
                 .swap_remove(0),
         };
         let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
-        if !others.is_empty() {
-            self.forward_for_client(connection);
+        if text(&reply) == Some("cancelled") {
+            // The members that were added since it was cancelled have to end too, in whichever queue.
+            return self.change_batch(connection, replicas, id, &BatchChange::Cancel).map(|_| Some(true));
+        }
+        if !others.is_empty()
+            && let Err(error) = self.clean_up_for_client(connection)
+        {
+            log::warn!("{error}");
         }
         Ok(text(&reply).filter(|reply| *reply != "missing").map(|reply| reply == "done"))
     }
@@ -69,22 +73,11 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         limit: usize,
     ) -> Result<Vec<BatchInfo>, Error> {
-        let (key, mut cursor, mut ids) = (self.keys.expiries(), Some("0".to_owned()), BTreeSet::new());
-        while let Some(from) = cursor.filter(|_| ids.len() < limit) {
-            let reply = connection
-                .send(&key, cmd("ZSCAN").arg(&key).arg(from).arg(&["MATCH", "final:*", "COUNT", "5000"]));
-            let reply = reply.and_then(|reply| array(reply).ok_or_else(malformed));
-            let [next, names] = reply
-                .map_err(|error| Error::call(format!("list the batches of queue {:?}", self.name), error))?;
-            ids.extend(
-                texts::<Vec<_>>(names)
-                    .iter()
-                    .filter_map(|name| name.strip_prefix("final:"))
-                    .map(str::to_owned),
-            );
-            cursor = text(&next).filter(|next| *next != "0").map(str::to_owned);
-        }
-        ids.iter().take(limit).filter_map(|id| self.read_batch(connection, id).transpose()).collect()
+        let names = scan_for(connection, &self.keys.expiries(), "final:*", limit);
+        let names = names
+            .map_err(|error| Error::call(format!("list the batches of queue {:?}", self.name), error))?;
+        let read = |name: &Vec<u8>| self.read_batch(connection, &lossy(&name["final:".len()..])).transpose();
+        names.iter().take(limit).filter_map(read).collect()
     }
 
     pub(crate) fn read_batch(

@@ -8,33 +8,38 @@
 --#include "enqueue.lua"
 --#include "batches.lua"
 --#include "effects.lua"
---#include "../includes/ended.lua"
+--#include "../includes/end.lua"
 
 local source, channel, lock = unpack(ARGV, 1, 3)
 
+check_endings()
 workflow.check()
 local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
 for i = 4, #ARGV do
-  local head, body = cmsgpack.unpack(ARGV[i])
+  local head, body, is_swept = cmsgpack.unpack(ARGV[i])
   local number, kind, target = unpack(head)
   if tonumber(number) > before then
     last = number
     if kind == 'count' then
-      batches.count(target, body)
+      batches.count(target, body, is_swept and source)
     elseif kind == 'mark' then
       batches.mark_cancelled(body, channel)
     elseif kind == 'unmark' then
       redis.call('ZREM', batches.marks, body)
-    elseif lock == 'duplicate' then
-      workflow.ended(nil, 'cancelled', body)
     else
-      if lock ~= '' then body[2] = with_lock(body[2], lock) end
-      enqueue(body)
+      if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end
+      local tag = workflow.tag_of(body)
+      if lock == 'duplicate' or cancelled_batch(tag) then
+        -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
+        end_task({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
+      else
+        enqueue(body)
+      end
     end
   end
 end
-finish_ended()
+commit_endings()
 -- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
 records.put(received, 7 * records.DAY, last)
 records.commit()

@@ -1,5 +1,4 @@
 --#include "../includes/queue_keys.lua"
---#include "../limits/rules.lua"
 --#include "../limits/opened.lua"
 
 -- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields, and then its lanes,

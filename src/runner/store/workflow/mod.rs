@@ -4,5 +4,4 @@ pub(super) mod batches;
 pub(super) mod follow_up;
 pub(super) mod outbox;
 pub(super) mod records;
-pub(super) mod results;
 pub(super) mod runs;

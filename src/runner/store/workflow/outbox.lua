@@ -4,7 +4,8 @@
 -- Messages for other queues, in order. outbox.rs explains how they get there. The script sets `key`.
 local outbox = {}
 
-function outbox.add(kind, target, body, batch, lock)
+-- Older releases ignore `is_swept`, which follows the body.
+function outbox.add(kind, target, body, batch, lock, is_swept)
   if not outbox.last then
     -- The clock keeps the numbers rising after a failover has lost the last one.
     records.now()
@@ -12,7 +13,8 @@ function outbox.add(kind, target, body, batch, lock)
   end
   outbox.last = outbox.last + 1
   local number = digits(outbox.last)
-  redis.call('ZADD', outbox.key, number, cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body))
+  local message = cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body)
+  redis.call('ZADD', outbox.key, number, is_swept and message .. cmsgpack.pack(true) or message)
 end
 
 function outbox.commit()

@@ -4,6 +4,7 @@
 //! last number that it has received from each source. So anybody can repeat a delivery without effect. A short lease
 //! keeps instances from doing the same work.
 
+use std::cell::OnceCell;
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -168,17 +169,24 @@ impl QueueStore {
         Ok(())
     }
 
-    /// Forwards what a client's call has left in the outbox, since the queue may have no instance to do it.
-    pub(crate) fn forward_for_client(&self, connection: &mut BoundedConnection) {
-        let warn =
-            |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
-        let key = self.keys.outbox();
-        if matches!(connection.send(&key, cmd("EXISTS").arg(&key)), Ok(Value::Int(1)))
-            && let Err(error) =
-                self.forward(connection, &mut Forwarder::default(), connection.call_limit(), warn)
-        {
-            warn(error);
+    pub(crate) fn has_outbox(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        self.is_nonzero(connection, "EXISTS", &[self.keys.outbox()])
+    }
+
+    /// Forwards messages, or waits for whoever does, for as long as the outbox shrinks.
+    pub(crate) fn drain_outbox(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let (key, mut forwarder, failed) = (self.keys.outbox(), Forwarder::default(), OnceCell::new());
+        let (mut least, mut shrank_at) = (u64::MAX, Instant::now());
+        while shrank_at.elapsed() < SKIP_FOR && failed.get().is_none() {
+            let count = connection.query(&key, cmd("ZCARD").arg(&key));
+            match count.map_err(|error| Error::call(format!("read {key:?}"), error))? {
+                0 => break,
+                count if count < least => (least, shrank_at) = (count, Instant::now()),
+                _ => std::thread::sleep(Duration::from_millis(20)),
+            }
+            self.forward(connection, &mut forwarder, connection.call_limit(), |error| _ = failed.set(error))?;
         }
+        failed.into_inner().map_or(Ok(()), Err)
     }
 
     fn read_outbox(
@@ -225,7 +233,7 @@ impl QueueStore {
         messages: &[OutboxMessage],
         lock: &str,
     ) -> Result<bool, CallError> {
-        let mut eval = self.keys.eval_ending(DELIVER, &[]);
+        let mut eval = self.eval_ending(DELIVER, &[]);
         eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock);
         messages.iter().for_each(|message| _ = eval.arg(&message.packed));
         Ok(connection.send(&self.keys.stream, &eval)? == Value::Int(1))

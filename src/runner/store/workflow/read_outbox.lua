@@ -4,12 +4,12 @@
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
 --#include "records.lua"
 --#include "outbox.lua"
+--#include "../includes/access.lua"
 
 records.hash, records.expiries, outbox.key = unpack(KEYS)
 local forwarder, after = ARGV[1], ARGV[2]
 
--- After a script's first write, a server that is out of memory lets it finish.
-redis.call('ZREM', outbox.key, '')
+check_access(outbox.key, 'ZREM')
 -- One by one, since a whole range could be too large.
 local function first(from, to) return redis.call('ZRANGE', outbox.key, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
 for i = 3, #ARGV do redis.call('ZREM', outbox.key, first(ARGV[i], ARGV[i]) or '') end

@@ -6,7 +6,8 @@ use redis::{Cmd, Value, cmd};
 
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::store::reply::{bytes, lossy, texts};
+use crate::runner::model::Completion;
+use crate::runner::store::reply::{bytes, lossy, malformed, texts};
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
 const READ: Script = script!("workflow/read_record");
@@ -40,12 +41,13 @@ impl QueueKeys {
 }
 
 impl QueueStore {
-    /// Whether the queue has any records or messages in its outbox.
+    /// Whether the queue has any records, messages in its outbox, or locks to release.
     pub(crate) fn needs_upkeep(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let keys = [self.keys.expiries(), self.keys.outbox()];
+        let keys = [self.keys.expiries(), self.keys.outbox(), self.keys.ended_locks()];
         // A cluster refuses a command with several missing keys while their slot migrates.
-        let commands =
-            keys.chunks(if self.keys.is_cluster { 1 } else { 2 }).map(|keys| cmd("EXISTS").arg(keys).take());
+        let commands = keys
+            .chunks(if self.keys.is_cluster { 1 } else { keys.len() })
+            .map(|keys| cmd("EXISTS").arg(keys).take());
         let counts: Result<Vec<_>, _> =
             connection.send_all(&self.keys.stream, commands).into_iter().collect();
         let counts = counts.map_err(|error| Error::call(format!("read {:?}", keys[0]), error))?;
@@ -73,5 +75,19 @@ impl QueueStore {
         let reply =
             connection.send(&self.keys.stream, self.keys.eval_records(READ, None).arg(name.to_string()))?;
         Ok(bytes(reply).as_deref().map(lossy))
+    }
+
+    pub(crate) fn read_result(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+    ) -> Result<Option<Completion<String>>, Error> {
+        self.read_record(connection, RecordName::Result(id))
+            .and_then(|record| {
+                record.map(|record| Completion::parse(&record).ok_or_else(malformed)).transpose()
+            })
+            .map_err(|error| {
+                Error::call(format!("read the result of task {id:?} in queue {:?}", self.name), error)
+            })
     }
 }

@@ -3,6 +3,7 @@
 -- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1 or 2), its text.
 -- Returns whether it was stored.
 --#include "records.lua"
+--#include "../includes/access.lua"
 
 records.hash, records.expiries = unpack(KEYS)
 local stream = KEYS[3]
@@ -10,8 +11,7 @@ local group, entry, consumer, deliveries, name, line_number, text = unpack(ARGV,
 
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return 0 end
--- After a script's first write, a server that is out of memory lets it finish: only running the tasks frees its memory.
-redis.call('HDEL', records.hash, '')
+check_access(records.hash, 'HDEL')
 local lines = {string.match(records.get(name) or '\n', '^(.-)\n(.*)$')}
 lines[tonumber(line_number)] = text
 records.put(name, 30 * records.DAY, table.concat(lines, '\n'))

@@ -59,7 +59,7 @@ pub(super) enum State {
     Delayed,
     Limited,
     Waiting,
-    /// Its instance has stopped or died.
+    /// Its instance has died.
     Orphaned,
     Running,
     Failing,
@@ -132,6 +132,11 @@ impl ModelTask {
 
     pub(super) fn is_passed_on(&self) -> bool {
         self.waits() && (self.met_pause || !Version::Old.runs(self.job.kind))
+    }
+
+    /// Whether an instance has it, or had it when it was killed.
+    fn is_fetched(&self) -> bool {
+        matches!(self.state, State::Running | State::Orphaned)
     }
 
     fn is_unfinished(&self) -> bool {
@@ -212,9 +217,7 @@ impl Model {
             Operation::Dispatch(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Waiting)),
             Operation::Delay(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Delayed)),
             Operation::MakeDue(task) if self.is_locked(&self.tasks[task].job) => {
-                // A delayed duplicate has no result.
-                self.tasks[task].flow.is_settled = true;
-                self.tasks[task].state = State::Ended;
+                self.tasks[task].state = State::Ended
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
             Operation::Finish(task, verdict) => self.tasks[task].finish(verdict),
@@ -265,7 +268,7 @@ impl Model {
             Operation::Stop(instance) => {
                 self.instances.remove(&instance);
                 for task in self.tasks.iter_mut().filter(|task| task.runs_on(instance)) {
-                    task.state = if task.is_cancelled { State::Ended } else { State::Orphaned };
+                    task.state = if task.is_cancelled { State::Ended } else { State::Waiting };
                 }
             }
             Operation::Kill(instance) => {

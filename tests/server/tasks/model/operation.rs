@@ -132,7 +132,13 @@ fn workflow_steps(
     });
     let steps = [
         (8, open.is_none().then_some(WorkflowStep::Open)),
-        (10, open.zip(job).map(|(batch, job)| WorkflowStep::Add(batch, job))),
+        // It is chance whether the leader still searches for a member that is added to a cancelled batch.
+        (
+            10,
+            open.filter(|batch| !model.batches[*batch].is_cancelled)
+                .zip(job)
+                .map(|(batch, job)| WorkflowStep::Add(batch, job)),
+        ),
         (3, open.map(WorkflowStep::Seal)),
         (2, model.batches.len().checked_sub(random.random_range(1..=3)).map(WorkflowStep::Cancel)),
         (6, running.map(|job| WorkflowStep::Save(job.number, random.random()))),

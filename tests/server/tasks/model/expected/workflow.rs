@@ -11,7 +11,7 @@ pub(crate) struct ModelBatch {
     pub(crate) is_finished: bool,
     /// In the order of `OUTCOMES`.
     pub(crate) counts: [u64; 3],
-    is_cancelled: bool,
+    pub(crate) is_cancelled: bool,
     has_final_run: bool,
 }
 
@@ -72,6 +72,14 @@ impl Model {
             if batch.as_ref().is_some_and(|batch| batch.is_cancelled) && !task.is_cancelled {
                 task.is_cancelled = true;
                 self.awaited.extend((task.state == State::Running).then_some(Event::SawCancellation(number)));
+            }
+            // The leader ends the members that no instance has.
+            if batch.as_ref().is_some_and(|batch| batch.is_cancelled)
+                && !self.instances.is_empty()
+                && task.is_open()
+                && !task.is_fetched()
+            {
+                task.state = State::Ended;
             }
             let outcome = match task.state {
                 State::Ended if task.flow.has_succeeded => 0,

@@ -1,0 +1,21 @@
+-- Redis rolls nothing back, so a missing permission or a key of another type has to fail a script before its first change.
+-- And after a first write that needs no memory, such as a deletion, a server that is out of memory lets a script finish.
+local NONE = 'taskrunner:none'
+local HARMLESS = {
+  HDEL = {NONE}, HGET = {NONE}, HMGET = {NONE}, HSET = {NONE, ''}, XACK = {NONE, '0-0'}, XDEL = {'0-0'},
+  ZADD = {'XX', '0', NONE}, ZRANGE = {'1', '0'}, ZREM = {NONE}, ZSCORE = {NONE},
+}
+
+-- Runs these commands on a key in a way that changes nothing. HSET needs an HDEL before it.
+local function check_access(key, command, ...)
+  if not command then return end
+  redis.call(command, key, unpack(HARMLESS[command]))
+  if command == 'HSET' then redis.call('HDEL', key, NONE) end
+  return check_access(key, ...)
+end
+
+-- XADD has no harmless form, except on a key that is not a stream.
+local function check_append(other_key)
+  local reply = redis.pcall('XADD', other_key, 'NOMKSTREAM', '*', '', '')
+  if reply and not string.find(reply.err, 'WRONGTYPE', 1, true) then error(reply.err, 0) end
+end

@@ -1,0 +1,126 @@
+-- The one way out of the queue. A script calls `end_task` for each task, which writes nothing, and then `commit_endings`.
+-- One that also writes by itself calls `check_endings` in between, before its own first write.
+--#include "access.lua"
+--#include "lists.lua"
+--#include "messages.lua"
+--#include "queue_keys.lua"
+--#include "../limits/hand_over.lua"
+--#include "../limits/opened.lua"
+--#include "../workflow/effects.lua"
+
+local endings = {acknowledged = {}, deleted = {}, members = {}, locks = {}, limited = {}, holders = {{}, {}, {}}, known = {}}
+
+local function key_exists(key)
+  if endings.known[key] == nil then endings.known[key] = redis.call('EXISTS', key) == 1 end
+  return endings.known[key]
+end
+
+local function remove_member(key, member)
+  if not key_exists(key) then return end
+  endings.members[key] = endings.members[key] or {}
+  table.insert(endings.members[key], member)
+end
+
+-- The id of the batch in a workflow tag, if that is cancelled.
+local function cancelled_batch(tag)
+  local id = tag and key_exists(queue_keys.cancelled) and workflow.batch_of(tag)
+  if id and endings.known[id] == nil then endings.known[id] = redis.call('ZSCORE', queue_keys.cancelled, id) and id end
+  return id and endings.known[id]
+end
+
+local function is_cancelled(task_id, tag)
+  return key_exists(queue_keys.cancelled) and (cancelled_batch(tag) or redis.call('ZSCORE', queue_keys.cancelled, task_id))
+end
+
+-- Acknowledges an entry, whether or not its task ends.
+local function leave_stream(task_id, entry, deletes)
+  endings.acknowledged[#endings.acknowledged + 1] = entry
+  if deletes then endings.deleted[#endings.deleted + 1] = entry end
+  if task_id ~= entry and key_exists(queue_keys.index) then remove_member(queue_keys.index, task_id .. ' ' .. entry) end
+end
+
+local function release_lock(name, value) push_pair(endings.locks, name, value) end
+
+-- Finds a task's tag and its lock. A producer may not know that the task has a result, so its name is needed too.
+local function read_fields(task)
+  local message = value_of(task.fields, 'payload') or ''
+  local is_plain = queue_options.results == '' and string.sub(message, 1, 15) == '{"unique":false'
+  local head = is_plain and {} or parse_head(message)
+  local name, value = head.unique_key, head.unique_lock_value
+  if type(name) ~= 'string' or name == '' then name = head.task_name end
+  if head.unique == true and type(name) == 'string' and type(value) == 'string' then release_lock(name, value) end
+  task.tag, task.name = task.tag or workflow.tag_of(task.fields), head.task_name
+end
+
+-- Ends a task, which is a table with:
+--   `id`, unless it is a follow-up that never got one;
+--   `outcome`: 'succeeded', 'dead', or by default 'cancelled'; with its result or error as `detail`, and its `follow_ups`;
+--   its `fields`, or just its workflow `tag` and perhaps its `name`; and the `lane` of its permit, if that names only one;
+--   its place: an `entry`, and whether that `is_deleted`; a `member` of a `set`, and that set's `index`; or its `record`
+--   in a limit's line.
+local function end_task(task)
+  local id = task.id
+  if task.record then task.fields = opened_limits.remove(task.record) end
+  if task.fields then read_fields(task) end
+  workflow.ended(task)
+  if not id then return end
+  if task.entry then leave_stream(id, task.entry, task.is_deleted) end
+  if task.set then remove_member(task.set, task.member) end
+  if task.index then remove_member(task.index, id) end
+  remove_member(queue_keys.cancelled, id)
+  if task.record or not used_limits() then return end
+  if task.lane then
+    local lanes, entries, ids = unpack(endings.holders)
+    lanes[#ids + 1], entries[#ids + 1], ids[#ids + 1] = task.lane, task.entry, id
+  else
+    endings.limited[#endings.limited + 1] = id
+  end
+end
+
+-- Fails now if `commit_endings` would, so that a script which is repeated has written nothing.
+local function check_endings()
+  if endings.is_checked then return end
+  check_access(queue_keys.cancelled, 'ZREM')
+  if endings.acknowledged[1] then check_access(queue_keys.stream, 'XACK', endings.deleted[1] and 'XDEL') end
+  if endings.locks[1] then check_access(queue_keys.locks, 'ZADD') end
+  if workflow.is_used then workflow.check() elseif workflow.runs[1] then check_access(queue_keys.records, 'HDEL') end
+  if opened_limits then check_limits() end
+  endings.is_checked = true
+end
+
+-- A script may touch only the keys that it is given. Other locks are listed, and its caller or an instance releases them.
+local function commit_locks()
+  local given, listed = {}, {}
+  for _, key in ipairs(KEYS) do given[key] = key end
+  for i = 1, #endings.locks, 2 do
+    local name, value = unpack(endings.locks, i, i + 1)
+    local wanted = 'taskrunner:unique:' .. name
+    local lock = given[wanted]
+    local holder = not lock and {} or redis.pcall('GET', lock)
+    if holder == value then holder = redis.pcall('DEL', lock) end
+    if type(holder) == 'table' then push_pair(listed, '0', cjson.encode({name, value})) end
+  end
+  if not listed[1] then return false end
+  call_in_parts('ZADD', queue_keys.locks, listed)
+  redis.pcall('PEXPIRE', queue_keys.locks, 30 * records.DAY)
+  records.request_upkeep()
+  return true
+end
+
+-- Returns whether the queue needs upkeep.
+local function commit_endings()
+  check_endings()
+  local has_listed = endings.locks[1] and commit_locks()
+  workflow.commit()
+  if opened_limits then
+    local lanes, entries, ids = unpack(endings.holders)
+    if ids[1] then hand_over(opened_limits, lanes, entries, ids, endings.limited) end
+    for _, id in ipairs(endings.limited) do opened_limits.task_ended(id) end
+    opened_limits.commit()
+  end
+  if endings.acknowledged[1] then redis.call('XACK', queue_keys.stream, queue_options.group, unpack(endings.acknowledged)) end
+  call_in_parts('XDEL', queue_keys.stream, endings.deleted)
+  -- An index of another type is of no use, and holds up no task.
+  for key, members in pairs(endings.members) do redis.pcall('ZREM', key, unpack(members)) end
+  return has_listed or records.has_changed or false
+end

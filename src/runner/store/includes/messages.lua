@@ -1,0 +1,19 @@
+-- A task's message, or a delayed task, as a table that may lack the payload. Empty if it cannot be read.
+local function parse_head(json)
+  local function decode(text)
+    local is_json, value = pcall(cjson.decode, text)
+    return is_json and type(value) == 'table' and value or {}
+  end
+  local to = string.find(json, ',"payload":', 1, true)
+  local head = to and decode(string.sub(json, 1, to - 1) .. '}') or {}
+  -- Other producers may put fields after the payload.
+  local is_whole = head.task_name and head.unique_lock_value or head.task and head.id
+  return not is_whole and #json <= 1048576 and decode(json) or head
+end
+
+-- The task's name in such a text, or an empty one.
+local function task_name(json)
+  local head = parse_head(json)
+  local name = head.task_name or head.task
+  return type(name) == 'string' and name or ''
+end
