@@ -43,6 +43,8 @@ impl Cancellations {
         let (store, began) = (term.store(), Instant::now());
         if self.pass.is_none() {
             self.begin(store.read_cancellations(connection)?, began);
+            // A batch that finishes leaves messages in its queue's outbox.
+            self.needs_clean_up = self.needs_clean_up || !term.is_served() && store.has_outbox(connection)?;
         }
         if let Some((pass, _)) = self.pass.as_mut().filter(|(pass, _)| !pass.is_finished()) {
             // Also after a lost reply.

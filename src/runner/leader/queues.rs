@@ -48,8 +48,8 @@ pub(super) struct QueueChores<'a> {
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
     cancellations: Cancellations,
-    /// As set by the runners that serve the queue.
-    delete_on_ack: bool,
+    /// As set by the runners that serve the queue, if any ever did.
+    delete_on_ack: Option<bool>,
     is_forgotten: bool,
 }
 
@@ -74,7 +74,7 @@ impl<'a> QueueChores<'a> {
             periodic: PeriodicScheduler::default(),
             sweeper: Sweeper::default(),
             cancellations: Cancellations::default(),
-            delete_on_ack: term.store().options.delete_on_ack,
+            delete_on_ack: None,
             is_forgotten: false,
         }
     }
@@ -119,12 +119,13 @@ impl<'a> QueueChores<'a> {
 
     /// Applies the retention of the runners that serve the queue. If none ever did, its dead letters stay.
     fn prune(&mut self) -> Result<Instant, ChoreError> {
-        let (store, settings) = (self.term.store(), &self.term.chores.settings);
-        if !settings.queues().any(|queue| queue.weight > 0 && queue.name_in(&store.keys.group) == *store.name)
-        {
+        let store = self.term.store();
+        if !self.term.is_served() {
             let registry = store.read_registry(self.connection)?;
-            self.delete_on_ack = registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
+            self.delete_on_ack = registry.served(&store.name).map(|queue| queue.delete_on_ack);
             self.pruner.set_retention(registry.retention(&store.name).unwrap_or(Retention::unlimited()));
+        } else {
+            self.delete_on_ack = Some(store.options.delete_on_ack);
         }
         Ok(self.pruner.run(self.term, self.connection)?.min(Instant::now() + CLEAN_UP_EVERY))
     }

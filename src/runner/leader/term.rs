@@ -59,6 +59,15 @@ impl<'a> LeaderTerm<'a> {
         self.fenced.store
     }
 
+    /// Whether this instance serves the queue.
+    pub(super) fn is_served(&self) -> bool {
+        let store = self.store();
+        self.chores
+            .settings
+            .queues()
+            .any(|queue| queue.weight > 0 && queue.name_in(&store.keys.group) == *store.name)
+    }
+
     /// How long a chore without work sleeps. The instance's poll covers only the main queue.
     pub(super) fn unless_polled(&self, pause: Duration) -> Duration {
         if self.store().name == self.chores.store.name { self.store().unless_polled(pause) } else { pause }

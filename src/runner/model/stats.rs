@@ -42,6 +42,9 @@ pub struct Stats {
     pub limited: u64,
     /// The rate and concurrency limits that have tasks now, or had some recently, by task name.
     pub limits: Vec<LimitInfo>,
+    /// How many follow-ups and batch counts wait in the queue's [outbox](crate::guide::workflows#several-queues-and-clusters).
+    /// The instances that serve the queue forward them, or else the leader.
+    pub outbox: u64,
     /// How long ago the oldest task that is not done was dispatched.
     pub oldest: Option<Duration>,
     /// How many tasks are delayed.

@@ -1,5 +1,6 @@
 //! Stopping a task runner.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -237,8 +238,10 @@ impl TaskRunner {
                 Ok(())
             },
         ];
-        Result::from_iter(instance.call_each(&steps, &|step| step()))
-            .inspect(|()| self.warn_of_stranded_retries(&mut connect()))
+        Result::from_iter(instance.call_each(&steps, &|step| step())).inspect(|()| {
+            self.warn_of_stranded_retries(&mut connect());
+            self.report_stranded_outboxes(&mut connect());
+        })
     }
 
     fn connection(&self, deadline: Instant) -> BoundedConnection {
@@ -246,6 +249,23 @@ impl TaskRunner {
         let mut connection = store.connection(exiting, settings.call_limit);
         connection.set_deadline(deadline);
         connection
+    }
+
+    /// Reports the outboxes that no instance is left to forward. The stop has succeeded even if these calls fail.
+    fn report_stranded_outboxes(&self, connection: &mut BoundedConnection) {
+        for QueueState { store, has_records, .. } in &self.instance.queues {
+            if has_records.load(Ordering::Relaxed)
+                && store.has_outbox(connection).unwrap_or(false)
+                && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
+            {
+                let what = format!(
+                    "the last instance has stopped while follow-ups or batch counts are in the outbox of queue {:?}; they wait \
+                 until one starts again, and `taskrunner queue stats` counts them",
+                    store.name,
+                );
+                self.instance.callbacks.report(Error::new(ErrorKind::Transient, what));
+            }
+        }
     }
 
     /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.

@@ -3,6 +3,7 @@
 mod deploys;
 mod inspect;
 mod lines;
+mod pairs;
 mod rates;
 
 use std::time::Duration;

@@ -7,7 +7,7 @@ use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Ta
 
 use super::hostile::limit_replies;
 use super::{Bench, DEAD, STREAM};
-use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group};
+use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group, wait_until};
 
 #[test]
 fn a_queue_that_is_not_there_is_empty() {
@@ -303,4 +303,38 @@ fn an_unreadable_payload_does_not_count_as_a_run() {
     runner.stop(CAP).expect("it stops");
     let client = Client::builder(bench.server.url(), &*bench.group).connect().expect("valid options");
     assert_eq!(client.stats().expect("a reply").timings.get("note"), None);
+}
+
+#[test]
+fn entries_that_were_acknowledged_and_not_deleted_do_not_count_and_are_deleted_unless_there_are_many() {
+    for (acknowledged, left) in [(2, 3), (1001, 1004)] {
+        let bench = Bench::new("undeleted");
+        bench.pour(acknowledged + 3);
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0"]);
+        let count = (acknowledged + 1).to_string();
+        let read = bench.server.command(&[
+            "XREADGROUP",
+            "GROUP",
+            &bench.group,
+            "go",
+            "COUNT",
+            &count,
+            "STREAMS",
+            STREAM,
+            ">",
+        ]);
+        let mut ids =
+            Vec::from_iter(read.list()[0].list()[1].list().iter().map(|entry| entry.list()[0].text()));
+        ids.remove(1);
+        bench.server.command(&[&["XACK", STREAM, &bench.group], &ids[..]].concat());
+        let client = bench.client().connect().expect("valid options");
+        client.inspector().pause("tests:queue").expect("it is paused");
+        let stats = client.stats().expect("a reply");
+        assert_eq!((stats.length, stats.running, stats.waiting), (3, 1, 2));
+        let _runner = bench.builder().start().expect("it starts");
+        wait_until(|| {
+            bench.server.command(&["EXISTS", &format!("{STREAM}:history:{}", bench.group)]).int() == 1
+        });
+        assert_eq!(bench.left(), (left, 1));
+    }
 }

@@ -1,8 +1,10 @@
 //! Follow-ups, batches, results and checkpoints. Every test runs with only the permissions that the guide lists.
 
 mod batches;
+mod cancelled;
 mod checkpoints;
 mod follow_ups;
+mod outboxes;
 mod results;
 
 use std::time::Duration;

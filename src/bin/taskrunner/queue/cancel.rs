@@ -8,8 +8,8 @@ use crate::args::queue::CancelOptions;
 use crate::lines::{Format, JsonObject, one_line};
 use crate::output::CliError;
 
-const BATCH_CANCELLED: &str = "cancelled; waiting members are skipped when their turn comes, or can be cancelled by id \
-    (see `queue list --batch`); the final task then runs if the batch is sealed";
+const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
+    the final task then runs if the batch is sealed";
 
 pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

@@ -25,6 +25,10 @@ pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(
     if options.dry_run || !options.yes {
         console.begin("counting tasks");
         let preview = Preview::read(&target, &stats, &options.states).map_err(read_error)?;
+        let waiting: u64 = target.readable_queues().iter().map(|queue| queue.outbox).sum();
+        if waiting > 0 {
+            console.note(&format!("{waiting} messages are in the group's outboxes; follow-ups for this queue among them are deleted too"));
+        }
         if options.dry_run {
             return console.print([match format {
                 Format::Json => preview.json(&target),

@@ -57,6 +57,7 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("pending", found.pending)
         .field("failing", found.failing)
         .field("limited", found.limited)
+        .field("outbox", found.outbox)
         .field("limits", Value::from_iter(found.limits.iter().map(limits::json)))
         .field("oldest_ms", found.oldest.map(whole_ms))
         .field("delayed", found.delayed)
@@ -114,6 +115,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
         let average = timing.average().as_secs_f64() * 1e3;
         ("task", format!("{task}: {}, {average:.3} ms on average", counted(timing.count, "time")))
     });
+    fields.extend((found.outbox > 0).then(|| ("outbox", found.outbox.to_string())));
     fields.extend(timings);
     fields.extend(found.limits.iter().map(|limit| ("limit", limits::text(limit))));
     fields.into_iter().map(|(name, value)| one_line(&format!("{name:<14}  {value}"))).collect()

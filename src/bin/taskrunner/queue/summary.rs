@@ -76,6 +76,7 @@ impl Summary {
             "unhandled": stats.unhandled,
             "delayed": stats.delayed,
             "failing": stats.failing,
+            "outbox": stats.outbox,
             "dead": stats.dead_letters,
             "workers": stats.queue_workers,
             "longest_wait_ms": stats.longest_wait.map(whole_ms),
@@ -119,6 +120,13 @@ fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Ve
     }
     if stats.queue_workers == 0 {
         add("unserved", "has no workers", "start an instance that serves it (Go instances are not counted)");
+    }
+    if stats.instances == 0 && stats.outbox > 0 {
+        let text = format!(
+            "has {} follow-ups or batch counts in its outbox, and no instance to forward them",
+            stats.outbox
+        );
+        add("unserved", &text, "start an instance, or purge the queues that they are for");
     }
     if let Some(wait) = too_long(stats.longest_wait) {
         let text = format!("is stuck or overloaded: a task has been waiting for {wait}");

@@ -210,7 +210,7 @@ fn is_in_use(stats: &Stats) -> bool {
     has_delayed
         || stats.has_group
         || stats.is_paused
-        || stats.length + stats.limited + stats.failing + stats.dead_letters > 0
+        || stats.length + stats.limited + stats.failing + stats.outbox + stats.dead_letters > 0
 }
 
 /// For a change that is made in steps, and is safe to repeat.

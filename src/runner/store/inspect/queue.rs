@@ -35,10 +35,9 @@ impl QueueStore {
     ) -> Result<InspectedQueue, Error> {
         let name = queue.name_in(&self.keys.group);
         let unregistered = if name == *self.name { &self.options } else { queue };
-        let has_registered_options = registry.retention(&name).is_some();
-        let store = self.sibling(
-            registry.get(&name).filter(|_| has_registered_options).as_ref().unwrap_or(unregistered),
-        )?;
+        let registered = registry.served(&name);
+        let (store, has_registered_options) =
+            (self.sibling(registered.as_ref().unwrap_or(unregistered))?, registered.is_some());
         let mut delayed_sets = store.delayed_sets(registry);
         // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
         // misspelt or newly added queue would delete them.

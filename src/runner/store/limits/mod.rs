@@ -22,6 +22,11 @@
 //! in half the time that the rules take, and leaves the new holder's own record stale. Any other script that loads a
 //! holder makes it an ordinary admitted task, as the repair does after a second.
 //!
+//! A task with both keyed limits takes their two permits together, or it would hold back tasks that share only one of its
+//! keys. It waits in the line of whichever is full, and may have to change lines. So that a backlog does not change lines
+//! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
+//! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
+//!
 //! `hand_over.lua` and `moved.lua` decode records by position, so change them together with `records.lua`.
 
 pub(super) mod admit;

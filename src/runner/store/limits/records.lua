@@ -16,6 +16,9 @@ local function limit_of_lane(name)
   return string.sub(name, 1, at), string.byte(name, at) - 48
 end
 
+-- The two lanes in the name of a pair's lane. Nothing for any other.
+local function split_pair(name) return string.match(name, '^([^\t]*\t[^\t]*)\t(.*)$') end
+
 local function is_rate(lane) return lane.position % 2 == 0 end
 
 -- Returns the µs between two starts (0 for concurrency) and the burst. A removed limit has no numbers.
@@ -72,7 +75,8 @@ local function limit_records(keys)
       string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)')
     local lane = {name = name, limit = limit, position = position, admitted = tonumber(admitted), spent = 0,
       entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last,
-      latest = latest ~= '' and latest, timer = tonumber(timer) or 0, was_listed = first ~= ''}
+      latest = latest ~= '' and latest, timer = tonumber(timer) or 0, was_listed = first ~= '',
+      is_pair = string.find(name, '\t', #limit_name, true)}
     if at ~= '' and limit.interval > 0 then
       lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
     end

@@ -16,7 +16,8 @@ local function open_limits(stream)
   local tasks_left, bytes_left = 1000, 1048576
 
   local function count_admitted(lane, change)
-    lane.admitted, lane.limit.admitted = math.max(lane.admitted + change, 0), math.max(lane.limit.admitted + change, 0)
+    lane.admitted = math.max(lane.admitted + change, 0)
+    if not lane.is_pair then lane.limit.admitted = math.max(lane.limit.admitted + change, 0) end
   end
 
   -- How many more tasks may start. With a burst of 1, a fast rate admits early, to make up for the trip to a worker.
@@ -87,11 +88,40 @@ local function open_limits(stream)
     task.passed, lane.latest, lane.entry = task.passed + 1, task.id, nil
   end
 
+  -- A task that is first in the line of `turn` need not wait behind the others there.
+  local function is_free(lane, turn) return room(lane) >= 1 and (lane == turn or not lane.first) end
+
+  -- Takes the permits of both keyed limits, or neither; see mod.rs. Returns whether the task has passed them.
+  local function pass_pair(task, turn)
+    local lanes = task.lanes
+    local first, second = split_pair(lanes[1])
+    if not first then
+      if select(2, limit_of_lane(lanes[2])) ~= 2 or self.limit_of(lanes[1]).burst == 1 then return true end
+      first, second = lanes[1], lanes[2]
+      if task.passed == 1 then turn = self.lane(first) end
+      self.rewind(task, 0)
+    end
+    local full = not is_free(self.lane(first), turn) and first or not is_free(self.lane(second), turn) and second
+    if not full then
+      self.rewind(task, 0)
+      self.set_lanes(task, {first, second, lanes[3], lanes[4]})
+      grant(self.lane(first), task)
+      grant(self.lane(second), task)
+      return true
+    end
+    local pair = self.lane(first .. '\t' .. second)
+    self.set_lanes(task, {pair.name, full, lanes[3], lanes[4]})
+    if task.passed == 0 and is_free(pair) then grant(pair, task) end
+    line.add(self, self.lane(task.lanes[task.passed + 1]), task)
+    return false
+  end
+
   -- Takes permits until a lane holds the task back. Returns whether it has them all.
-  function self.advance(task)
+  function self.advance(task, turn)
+    if task.lanes[2] and task.passed < 2 and not pass_pair(task, turn) then return false end
     for i = task.passed + 1, #task.lanes do
       local lane = self.lane(task.lanes[i])
-      if lane.first or room(lane) < 1 then
+      if not is_free(lane) then
         line.add(self, lane, task)
         return false
       end
@@ -178,8 +208,8 @@ local function open_limits(stream)
       end
       tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(task.fields)
       line.remove(self, lane, task)
-      grant(lane, task)
-      if self.advance(task) then admitted[#admitted + 1] = task end
+      if not (task.passed == 1 and split_pair(task.lanes[1])) then grant(lane, task) end
+      if self.advance(task, lane) then admitted[#admitted + 1] = task end
     end
   end
 
@@ -244,10 +274,13 @@ local function open_limits(stream)
   function self.commit(is_quiet)
     if not (next(self.lanes) or self.has_changed or is_quiet) then return end
     self.check_access()
-    -- A task only moves on to later positions, so each lane needs one visit.
-    for position = 1, 4 do
-      for _, lane in ipairs(self.lanes_at[position]) do admit_from(lane) end
-    end
+    -- A task that passes its pair makes room in a lane that may have had its visit.
+    repeat
+      local before = tasks_left
+      for position = 1, 4 do
+        for _, lane in ipairs(self.lanes_at[position]) do admit_from(lane) end
+      end
+    until tasks_left == before
     local entries = make_entries()
     set_timers(is_quiet)
     self.save()

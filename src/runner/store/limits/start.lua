@@ -28,7 +28,7 @@ task.entry = entry
 -- This instance's keys replace the stored ones. Limits that it does not know still apply.
 local by_position, names = {}, {}
 for _, list in ipairs({task.lanes, limits.declare_all(lane_list, 'worker')}) do
-  for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = name end
+  for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = split_pair(name) or name end
 end
 for position = 1, 4 do names[#names + 1] = by_position[position] end
 if #names == 0 then return {'run', false} end

@@ -74,6 +74,11 @@ impl Registry {
         )
     }
 
+    /// Like [`get`](Self::get), if a runner has registered the queue's options.
+    pub(crate) fn served(&self, name: &str) -> Option<Queue> {
+        self.get(name).filter(|_| self.queues[name].options.is_some())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -122,8 +127,7 @@ impl QueueStore {
         // A registration without queues only reads, and respects a producer's ACL.
         let reply = self.send_registration(connection, connection.call_limit() / 4, "[]");
         let registry = self.parse_registry(reply, "read").unwrap_or_default();
-        let registered = registry.get(&self.name).filter(|_| registry.retention(&self.name).is_some());
-        self.sibling(registered.as_ref().unwrap_or(&self.options))
+        self.sibling(registry.served(&self.name).as_ref().unwrap_or(&self.options))
     }
 
     /// Registers this queue by name, within `limit`. Returns an empty registry after a failure that need not affect the

@@ -55,7 +55,7 @@ else
     if can_end then remove(entry_task(id, entry, fields, pending)) end
   end
   if place == 'handed back' then
-    cursor = walk_queue(stream, place, cursor, nil, LIMIT, visit)
+    cursor = walk_queue(stream, place, cursor, '+', LIMIT, visit)
   else
     local last, has_more = walk_stream('XRANGE', stream.key, cursor == '' and stream.start() or cursor, '+', LIMIT, visit)
     cursor = has_more and '(' .. last

@@ -1,26 +1,48 @@
+--#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
+
+-- The acknowledged entries that a worker did not live to delete. Nil if there are so many that somebody keeps them.
+local function undeleted(stream, group, delivered)
+  local GAPS, ids, from, bytes = 100, {}, '-', 0
+  local pending = redis.call('XPENDING', stream, group, '-', '+', GAPS)
+  -- They lie between the pending ones, so no other entry has to be read.
+  for i = 1, GAPS do
+    -- After XGROUP SETID, a pending entry can come after the last delivered one.
+    local is_last = not pending[i] or is_before(delivered, pending[i][1])
+    local to, entry = is_last and delivered or '(' .. pending[i][1], nil
+    repeat
+      entry = redis.call('XRANGE', stream, entry and '(' .. entry[1] or from, to, 'COUNT', 1)[1]
+      if entry and (#ids == 1000 or bytes > 1048576) then return nil end
+      if entry then ids[#ids + 1], bytes = entry[1], bytes + size_of(entry[2]) end
+    until not entry
+    if is_last then break end
+    from = to
+  end
+  return ids
+end
 
 -- Counts the entries that a group has not acknowledged.
 -- Takes the stream, the group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read
 -- to count them, the consumer that holds the entries that were handed back, and the prefix of those that hold unknown
 -- tasks.
 -- Returns nil without a stream. `open` has the number of entries, `returned` those that were handed back, and `unhandled`
--- those that wait for an instance that knows their task.
+-- those that wait for an instance that knows their task. `undeleted` lists entries that no group needs any more.
 local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
   if redis.call('EXISTS', stream) == 0 then return nil end
-  local pending, delivered, lag, known = 0, '0-0', nil, 0
-  for _, info in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
+  local pending, delivered, lag, known, groups = 0, '0-0', nil, 0, redis.call('XINFO', 'GROUPS', stream)
+  for _, info in ipairs(groups) do
     local found = to_map(info)
     if found.name == group then
       pending, delivered, lag, known = found.pending, found['last-delivered-id'], found.lag, 1
     end
   end
   local length = redis.call('XLEN', stream)
+  local left_over = deletes == '1' and (known == 0 and {} or undeleted(stream, group, delivered))
   -- A task that is running can have been trimmed from the stream.
-  local open, is_estimate = math.max(length, pending), 0
-  if deletes ~= '1' and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
+  local open, is_estimate = math.max(length - #(left_over or {}), pending), 0
+  if not left_over and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
     open = pending + length
-  elseif deletes ~= '1' then
+  elseif not left_over then
     -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
     -- counted: one by one, since a whole range could be too large.
     local new, at, left = 0, delivered, tonumber(most_bytes)
@@ -48,5 +70,5 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
     if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
   end
   return {open = open, pending = pending, returned = returned, unhandled = unhandled, is_estimate = is_estimate,
-    has_group = known, delivered = delivered}
+    has_group = known, delivered = delivered, undeleted = #groups == 1 and left_over or {}}
 end

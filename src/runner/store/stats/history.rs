@@ -48,15 +48,16 @@ impl QueueStore {
 }
 
 impl FencedStore<'_> {
-    /// Records how many tasks are waiting or limited. Returns the time until the server's next minute.
+    /// Records how many tasks are waiting or limited. If the queue is known to `delete_on_ack`, it also deletes the entries
+    /// that a killed worker has only acknowledged. Returns the time until the server's next minute.
     pub(crate) fn sample_depth(
         &self,
         connection: &mut BoundedConnection,
-        delete_on_ack: bool,
+        delete_on_ack: Option<bool>,
     ) -> Result<Duration, ChoreError> {
         let (keys, key) = (self.keys(), self.keys().history());
         let mut eval = self.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
-        eval.arg(&backlog_arguments(keys, delete_on_ack));
+        eval.arg(delete_on_ack == Some(true)).arg(&backlog_arguments(keys, delete_on_ack.unwrap_or(true)));
         let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
         let seconds = unsigned(&self.send(connection, &key, &eval, action)?);
         Ok(Duration::from_secs(seconds.ok_or_else(|| Error::call(action(), malformed()))?))

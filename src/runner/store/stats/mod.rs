@@ -59,7 +59,14 @@ impl QueueStore {
         }
         let mut commands = vec![
             (&keys.stream, of_stream),
-            (&retries, vec![cmd("ZCARD").arg(&retries).take(), cmd("HGETALL").arg(keys.limits()).take()]),
+            (
+                &retries,
+                vec![
+                    cmd("ZCARD").arg(&retries).take(),
+                    cmd("HGETALL").arg(keys.limits()).take(),
+                    cmd("ZCARD").arg(keys.outbox()).take(),
+                ],
+            ),
             (
                 &keys.dead_letters,
                 vec![
@@ -127,7 +134,7 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
     let backlog = stream.into_iter().next()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
-    let [failing, limits] = <[Value; 2]>::try_from(retries).ok()?;
+    let [failing, limits, outbox] = <[Value; 3]>::try_from(retries).ok()?;
     let (limited, limits) = parse_limits(limits)?;
     let backlog = parse_backlog(backlog)?;
     let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = backlog;
@@ -152,6 +159,7 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
         failing: unsigned(&failing)?,
         limited,
         limits,
+        outbox: unsigned(&outbox)?,
         oldest,
         delayed,
         next_due,
@@ -262,7 +270,7 @@ mod tests {
     fn nothing_there_is_zeros() {
         let replies = vec![
             vec![Value::Array(vec![Value::Int(0), Value::Int(0)])],
-            vec![Value::Int(0), Value::Map(Vec::new())],
+            vec![Value::Int(0), Value::Map(Vec::new()), Value::Int(0)],
             vec![Value::Int(0)],
             vec![time(), Value::Map(Vec::new())],
             vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
@@ -289,7 +297,7 @@ mod tests {
         let record = (bulk("a"), bulk("1790000000000 4 host"));
         let replies = vec![
             vec![Value::Array(vec![Value::Int(8), Value::Int(1), Value::Int(10_000)])],
-            vec![Value::Int(3), Value::Map(Vec::new())],
+            vec![Value::Int(3), Value::Map(Vec::new()), Value::Int(0)],
             vec![Value::Int(2)],
             vec![time(), Value::Map(vec![record])],
             vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],

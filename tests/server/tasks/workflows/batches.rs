@@ -163,6 +163,40 @@ fn another_group_on_the_stream_does_not_count_towards_a_batch() -> TaskResult {
 }
 
 #[test]
+fn another_groups_follow_ups_do_not_join_a_batch_and_only_its_own_group_runs_the_final_task() -> TaskResult {
+    let (shop, (note, notes)) = (Shop::new(), unbounded());
+    let start = |group: &'static str| {
+        let (note, queue) = (note.clone(), Queue::new("shop", "queue").delete_on_ack(false));
+        let run_last = move |context: &Context, _| {
+            note.send((group, context.finished_batch().map(|batch| counts(&batch)))).map_err(Box::new)
+        };
+        let work = move |context: &Context, script: String| match &*script {
+            "first" => context.then(step(), if group == "shop" { "fail" } else { "ok" }).map_err(Into::into),
+            _ => act(context, script),
+        };
+        TaskRunner::builder(shop.server.url(), group)
+            .queue(queue)
+            .task(step(), work)
+            .task(last(), run_last)
+            .start()
+    };
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(step(), "first").and(batch.seal())?;
+    let audit = start("audit")?;
+    shop.reaches("XLEN", "shop:queue", 2);
+    let own = start("shop")?;
+    let is_idle =
+        |runner: &TaskRunner| runner.stats().is_ok_and(|stats| stats.length == 0 && stats.failing == 1);
+    crate::support::wait_until(|| is_idle(&own) && is_idle(&audit));
+    assert!(!wait_for_counts(&shop.client, batch.id(), [1, 0, 0]).is_finished);
+    own.cancel(&own.client().failing(1)?[0].id)?;
+    assert_eq!(notes.recv_timeout(CAP)?, ("shop", Some([1, 0, 1])));
+    crate::support::wait_until(|| is_idle(&audit));
+    assert!(notes.is_empty());
+    Ok(())
+}
+
+#[test]
 fn the_test_client_counts_cancels_and_abandons_batches_like_a_server() -> TaskResult {
     let dispatch = |client: &Client| {
         ["seal", "cancel", "drop"].map(|end| {

@@ -1,0 +1,38 @@
+//! Follow-ups that are still in an outbox when the last instance stops.
+
+use crossbeam_channel::unbounded;
+use taskrunner::runner::{Context, Task, TaskResult, TaskState};
+
+use super::{EXPIRIES, HOUR, RECORDS, Shop, expect_report};
+use crate::support::CAP;
+
+#[test]
+fn they_are_reported_counted_and_purged() -> TaskResult {
+    let (shop, (report, reports)) = (Shop::new(), unbounded());
+    // Nobody forwards while another has the lease.
+    shop.server.command(&["HSET", RECORDS, "forwarder", "1"]);
+    shop.server.command(&["ZADD", EXPIRIES, "9999999999999", "forwarder"]);
+    let unique = Task::<u32>::new("next").unique_by(HOUR, u32::to_string);
+    let fan_out = move |context: &Context, ()| {
+        (0..600)
+            .try_for_each(|number| context.then(&unique, &number))
+            .and(context.then(unique.clone().queue("b"), &0))
+    };
+    let runner = shop
+        .instance()
+        .task("first", fan_out)
+        .on_error(move |error| _ = report.send(error.to_string()))
+        .start()?;
+    Task::<()>::new("first").dispatch(&shop.client, &())?;
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 601);
+    runner.stop(CAP)?;
+    expect_report(&reports, "follow-ups or batch counts are in the outbox");
+    assert_eq!(shop.client.stats()?.outbox, 601);
+    shop.server.command(&["HDEL", RECORDS, "forwarder"]);
+    for (queue, count) in [("b", 1), ("queue", 600)] {
+        assert_eq!(shop.client.inspector().purge(queue, TaskState::QUEUED, drop)?, count);
+    }
+    assert_eq!(shop.client.stats()?.outbox, 0);
+    assert!(shop.server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
+    Ok(())
+}
