@@ -13,8 +13,7 @@ use serde_json::value::RawValue;
 use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, LaneList, PreparedTask, Tag, UniqueLock, millis};
-use crate::runner::store::DelayedDraft;
+use crate::runner::model::{AnyTask, DelayedDraft, LaneList, PreparedTask, Tag, UniqueLock, millis};
 
 const MAX_HEADERS: usize = 32;
 /// Of all names and values together.
@@ -66,22 +65,30 @@ impl<'a> Preparer<'a> {
         PreparedTask { message, lock: None, queue, headers: self.headers.clone(), lanes: LaneList::default() }
     }
 
-    /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock.
+    /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock. A
+    /// follow-up or a member says which queue it `waits_in`, and always names its lock.
     pub(super) fn draft(
         &self,
         payload: &(impl Serialize + ?Sized),
         with_lock: bool,
+        waits_in: Option<&str>,
     ) -> Result<DelayedDraft, Error> {
         let name = &**self.task.name();
         let payload = to_json(name, payload)?;
         let headers =
             self.headers.as_ref().map(|headers| format!(r#","headers":{headers}"#)).unwrap_or_default();
-        // If the key's closure fails, the leader calls it again and reports that.
-        let lock = if with_lock { self.task.lock(&payload).unwrap_or_default() } else { None };
+        let lock = match with_lock.then(|| self.task.lock(&payload)) {
+            Some(Err(error)) if waits_in.is_some() => return Err(error),
+            // If the key's closure fails, the leader calls it again and reports that.
+            lock => lock.and_then(Result::ok).flatten(),
+        };
         let lock = lock
             .map(|(lock, lasts)| format!(r#","lock":{}"#, json!([lock, millis(lasts)])))
             .unwrap_or_default();
-        let queue = json!(self.client.queue_name());
+        let queue = match waits_in.filter(|name| *name != self.client.queue_name()) {
+            Some(name) => format!(r#"{},"target":{}"#, json!(name), json!(self.client.queue_name())),
+            None => json!(self.client.queue_name()).to_string(),
+        };
         let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
         Ok(DelayedDraft {
             before_time: format!(

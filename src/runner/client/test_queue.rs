@@ -4,7 +4,7 @@ mod workflow;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -15,10 +15,10 @@ use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, Cancellation, Completion, DelayedMessage, PreparedTask, Tag, TaskMessage,
+    AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, PreparedTask, Tag, TaskMessage,
 };
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::duplicate;
+use crate::runner::store::{DueTime, duplicate};
 
 /// Every task that was dispatched, in order. None is ever removed, so an index identifies a task. Then every
 /// batch; lock those first.
@@ -144,20 +144,26 @@ impl TestQueue {
         Ok(id)
     }
 
-    pub(super) fn add_delayed(&self, entry: &str, due: SystemTime) {
+    /// Returns when the task is due in Unix µs, and its entry.
+    pub(super) fn add_delayed(&self, due: DueTime, draft: &DelayedDraft) -> (u64, String) {
+        let (time, delay) = match due {
+            DueTime::At(time) => (time, None),
+            DueTime::After(delay) => (UNIX_EPOCH.elapsed().unwrap_or_default() + delay, Some(delay)),
+        };
+        let micros = u64::try_from(time.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
+        let entry = draft.entry(micros);
         let mut message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
-        let task = DispatchedTask::new(&message.queue, &message.id, &message.task, message.payload);
+        let queue = message.target.as_deref().unwrap_or(&message.queue);
+        let task = DispatchedTask::new(queue, &message.id, &message.task, message.payload);
         self.tasks().push(DispatchedTask {
-            due,
+            due: UNIX_EPOCH + time,
+            delay,
             tag: message.headers.remove(Tag::HEADER).unwrap_or_default(),
             headers: message.headers,
             state: State::Delayed,
             ..task
         });
-    }
-
-    pub(super) fn set_delay(&self, id: &str, delay: Duration) {
-        self.tasks().iter_mut().filter(|task| task.id == id).for_each(|task| task.delay = Some(delay));
+        (micros, entry)
     }
 
     pub(super) fn cancel(&self, queue: &str, id: &str) -> Cancellation {
@@ -174,7 +180,10 @@ impl TestQueue {
     pub(super) fn cancel_delayed(&self, id: &str) -> bool {
         let mut tasks = self.tasks();
         let delayed = tasks.iter_mut().find(|task| task.id == id && matches!(task.state, State::Delayed));
-        delayed.map(DispatchedTask::cancel).is_some()
+        let was_delayed = delayed.map(DispatchedTask::cancel).is_some();
+        drop(tasks);
+        self.update_batches();
+        was_delayed
     }
 
     /// All tasks that were not cancelled.

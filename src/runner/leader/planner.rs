@@ -113,17 +113,21 @@ impl Router {
     /// Decides where to move an entry. The message is built here, since a script would change numbers in the payload.
     pub(super) fn plan(&mut self, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
         let (mut retry, mut headers, mut other_queue) = (String::new(), String::new(), None);
+        let is_workflow = self.set == DelayedSet::Workflow;
         let target = DelayedMessage::parse(&entry).and_then(|delayed| {
             // Spaces separate the parts of the field, and another producer's id can be any text.
             retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
             if !delayed.headers.is_empty() {
                 headers = serde_json::json!(delayed.headers).to_string();
             }
-            other_queue = self.other_queue(&delayed.queue).map_err(|error| error.to_string())?;
+            let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
+            other_queue = self.other_queue(queue).map_err(|error| error.to_string())?;
             let stream = other_queue.as_ref().map_or(&self.own.1, |queue| &queue.keys.stream);
-            plan_task(stream, tasks, &delayed, &entry).map_err(|error| error.to_string())
+            plan_task(stream, tasks, &delayed, &entry, is_workflow).map_err(|error| error.to_string())
         });
         let target = target.unwrap_or_else(MoveTarget::DeadLetters);
+        // A follow-up reaches another queue through the outbox.
+        let other_queue = other_queue.filter(|_| !is_workflow);
         PlannedMove { entry, source: self.set, other_queue, headers, retry, target }
     }
 
@@ -144,13 +148,18 @@ fn plan_task(
     tasks: &TasksByName<AnyTask>,
     delayed: &DelayedMessage<'_>,
     entry: &[u8],
+    is_workflow: bool,
 ) -> Result<MoveTarget, Error> {
     // A task that is not declared here has the default options, and the lock that its entry names.
     let undeclared;
-    let (task, lock) = match (tasks.get(&*delayed.task), &delayed.lock) {
-        (Some(task), lock) if task.is_unique() || lock.is_none() => (task, task.lock(delayed.payload)?),
+    let stored = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
+    let (task, lock) = match (tasks.get(&*delayed.task), stored) {
+        // A batch has to count it, so this must not depend on a closure that can fail.
+        (Some(task), lock) if is_workflow && task.is_unique() == lock.is_some() => (task, lock),
+        (Some(task), lock) if !is_workflow && (task.is_unique() || lock.is_none()) => {
+            (task, task.lock(delayed.payload)?)
+        }
         (_, lock) => {
-            let lock = lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
             let task = Task::<()>::new(&*delayed.task);
             undeclared = AnyTask::from(if let Some((_, lasts)) = lock { task.unique(lasts) } else { task });
             if lock.is_some() {

@@ -44,7 +44,7 @@ pub(super) struct QueueChores<'a> {
     /// The time spent moving delayed tasks.
     pub(super) schedule_times: &'a RunTimes,
     pub(super) pruner: Pruner,
-    delayed: DelayedScheduler,
+    delayed: [DelayedScheduler; 2],
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
     cancellations: Cancellations,
@@ -70,7 +70,7 @@ impl<'a> QueueChores<'a> {
             connection,
             schedule_times,
             pruner: Pruner::new(term.chores.settings.retention),
-            delayed: DelayedScheduler::of(DelayedSet::Own),
+            delayed: [DelayedSet::Own, DelayedSet::Workflow].map(DelayedScheduler::of),
             periodic: PeriodicScheduler::default(),
             sweeper: Sweeper::default(),
             cancellations: Cancellations::default(),
@@ -83,11 +83,8 @@ impl<'a> QueueChores<'a> {
     pub(super) fn chores<S: AsMut<Self>>() -> Vec<Chore<S>> {
         let (now, chore) = (Instant::now(), Chore::<S>::new);
         vec![
-            chore(now, |state| {
-                let Self { term, connection, delayed, schedule_times, .. } = state.as_mut();
-                delayed.run(term, connection, schedule_times)
-            })
-            .woken_by(Topic::OwnDelayedAdded),
+            chore(now, |state| state.as_mut().move_delayed(0)).woken_by(Topic::OwnDelayedAdded),
+            chore(now, |state| state.as_mut().move_delayed(1)).woken_by(Topic::WorkflowDelayed),
             chore(now, |state| move_retries(state.as_mut().term, state.as_mut().connection))
                 .woken_by(Topic::RetryAdded),
             chore(now, |state| {
@@ -115,6 +112,10 @@ impl<'a> QueueChores<'a> {
             })
             .woken_by(Topic::TaskCancelled),
         ]
+    }
+
+    fn move_delayed(&mut self, set: usize) -> Result<Instant, ChoreError> {
+        self.delayed[set].run(self.term, self.connection, self.schedule_times)
     }
 
     /// Applies the retention of the runners that serve the queue. If none ever did, its dead letters stay.

@@ -164,6 +164,9 @@ pub(crate) struct DelayedMessage<'a> {
     /// The name of its unique lock and for how many ms that lasts, for a leader that does not know the task.
     #[serde(default, deserialize_with = "or_ignored")]
     pub(crate) lock: Option<(String, NonZeroU64)>,
+    /// The queue of a follow-up that waits in another one.
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) target: Option<String>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
 }
@@ -181,6 +184,23 @@ impl<'a> DelayedMessage<'a> {
     /// Whether it names this queue, or none.
     pub(crate) fn belongs_to(&self, queue: &str) -> bool {
         self.queue.is_empty() || self.queue == queue
+    }
+}
+
+/// A delayed task's entry, without the two parts that depend on its due time.
+pub(crate) struct DelayedDraft {
+    /// From the random part of the id up to the value of `time`.
+    pub(crate) before_time: String,
+    pub(crate) after_time: String,
+}
+
+impl DelayedDraft {
+    /// The entry, as the script writes it. The id is a version 8 UUID that begins with the due time, so that the task
+    /// can be found without a scan.
+    pub(crate) fn entry(&self, due_micros: u64) -> String {
+        let (ms, Self { before_time, after_time }) = (due_micros / 1000, self);
+        let head = format!(r#"{{"id":"{:08x}-{:04x}-8{:03x}-"#, ms >> 16, ms & 0xffff, due_micros % 1000);
+        format!("{head}{before_time}{}{after_time}", due_micros.div_ceil(1_000_000))
     }
 }
 

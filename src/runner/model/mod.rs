@@ -45,7 +45,8 @@ pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, belongs_to_other_group,
 };
 pub(crate) use message::{
-    DUE_FIELD, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage, UniqueLock,
+    DUE_FIELD, DelayedDraft, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage,
+    UniqueLock,
 };
 pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};

@@ -1,12 +1,13 @@
 //! What links a task to its batch and its result, and what its run leaves behind.
 
 use std::fmt;
+use std::time::Duration;
 
 use base32::Alphabet;
 use serde::Deserialize;
 
 use super::entry::Entry;
-use super::message::PreparedTask;
+use super::message::{DelayedDraft, PreparedTask};
 use sha1::{Digest, Sha1};
 
 const NONCE_BYTES: usize = 16;
@@ -220,7 +221,8 @@ impl Entry {
 #[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) follow_ups: Vec<PreparedTask>,
-    /// The size of their messages and headers.
+    pub(crate) delayed: Vec<(Duration, DelayedDraft)>,
+    /// The size of all follow-ups.
     pub(crate) follow_up_bytes: usize,
     /// The task's result as JSON, or its error.
     pub(crate) detail: String,
@@ -237,7 +239,11 @@ impl Effects {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.follow_ups.is_empty() && self.result_ms == 0 && !self.has_saved
+        self.follow_up_count() == 0 && self.result_ms == 0 && !self.has_saved
+    }
+
+    pub(crate) fn follow_up_count(&self) -> usize {
+        self.follow_ups.len() + self.delayed.len()
     }
 
     pub(crate) fn size(&self) -> usize {

@@ -9,7 +9,7 @@ use crate::runner::error::Error;
 /// What the key of a unique lock has in front of its name.
 pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";
 
-/// The two sorted sets in which a queue's delayed tasks can wait.
+/// The sorted sets in which a queue's delayed tasks can wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DelayedSet {
     /// The group's set, which Go and older releases use, too.
@@ -17,10 +17,12 @@ pub(crate) enum DelayedSet {
     Shared,
     /// The queue's set, which they do not know.
     Own,
+    /// The queue's set for follow-ups and batch members. Release 9215a0f does not know it, and so cannot drop them uncounted.
+    Workflow,
 }
 
 impl DelayedSet {
-    pub(super) const ALL: [Self; 2] = [Self::Shared, Self::Own];
+    pub(super) const ALL: [Self; 3] = [Self::Shared, Self::Own, Self::Workflow];
 }
 
 /// The names that belong to one consumer group and its queue.
@@ -115,6 +117,7 @@ impl QueueKeys {
         match set {
             DelayedSet::Shared => self.delayed.clone(),
             DelayedSet::Own => self.own_delayed(),
+            DelayedSet::Workflow => self.beside_stream("workflow-delayed"),
         }
     }
 
@@ -235,6 +238,7 @@ impl QueueKeys {
         match set {
             DelayedSet::Shared => format!("{}:wake", self.delayed),
             DelayedSet::Own => format!("taskrunner:{}:delayed:wake", self.group),
+            DelayedSet::Workflow => format!("taskrunner:{}:workflow-delayed:wake", self.group),
         }
     }
 

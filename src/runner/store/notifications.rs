@@ -17,6 +17,8 @@ pub(crate) enum Topic {
     DelayedAdded,
     /// To the set of any queue.
     OwnDelayedAdded,
+    /// A follow-up or a batch member is delayed, in any queue.
+    WorkflowDelayed,
     QueuesChanged,
     /// A failed task is due soon.
     RetryAdded,
@@ -33,9 +35,10 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::DelayedAdded,
         Self::OwnDelayedAdded,
+        Self::WorkflowDelayed,
         Self::QueuesChanged,
         Self::RetryAdded,
         Self::SchedulesChanged,
@@ -78,6 +81,7 @@ impl QueueStore {
         let channels = Topic::ALL.map(|topic| match topic {
             Topic::DelayedAdded => self.keys.delayed_channel(DelayedSet::Shared),
             Topic::OwnDelayedAdded => self.keys.delayed_channel(DelayedSet::Own),
+            Topic::WorkflowDelayed => self.keys.delayed_channel(DelayedSet::Workflow),
             Topic::QueuesChanged => self.keys.registry_channel(),
             Topic::RetryAdded => self.keys.retries_channel(),
             Topic::SchedulesChanged => self.keys.schedules_channel(),

@@ -3,6 +3,7 @@
 mod batches;
 mod cancelled;
 mod checkpoints;
+mod delays;
 mod follow_ups;
 mod outboxes;
 mod results;

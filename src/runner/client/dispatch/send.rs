@@ -11,13 +11,16 @@ use super::receipt::DelayedTask;
 use crate::clock::Instant;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::{Preparer, encode_headers};
-use crate::runner::client::test_queue::TestQueue;
+
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, PreparedTask, Tag};
-use crate::runner::store::{DelayedDraft, DelayedSet, DueTime};
+use crate::runner::model::{AnyTask, DelayedDraft, PreparedTask, Tag};
+use crate::runner::store::{DelayedSet, DueTime};
 
 /// The longest delay. Up to this time a score, and an integer in Lua, are exact to the microsecond.
 const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
+
+/// The longest delay in a batch, which expires after 30 days without a change.
+const MAX_MEMBER_DELAY: Duration = Duration::from_secs(28 * 24 * 60 * 60);
 
 #[derive(Default)]
 pub(in crate::runner::client) struct SendOptions {
@@ -33,6 +36,7 @@ pub(in crate::runner::client) struct Dispatcher<'a> {
     client: Cow<'a, Client>,
     task: &'a AnyTask,
     headers: Option<Arc<str>>,
+    is_member: bool,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -59,7 +63,12 @@ impl<'a> Dispatcher<'a> {
             )));
         }
         let tag = Tag { result_ms: task.result_ms(), batch: options.batch.as_deref() };
-        Ok(Self { client, task, headers: encode_headers(task, &options.headers, tag)? })
+        Ok(Self {
+            client,
+            task,
+            headers: encode_headers(task, &options.headers, tag)?,
+            is_member: options.batch.is_some(),
+        })
     }
 
     pub(super) fn queue(&self) -> &Arc<str> {
@@ -88,18 +97,22 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Adds delayed tasks.
-    pub(super) fn later<B: Serialize + ?Sized>(
+    pub(in crate::runner::client) fn later<B: Serialize + ?Sized>(
         &self,
         due: DueTime,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
     ) -> Vec<Result<DelayedTask, Error>> {
         let (client, preparer, mut payloads) = (&*self.client, self.preparer(), payloads.into_iter());
-        if let Err(error) = check(due) {
+        let waits_in = self.is_member.then(|| client.queue_name());
+        if let Err(error) = self.check(due) {
             return fail_all(payloads, &error);
         }
         if let Backend::Test(queue) = client.backend() {
-            let drafts = payloads.map(|payload| preparer.draft(payload.borrow(), false));
-            return drafts.map(|draft| Ok(self.add_for_test(queue, due, &draft?))).collect();
+            let drafts = payloads.map(|payload| preparer.draft(payload.borrow(), self.is_member, waits_in));
+            let added = drafts.map(|draft| Ok(queue.add_delayed(due, &draft?)));
+            return added
+                .map(|added| added.map(|(micros, entry)| DelayedTask::new(self.queue(), micros, entry)))
+                .collect();
         }
         let added = client.with_store(|store, connection| {
             let limit = connection.call_limit();
@@ -109,11 +122,15 @@ impl<'a> Dispatcher<'a> {
             let left = limit.saturating_sub(began.elapsed());
             // The leader may not know the task. Only a group with a single queue is spared the call of the key's closure.
             let is_only_queue = registry.as_ref().is_ok_and(|it| it.names().eq([&*store.name]));
-            let with_lock = !(is_only_queue && client.is_main_queue() && self.task.has_key_closure());
-            let mut drafts =
-                payloads.by_ref().map(|payload| preparer.draft(payload.borrow(), with_lock)).peekable();
+            let with_lock =
+                self.is_member || !(is_only_queue && client.is_main_queue() && self.task.has_key_closure());
+            let mut drafts = payloads
+                .by_ref()
+                .map(|payload| preparer.draft(payload.borrow(), with_lock, waits_in))
+                .peekable();
             let set = match (registry, &self.headers) {
                 (Ok(registry), None) => store.set_for_plain_tasks(&registry, client.is_main_queue()),
+                (Ok(_), Some(_)) if self.is_member => DelayedSet::Workflow,
                 (Ok(_), Some(_)) => DelayedSet::Own,
                 (Err(error), _) => {
                     let error = error.and(&format!(", so task {:?} was not dispatched", self.task.name()));
@@ -131,18 +148,28 @@ impl<'a> Dispatcher<'a> {
             .collect()
     }
 
-    fn add_for_test(&self, queue: &TestQueue, due: DueTime, draft: &DelayedDraft) -> DelayedTask {
-        let time = match due {
-            DueTime::At(time) => time,
-            DueTime::After(delay) => UNIX_EPOCH.elapsed().unwrap_or_default() + delay,
-        };
-        let micros = u64::try_from(time.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
-        let delayed = DelayedTask::new(self.queue(), micros, draft.entry(micros));
-        queue.add_delayed(delayed.entry(), delayed.due());
-        if let DueTime::After(delay) = due {
-            queue.set_delay(delayed.id(), delay);
-        }
-        delayed
+    /// A follow-up of a task in queue `from`.
+    pub(in crate::runner::client) fn delayed_follow_up(
+        &self,
+        payload: &(impl Serialize + ?Sized),
+        delay: Duration,
+        from: &str,
+    ) -> Result<DelayedDraft, Error> {
+        self.check(DueTime::After(delay))?;
+        self.preparer().draft(payload, true, Some(from))
+    }
+
+    fn check(&self, due: DueTime) -> Result<(), Error> {
+        Err(Error::options(match due {
+            DueTime::After(delay) if self.is_member && delay > MAX_MEMBER_DELAY => {
+                format!("the delay ({delay:?}) of a task in a batch must not be longer than 28 days")
+            }
+            DueTime::At(time) | DueTime::After(time) if time <= MAX_DELAY => return Ok(()),
+            DueTime::At(time) => {
+                format!("the time is {time:?} after 1970; it must not be more than {MAX_DELAY:?}")
+            }
+            DueTime::After(delay) => format!("the delay ({delay:?}) must not be longer than {MAX_DELAY:?}"),
+        }))
     }
 
     pub(in crate::runner::client) fn preparer(&self) -> Preparer<'_> {
@@ -181,14 +208,4 @@ pub(super) fn due_at(time: SystemTime) -> DueTime {
 
 pub(super) fn fail_all<T>(payloads: impl IntoIterator, error: &Error) -> Vec<Result<T, Error>> {
     payloads.into_iter().map(|_| Err(error.clone())).collect()
-}
-
-fn check(due: DueTime) -> Result<(), Error> {
-    Err(Error::options(match due {
-        DueTime::At(time) | DueTime::After(time) if time <= MAX_DELAY => return Ok(()),
-        DueTime::At(time) => {
-            format!("the time is {time:?} after 1970; it must not be more than {MAX_DELAY:?}")
-        }
-        DueTime::After(delay) => format!("the delay ({delay:?}) must not be longer than {MAX_DELAY:?}"),
-    }))
 }

@@ -7,7 +7,7 @@ use crate::panics::locked;
 use crate::runner::model::{
     BatchInfo, Completion, Effects, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
 };
-use crate::runner::store::BatchChange;
+use crate::runner::store::{BatchChange, DueTime};
 
 /// What a server would keep for a task between its runs.
 #[derive(Clone, Debug, Default)]
@@ -64,6 +64,9 @@ impl TestQueue {
             {
                 batch.info.cancelled += 1;
             }
+        }
+        for (delay, draft) in effects.delayed.iter().filter(|_| has_succeeded) {
+            self.add_delayed(DueTime::After(*delay), draft);
         }
         drop(batches);
         self.update_batches();

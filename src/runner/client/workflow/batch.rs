@@ -12,7 +12,7 @@ use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::random_bytes;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, BatchInfo, Task, UniqueLock, batch_id, queue_of_batch};
-use crate::runner::store::{BatchChange, RecordName};
+use crate::runner::store::{BatchChange, DueTime, RecordName};
 
 /// Any number of tasks, and a final task that is enqueued once when they have all ended. See [`Client::batch`], and
 /// [Batches](crate::guide::workflows#batches) for an example.
@@ -59,7 +59,26 @@ impl Batch {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        Ok(self.add_all::<B>(task.into().as_ref(), [payload])?.swap_remove(0))
+        Ok(self.add_all::<B>(task.into().as_ref(), None, [payload])?.swap_remove(0))
+    }
+
+    /// Like [`add`](Self::add), with a delay as for [`Task::dispatch_after`]. A unique member takes its lock when it is due,
+    /// and counts as cancelled if another task holds it then.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`add`](Self::add) except `Duplicate`; [`Permanent`](ErrorKind::Permanent) for a delay of more than 28 days.
+    pub fn add_after<P, B>(
+        &mut self,
+        task: impl Into<Task<P>>,
+        payload: &B,
+        delay: Duration,
+    ) -> Result<String, Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        Ok(self.add_all::<B>(task.into().as_ref(), Some(delay), [payload])?.swap_remove(0))
     }
 
     /// Dispatches a member for each payload in bulk, like [`Task::dispatch_many`], and returns their ids.
@@ -73,7 +92,7 @@ impl Batch {
         task: impl Into<Task<P>>,
         payloads: impl IntoIterator<Item = impl Borrow<P>>,
     ) -> Result<Vec<String>, Error> {
-        self.add_all::<P>(task.into().as_ref(), payloads)
+        self.add_all::<P>(task.into().as_ref(), None, payloads)
     }
 
     /// Declares that all members have been added. If they have ended, or there are none, this enqueues the final task.
@@ -103,6 +122,7 @@ impl Batch {
     fn add_all<B: Serialize + ?Sized>(
         &mut self,
         task: &AnyTask,
+        delay: Option<Duration>,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
     ) -> Result<Vec<String>, Error> {
         if self.stage != BatchStage::Open {
@@ -111,8 +131,16 @@ impl Batch {
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
         // Set first, since the caller's iterator can panic.
         self.stage = BatchStage::Uncounted;
-        let added = dispatcher
-            .now_with(payloads, |task| self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone())));
+        let added = match delay {
+            Some(delay) => dispatcher
+                .later(DueTime::After(delay), payloads)
+                .into_iter()
+                .map(|task| Ok(task?.id().to_owned()))
+                .collect(),
+            None => dispatcher.now_with(payloads, |task| {
+                self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone()))
+            }),
+        };
         self.members += added.iter().flatten().count() as u64;
         if let Some(error) =
             added.iter().filter_map(|id| id.as_ref().err()).find(|error| error.kind() == ErrorKind::Unknown)

@@ -1,13 +1,14 @@
 //! The tasks that follow a running one, and its place in a batch.
 
 use std::borrow::Borrow;
+use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::runner::client::context::Context;
 use crate::runner::client::dispatch::{Dispatcher, SendOptions};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, BatchInfo, Task};
+use crate::runner::model::{AnyTask, BatchInfo, Effects, Task};
 
 /// One script enqueues all of a task's follow-ups, and the server does nothing else meanwhile.
 const MAX_FOLLOW_UPS: usize = 10_000;
@@ -29,14 +30,43 @@ impl Context {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        let (task, batch) = (AnyTask::from(task.into()), self.batch_id().map(str::to_owned));
-        let options = SendOptions { headers: self.headers().clone(), batch, ..SendOptions::default() };
-        let prepared = Dispatcher::new(self.client(), &task, &options)?.preparer().prepare(payload)?;
+        let task = AnyTask::from(task.into());
+        let prepared = self.dispatcher(&task)?.preparer().prepare(payload)?;
+        let bytes = prepared.message.len() + prepared.headers.as_deref().map_or(0, str::len);
+        self.add_follow_up(bytes, |effects| effects.follow_ups.push(prepared))
+    }
+
+    /// Like [`then`](Self::then), with a delay that counts from this task's success, by the server's clock. Until it is
+    /// due, the follow-up is a delayed task of this task's queue.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`then`](Self::then); [`Permanent`](ErrorKind::Permanent) for a delay of more than 28 days in a batch, or
+    /// 200 years outside one.
+    pub fn then_after<P, B>(
+        &self,
+        task: impl Into<Task<P>>,
+        payload: &B,
+        delay: Duration,
+    ) -> Result<(), Error>
+    where
+        P: Borrow<B>,
+        B: Serialize + ?Sized,
+    {
+        let task = AnyTask::from(task.into());
+        let draft = self.dispatcher(&task)?.delayed_follow_up(payload, delay, self.queue())?;
+        self.add_follow_up(draft.after_time.len(), |effects| effects.delayed.push((delay, draft)))
+    }
+
+    fn dispatcher<'a>(&'a self, task: &'a AnyTask) -> Result<Dispatcher<'a>, Error> {
+        let (headers, batch) = (self.headers().clone(), self.batch_id().map(str::to_owned));
+        Dispatcher::new(self.client(), task, &SendOptions { headers, batch, ..SendOptions::default() })
+    }
+
+    fn add_follow_up(&self, bytes: usize, add: impl FnOnce(&mut Effects)) -> Result<(), Error> {
         let effects = &mut self.workflow().effects;
-        let bytes = effects.follow_up_bytes
-            + prepared.message.len()
-            + prepared.headers.as_deref().map_or(0, str::len);
-        if effects.follow_ups.len() >= MAX_FOLLOW_UPS || bytes > MAX_FOLLOW_UP_BYTES {
+        let bytes = effects.follow_up_bytes + bytes;
+        if effects.follow_up_count() >= MAX_FOLLOW_UPS || bytes > MAX_FOLLOW_UP_BYTES {
             let what = format!(
                 "task {:?} has more than {MAX_FOLLOW_UPS} follow-ups or {MAX_FOLLOW_UP_BYTES} bytes of them; let a \
                  follow-up add the rest, or dispatch a batch",
@@ -45,7 +75,7 @@ impl Context {
             return Err(Error::new(ErrorKind::Payload, what));
         }
         effects.follow_up_bytes = bytes;
-        effects.follow_ups.push(prepared);
+        add(effects);
         Ok(())
     }
 

@@ -54,7 +54,7 @@ impl PlannedMove {
     }
 
     /// The fields and values of its entry in the stream.
-    pub(super) fn fields<'a>(&'a self, message: &'a str) -> Vec<&'a str> {
+    pub(crate) fn fields<'a>(&'a self, message: &'a str) -> Vec<&'a str> {
         let headers = [Entry::HEADERS_FIELD, &self.headers].into_iter().filter(|_| !self.headers.is_empty());
         [FIELD, message].into_iter().chain(headers).chain([RETRY_FIELD, &self.retry]).collect()
     }
@@ -131,6 +131,9 @@ impl FencedStore<'_> {
         connection: &mut BoundedConnection,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
+        if moves.first().is_some_and(|first| first.source == DelayedSet::Workflow && !first.is_unreadable()) {
+            return self.enqueue_due(connection, moves);
+        }
         let mut report = match self.keys().is_cluster {
             true => self.move_on_cluster(connection, moves)?,
             false => self.move_on_server(connection, moves)?,
@@ -217,8 +220,9 @@ impl FencedStore<'_> {
         too_often: Vec<Vec<u8>>,
     ) -> Result<Option<Postponed>, ChoreError> {
         let (delayed, dead_letters) = (&self.keys().delayed_set(set), &self.keys().dead_letters);
-        // On a cluster the keys can be on different nodes, so it is postponed again and again.
-        let given_up = if self.keys().is_cluster { Vec::new() } else { too_often };
+        // On a cluster the keys can be on different nodes, and a batch would not count it. So it is postponed again and again.
+        let given_up =
+            if self.keys().is_cluster || set == DelayedSet::Workflow { Vec::new() } else { too_often };
         // A user without access to the dead letters can still postpone entries.
         let keys: &[&str] = if given_up.is_empty() { &[delayed] } else { &[delayed, dead_letters] };
         let mut eval = self.eval(POSTPONE, keys);

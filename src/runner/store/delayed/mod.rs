@@ -14,7 +14,7 @@ use super::reply::{unexpected, unsigned};
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, DelayedMessage};
+use crate::runner::model::{AnyTask, DelayedDraft, DelayedMessage};
 
 const DISPATCH_DELAYED: Script = script!("delayed/dispatch");
 
@@ -24,23 +24,6 @@ pub(crate) enum DueTime {
     /// Since the Unix epoch.
     At(Duration),
     After(Duration),
-}
-
-/// A delayed task's entry, without the two parts that depend on its due time.
-pub(crate) struct DelayedDraft {
-    /// From the random part of the id up to the value of `time`.
-    pub(crate) before_time: String,
-    pub(crate) after_time: String,
-}
-
-impl DelayedDraft {
-    /// The entry, as the script writes it. The id is a version 8 UUID that begins with the due time, so that the task
-    /// can be found without a scan.
-    pub(crate) fn entry(&self, due_micros: u64) -> String {
-        let (ms, Self { before_time, after_time }) = (due_micros / 1000, self);
-        let head = format!(r#"{{"id":"{:08x}-{:04x}-8{:03x}-"#, ms >> 16, ms & 0xffff, due_micros % 1000);
-        format!("{head}{before_time}{}{after_time}", due_micros.div_ceil(1_000_000))
-    }
 }
 
 impl QueueStore {
@@ -62,7 +45,10 @@ impl QueueStore {
     /// The keys that hold this queue's delayed tasks.
     pub(crate) fn delayed_sets(&self, registry: &Registry) -> Vec<String> {
         let shared = self.uses_shared_set(registry).then(|| self.keys.delayed.clone());
-        shared.into_iter().chain([self.keys.own_delayed()]).collect()
+        shared
+            .into_iter()
+            .chain([self.keys.own_delayed(), self.keys.delayed_set(DelayedSet::Workflow)])
+            .collect()
     }
 
     fn uses_shared_set(&self, registry: &Registry) -> bool {

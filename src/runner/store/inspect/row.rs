@@ -159,7 +159,8 @@ impl InspectedQueue {
             }
             task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
             (task.id, task.headers) = (message.id.into_owned(), message.headers);
-            task.headers.remove(Tag::HEADER);
+            task.batch =
+                task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
         }
         task
     }

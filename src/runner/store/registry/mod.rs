@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::reply::{array, int, malformed, pairs, text};
-use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use super::{BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Retention, millis};
@@ -221,6 +221,7 @@ impl QueueStore {
         let beside = [
             keys.retries(),
             keys.own_delayed(),
+            keys.delayed_set(DelayedSet::Workflow),
             keys.limit_held(),
             keys.outbox(),
             keys.schedules(),

@@ -1,7 +1,7 @@
 -- Renews an instance's records, and checks which chores have work. A key that cannot be read counts as work, so that its
 -- chore reports the error.
 -- KEYS: instances, the record for Go, retries, shared delayed tasks, capacity, schedules, own delayed tasks, registry,
--- cancelled tasks; then the stream, the retries, the pause key and the limits of each queue that is served.
+-- cancelled tasks, delayed tasks of workflows; then the stream, the retries, the pause key and the limits of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
 -- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms, the queues to register,
 -- the channel that announces new ones.
@@ -13,8 +13,9 @@
 --#include "instances.lua"
 --#include "../includes/other_groups.lua"
 
-local instances, go_record, shared_retries, shared_delayed, capacity, schedules_key, own_delayed, registry_key, cancelled =
-  unpack(KEYS, 1, 9)
+local instances, go_record, shared_retries, shared_delayed, capacity, schedules_key, own_delayed, registry_key =
+  unpack(KEYS, 1, 8)
+local cancelled, workflow_delayed = KEYS[9], KEYS[10]
 local id, where, workers, lasts, group, ahead = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
 local checks_schedules, monotonic, queues, channel = ARGV[7] == '1', ARGV[8], ARGV[9], ARGV[10]
 
@@ -44,7 +45,7 @@ if checks_schedules then
   schedules = digest(all)
 end
 local may_reclaim, has_limits, paused, groups = false, false, {}, {}
-for i = 10, #KEYS, 4 do
+for i = 11, #KEYS, 4 do
   local stream, retries, pause_key, limits = unpack(KEYS, i, i + 3)
   has_limits = has_limits or redis.pcall('EXISTS', limits) == 1
   may_reclaim = may_reclaim or any(redis.pcall('XPENDING', stream, group, '-', '+', 1)) or any_due(retries, now)
@@ -61,7 +62,7 @@ return {
   schedules,
   digest(paused),
   groups,
-  ahead > 0 and any_due(own_delayed, (now + ahead) / 1000),
+  ahead > 0 and (any_due(own_delayed, (now + ahead) / 1000) or any_due(workflow_delayed, (now + ahead) / 1000)),
   is_registered and registry,
   has_limits,
   digest(redis.pcall('ZRANGE', cancelled, -1, -1, 'WITHSCORES')),

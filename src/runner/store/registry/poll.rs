@@ -18,7 +18,7 @@ use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::keys::replication;
 use crate::runner::store::notifications::Topic;
 use crate::runner::store::reply::{array, int, list, malformed, text, texts};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 
 const POLL: Script = script!("registry/poll");
 
@@ -111,6 +111,7 @@ impl QueueStore {
             &own_delayed,
             &registry,
             &keys.cancelled(),
+            &keys.delayed_set(DelayedSet::Workflow),
         ];
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
         eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
@@ -146,7 +147,8 @@ fn parse(reply: Value) -> Option<PollReply> {
         (Topic::RetryAdded, retries),
         (Topic::LimitTimerSet, limits),
         (Topic::DelayedAdded, delayed),
-        (Topic::OwnDelayedAdded, own_delayed),
+        (Topic::OwnDelayedAdded, own_delayed.clone()),
+        (Topic::WorkflowDelayed, own_delayed),
     ];
     let versions = [
         (Topic::CapacityChanged, capacity),

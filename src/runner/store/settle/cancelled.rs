@@ -6,12 +6,12 @@ use redis::{Cmd, Value, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 
 const END_CANCELLED: Script = script!("settle/end_cancelled");
 
 /// The places that a pass searches, in the order in which tasks move.
-const PLACES: [&str; 4] = ["limited", "failing", "stream", "handed back"];
+const PLACES: [&str; 5] = ["delayed", "limited", "failing", "stream", "handed back"];
 
 /// One search through a queue. Every step is atomic and safe for any instance to run, so none is fenced.
 #[derive(Default)]
@@ -62,6 +62,7 @@ impl QueueStore {
     ) -> Result<u64, Error> {
         let (keys, place) = (&self.keys, PLACES[pass.place]);
         let mut eval = match place {
+            "delayed" => self.eval_ending(END_CANCELLED, &[&keys.delayed_set(DelayedSet::Workflow)]),
             "failing" => self.eval_ending(END_CANCELLED, &[&keys.retries(), &keys.retries_index()]),
             _ => self.eval_ending(END_CANCELLED, &[]),
         };

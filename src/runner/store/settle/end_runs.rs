@@ -8,6 +8,7 @@ use redis::Value;
 
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
+use crate::runner::store::delayed::micros_of;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
@@ -30,17 +31,22 @@ pub(crate) struct EndRequest<'a> {
 impl EndRequest<'_> {
     fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
         let Self { entry, ending, effects, .. } = *self;
-        let (tag, follow_ups) =
-            (entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms), &effects.follow_ups);
-        if ending == Ending::Succeeded && tag.is_empty() && follow_ups.is_empty() {
+        let (tag, follow_ups) = (
+            entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms),
+            effects.follow_up_count(),
+        );
+        if ending == Ending::Succeeded && tag.is_empty() && follow_ups == 0 {
             values.text_or_false(None::<&str>);
             return;
         }
-        values.list(3 + usize::from(!follow_ups.is_empty())).text(ending.as_str());
+        values.list(3 + usize::from(follow_ups > 0)).text(ending.as_str());
         values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
-        if !follow_ups.is_empty() {
-            values.list(follow_ups.len());
-            follow_ups.iter().for_each(|task| task.pack_follow_up(&store.name, values));
+        if follow_ups > 0 {
+            values.list(follow_ups);
+            effects.follow_ups.iter().for_each(|task| task.pack_follow_up(&store.name, values));
+            for (delay, draft) in &effects.delayed {
+                values.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
+            }
         }
     }
 }

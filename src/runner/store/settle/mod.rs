@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::script::id_seed;
 use super::workflow::outbox::Forwarder;
-use super::{BoundedConnection, QueueStore, Script, script};
+use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -44,6 +44,7 @@ impl QueueStore {
             keys.expiries(),
             keys.outbox(),
             keys.ended_locks(),
+            keys.delayed_set(DelayedSet::Workflow),
         ];
         let (limits, results) =
             (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));

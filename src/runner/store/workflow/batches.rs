@@ -34,7 +34,7 @@ impl QueueStore {
         let (action, value) = match change {
             BatchChange::Open(task) => {
                 let mut fields = Packer::default();
-                task.pack_fields(&mut fields);
+                fields.texts(&task.fields_and_lanes());
                 ("open", fields.0)
             }
             BatchChange::Seal(members) => ("seal", members.to_string().into()),

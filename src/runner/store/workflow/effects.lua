@@ -6,9 +6,10 @@
 --#include "batches.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
+--#include "../delayed/add.lua"
 
 -- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
-local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, runs = {}, swept = {}}
+local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, delayed = {}, runs = {}, swept = {}}
 
 -- Fails now if `workflow.commit` would.
 function workflow.check()
@@ -16,6 +17,7 @@ function workflow.check()
   check_access(records.hash, 'HDEL', 'HGET', 'HSET')
   check_access(records.expiries, 'ZREM', 'ZSCORE', 'ZRANGE')
   check_access(outbox.key, 'ZADD')
+  if workflow.delayed[1] then check_access(queue_keys.delayed, 'ZADD') end
   check_access(queue_keys.stream, 'XDEL')
   local lasts = redis.call('PTTL', records.hash)
   if lasts ~= -1 then redis.call('PEXPIRE', records.hash, math.max(lasts, 1)) end
@@ -58,7 +60,7 @@ function workflow.parse(tag)
 end
 
 -- The workflows' part of `end_task`. Each follow-up has what `enqueue` takes, and if it has to go through the outbox, also
--- its queue and its lock.
+-- its queue and its lock. A delayed one has its delay in µs, and what `add_delayed` takes.
 function workflow.ended(task)
   local id, outcome, tag = task.id, task.outcome or 'cancelled', task.tag or ''
   if workflow.has_records == nil then workflow.has_records = redis.call('EXISTS', records.hash) == 1 end
@@ -80,6 +82,7 @@ end
 
 function workflow.follow(follow_up, tag)
   workflow.is_used = true
+  if type(follow_up[1]) == 'string' then return table.insert(workflow.delayed, follow_up) end
   table.insert(workflow.follow_ups, {packed = follow_up[1], queue = follow_up[2], lock = follow_up[3], tag = tag})
 end
 
@@ -93,6 +96,9 @@ function workflow.commit()
   for _, task in ipairs(workflow.follow_ups) do
     if not task.queue then enqueue(task.packed) end
   end
+  -- Each a µs later than the one before, so that those with the same delay keep their order.
+  for i, task in ipairs(workflow.delayed) do add_delayed(queue_keys.delayed, records.micros + task[1] + i, task[2], task[3]) end
+  if workflow.delayed[1] then redis.pcall('PUBLISH', 'taskrunner:' .. queue_options.group .. ':workflow-delayed:wake', '') end
   -- The counts go first, or a batch could learn that a follow-up has ended before it knows that it exists.
   for id, counts in pairs(workflow.counts) do
     local is_swept = workflow.swept[id]

@@ -1,26 +1,68 @@
-//! The form in which scripts get the tasks that they enqueue.
+//! The form in which scripts get the tasks that they enqueue, and enqueuing those that were delayed.
 
-use crate::runner::model::{PreparedTask, millis};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock, millis};
+use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::store::pack::Packer;
+use crate::runner::store::{BoundedConnection, ChoreError, DelayedSet, FencedStore, Script, script};
+
+const ENQUEUE_DUE: Script = script!("workflow/enqueue_due");
 
 impl PreparedTask {
-    /// Writes the list that `enqueue` takes: the fields, with the message first, and then the lanes.
-    pub(super) fn pack_fields(&self, packer: &mut Packer) {
-        packer.texts(&[self.fields(), vec![self.lanes.as_str()]].concat());
+    /// The list that `enqueue` takes: the fields, with the message first, and then the lanes.
+    pub(super) fn fields_and_lanes(&self) -> Vec<&str> {
+        [self.fields(), vec![self.lanes.as_str()]].concat()
     }
 
-    /// Writes a follow-up of a task in queue `from`. If it needs keys outside that queue's slot, it is for the outbox.
+    /// Writes a follow-up of a task in queue `from`.
     pub(crate) fn pack_follow_up(&self, from: &str, packer: &mut Packer) {
-        if *self.queue == *from && self.lock.is_none() {
-            return self.pack_fields(packer.list(1));
+        pack(packer, &self.fields_and_lanes(), [from, &self.queue], self.lock.as_ref());
+    }
+}
+
+/// A task that needs keys outside the slot of queue `from` is for the outbox.
+fn pack(packer: &mut Packer, values: &[&str], [from, to]: [&str; 2], lock: Option<&(UniqueLock, Duration)>) {
+    match lock {
+        None if from == to => packer.list(1).texts(values),
+        None => packer.list(3).texts(values).text(to).list(0),
+        Some((lock, lasts)) => packer.list(3).texts(values).text(to).texts(&[
+            &lock.name,
+            &lock.value,
+            &millis(*lasts).to_string(),
+        ]),
+    };
+}
+
+impl FencedStore<'_> {
+    /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
+    pub(crate) fn enqueue_due(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
+        let (store, set) = (self.store, self.keys().delayed_set(DelayedSet::Workflow));
+        let mut eval = store.eval_ending_by(|keys| self.eval(ENQUEUE_DUE, keys), &[&set], &BTreeMap::new());
+        for planned in moves {
+            let MoveTarget::Stream { message, lock } = &planned.target else { continue };
+            let (mut packer, to) =
+                (Packer::default(), DelayedMessage::parse(&planned.entry).ok().and_then(|task| task.target));
+            pack(
+                &mut packer,
+                &[planned.fields(message), vec![""]].concat(),
+                [&store.name, to.as_deref().unwrap_or(&store.name)],
+                lock.as_ref(),
+            );
+            eval.arg(&planned.entry).arg(packer.0);
         }
-        self.pack_fields(packer.list(3));
-        packer.text(&*self.queue);
-        match &self.lock {
-            Some((lock, lasts)) => {
-                packer.list(3).text(&lock.name).text(&lock.value).text(millis(*lasts).to_string())
-            }
-            None => packer.list(0),
-        };
+        self.send(connection, &set, &eval, || {
+            format!("enqueue the due follow-ups and batch members in {set:?}")
+        })?;
+        Ok(MoveReport {
+            results: vec![MoveResult::Moved; moves.len()],
+            error: None,
+            is_error_isolated: false,
+        })
     }
 }
