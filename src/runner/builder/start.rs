@@ -39,8 +39,8 @@ impl Builder {
     pub fn start(mut self) -> Result<TaskRunner, Error> {
         self.settings.check()?;
         self.settings.check_queues(&self.group)?;
-        let kept =
-            self.handlers.iter().map(|handler| (handler.task.name().to_string(), handler.task.result_ms()));
+        let known = self.declared.iter().chain(self.handlers.iter().map(|handler| &handler.task));
+        let kept = known.map(|task| (task.name().to_string(), task.result_ms()));
         let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
         for queue in [&mut self.settings.queue].into_iter().chain(&mut self.settings.added_queues) {
             queue.results.clone_from(&results);

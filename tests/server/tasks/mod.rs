@@ -9,6 +9,7 @@ mod cluster;
 mod dead_letters;
 mod deploys;
 mod durable;
+mod endings;
 mod failures;
 mod hosted;
 mod hostile;

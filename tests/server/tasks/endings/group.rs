@@ -1,0 +1,267 @@
+//! One case on a real server.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, bounded, select};
+use taskrunner::runner::{Client, Context, Error, Task, TaskLookup, TaskResult, TaskRunner, TaskState};
+
+use super::{Case, Ending, LIMIT, State, Subject, UNIQUE, queue_of};
+use crate::support::{CAP, Reply, Server, eventually};
+
+const QUEUES: [&str; 2] = ["queue", "second"];
+
+/// The features and the payload of each run that has begun.
+#[derive(Clone, Default)]
+struct Runs(Arc<Mutex<Vec<(u8, String)>>>);
+
+impl Runs {
+    fn add(&self, features: u8, payload: &str) {
+        self.0.lock().expect("no panic with it").push((features, payload.to_owned()));
+    }
+
+    fn count(&self, features: u8, payload: &str) -> usize {
+        self.0
+            .lock()
+            .expect("no panic with it")
+            .iter()
+            .filter(|run| run.0 == features && run.1 == payload)
+            .count()
+    }
+
+    #[track_caller]
+    fn wait_for(&self, case: &Case, features: u8, payload: &str) {
+        eventually(CAP, || {
+            (self.count(features, payload) > 0).then_some(()).ok_or((case, features, payload))
+        });
+    }
+}
+
+pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case: &Case) -> TaskResult {
+    let client = Client::builder(client_url, &case.group).call_limit(CAP).connect()?;
+    let (inspector, runs, (let_go, held)) = (client.inspector(), Runs::default(), bounded::<()>(0));
+    let mut subjects = Vec::from_iter(case.features.iter().map(|features| Subject::new(case, *features)));
+    let start = |has_handlers| start(runner_url, case, has_handlers, &runs, &held);
+    let pause = || QUEUES.iter().try_for_each(|queue| inspector.pause(queue).map(drop));
+
+    // The subjects get into their state.
+    if case.state == State::Waiting {
+        pause()?;
+    }
+    let mut runner = start(case.state != State::Unhandled)?;
+    // Until a leader has registered, a client cannot know which tasks have results.
+    eventually(CAP, || {
+        server
+            .command(&["HEXISTS", &format!("taskrunner:{}:queues", case.group), "second"])
+            .int()
+            .eq(&1)
+            .then_some(())
+            .ok_or(case)
+    });
+    for subject in &mut subjects {
+        let blocker = if case.ending == Ending::Duplicate { "twin" } else { "blocker" };
+        if case.state == State::Limited || case.ending == Ending::Duplicate {
+            subject.task.dispatch(&client, blocker)?;
+            runs.wait_for(case, subject.features, blocker);
+        }
+        subject.dispatch(case, &client)?;
+    }
+    let has_run = matches!(case.state, State::Running | State::HandedBack | State::Failing);
+    subjects.iter().filter(|_| has_run).for_each(|subject| runs.wait_for(case, subject.features, "subject"));
+    if case.state == State::HandedBack {
+        pause()?;
+        runner.stop(CAP)?;
+        runner = start(true)?;
+    }
+    for subject in &subjects {
+        eventually(CAP, || match inspector.task_within(queue_of(subject.features), &subject.id, CAP) {
+            Ok(TaskLookup::Found(task)) if task.state == listed_state(case.state) => Ok(()),
+            other => Err((case, subject.features, other)),
+        });
+    }
+    let send_next = |subjects: &[Subject]| {
+        subjects
+            .iter()
+            .filter(|subject| subject.has(LIMIT))
+            .try_for_each(|subject| subject.task.dispatch(&client, "next").map(drop))
+    };
+
+    // They end.
+    if case.ending == Ending::Purge {
+        QUEUES.iter().try_for_each(|queue| inspector.purge(queue, TaskState::QUEUED, drop).map(drop))?;
+    }
+    send_next(&subjects)?;
+    subjects.iter_mut().try_for_each(|subject| subject.cancel(case, &client))?;
+    if case.runs_to_the_end() || case.ending == Ending::Duplicate {
+        make_due(server, &case.group);
+        QUEUES.iter().try_for_each(|queue| client.for_queue(queue)?.retry_now(None).map(drop))?;
+    }
+    // A task that is cancelled must not need its turn for that.
+    if !case.runs_to_the_end() {
+        subjects.iter().try_for_each(|subject| subject.check_answers(case, &client))?;
+        if case.ending != Ending::Duplicate && case.state != State::Running {
+            subjects
+                .iter()
+                .filter(|subject| subject.has(UNIQUE))
+                .for_each(|subject| send_twin(case, &client, subject));
+        }
+    }
+    if case.state == State::Running && !case.runs_to_the_end() {
+        subjects
+            .iter()
+            .filter(|subject| subject.has(UNIQUE))
+            .for_each(|subject| send_twin(case, &client, subject));
+        subjects.iter().for_each(|subject| runs.wait_for(case, subject.features, "cancelled"));
+    }
+    drop(let_go);
+    if case.state == State::Unhandled {
+        runner.stop(CAP)?;
+        runner = start(true)?;
+    }
+    QUEUES.iter().try_for_each(|queue| inspector.resume(queue).map(drop))?;
+
+    // Nothing is left of them.
+    for subject in &subjects {
+        subject.check_answers(case, &client)?;
+        if subject.has(LIMIT) {
+            runs.wait_for(case, subject.features, "next");
+        }
+    }
+    eventually(CAP, || {
+        Some(leftovers(server, &case.group))
+            .filter(|left| !left.is_empty())
+            .map_or(Ok(()), |left| Err((case, left)))
+    });
+    runner.stop(CAP)?;
+    let letters = QUEUES
+        .iter()
+        .map(|queue| Ok(client.for_queue(queue)?.stats()?.dead_letters as usize))
+        .sum::<Result<usize, Error>>()?;
+    assert_eq!(letters, if case.ending == Ending::DeadLetter { subjects.len() } else { 0 }, "{case:?}");
+    for subject in &subjects {
+        let [own, follow_ups, finals] =
+            ["subject", "follow-up", "final"].map(|payload| runs.count(subject.features, payload));
+        let runs_again = case.runs_to_the_end() && case.state != State::Running;
+        let has_final = subject.batch_id.is_some() && case.ending != Ending::DropBatch;
+        assert_eq!(own, usize::from(has_run) + usize::from(runs_again), "{case:?}: {}", subject.features);
+        assert_eq!(follow_ups, usize::from(case.ending == Ending::Success), "{case:?}: {}", subject.features);
+        // A purge can delete the final task too.
+        assert!(
+            finals == usize::from(has_final) || case.ending == Ending::Purge && finals == 0,
+            "{case:?}: {}",
+            subject.features
+        );
+    }
+    Ok(())
+}
+
+fn start(
+    url: &str,
+    case: &Case,
+    has_handlers: bool,
+    runs: &Runs,
+    held: &Receiver<()>,
+) -> Result<TaskRunner, Error> {
+    let mut builder = TaskRunner::builder(url, &case.group).call_limit(CAP).add_queue("second");
+    builder = builder.workers(case.features.len() as u32 + 2).interrupt_after(Duration::ZERO);
+    if case.ending == Ending::Callback {
+        builder = builder.on_failed_task(|_| Ok::<_, String>(()));
+    }
+    for name in ["follow-up", "final"] {
+        let runs = runs.clone();
+        builder = builder.task(Task::<u8>::new(name), move |_: &Context, features| {
+            Ok::<_, String>(runs.add(features, name))
+        });
+    }
+    for &features in &case.features {
+        let (task, case, runs, held) =
+            (Subject::new(case, features).task, case.clone(), runs.clone(), held.clone());
+        let work = move |context: &Context, payload: String| {
+            let hold = |holds: bool| -> TaskResult {
+                runs.add(features, &payload);
+                if holds {
+                    select! {
+                        recv(held) -> _ => {}
+                        recv(context.cancelled()) -> _ => {
+                            runs.add(features, "cancelled");
+                            return Err("asked to end".into());
+                        }
+                    }
+                }
+                Ok(())
+            };
+            match &*payload {
+                "subject" => case.run_subject(context, features, || {
+                    hold(matches!(case.state, State::Running | State::HandedBack))
+                }),
+                _ => hold(payload == "blocker" || case.ending == Ending::Duplicate && payload == "twin"),
+            }
+        };
+        builder = if has_handlers { builder.task(task, work) } else { builder.declare(task) };
+    }
+    builder.start()
+}
+
+fn listed_state(state: State) -> TaskState {
+    match state {
+        State::Delayed => TaskState::Delayed,
+        State::Limited => TaskState::Limited,
+        State::Waiting | State::HandedBack => TaskState::Waiting,
+        State::Unhandled => TaskState::Unhandled,
+        State::Running => TaskState::Running,
+        State::Failing => TaskState::Failing,
+    }
+}
+
+/// Dispatches a task with the subject's unique key, as soon as that is possible.
+fn send_twin(case: &Case, client: &Client, subject: &Subject) {
+    eventually(CAP, || subject.task.dispatch(client, "twin").map_err(|error| (case, error)));
+}
+
+fn make_due(server: &Server, group: &str) {
+    let script = "for _, task in ipairs(redis.call('ZRANGE', KEYS[1], 0, -1)) do redis.call('ZADD', KEYS[1], 1, task) end";
+    for key in keys(server, group).iter().filter(|key| key.contains("delayed") && !key.ends_with(":token")) {
+        server.command(&["EVAL", script, "1", key]);
+    }
+    for set in ["delayed_tasks", "delayed", "workflow-delayed"] {
+        server.command(&["PUBLISH", &format!("taskrunner:{group}:{set}:wake"), "1"]);
+    }
+}
+
+fn keys(server: &Server, group: &str) -> Vec<String> {
+    server.command(&["KEYS", &format!("*{group}*")]).list().iter().map(|key| key.text().to_owned()).collect()
+}
+
+/// All that the group stores about tasks, except for dead letters and for records with a documented expiry.
+fn leftovers(server: &Server, group: &str) -> Vec<String> {
+    let mut left = Vec::new();
+    for key in keys(server, group) {
+        let is = |names: &[&str]| names.iter().any(|name| key.contains(name));
+        if is(&[":records:", ":expiries:"]) {
+            let names = if is(&[":records:"]) { &["HKEYS", &key][..] } else { &["ZRANGE", &key, "0", "-1"] };
+            let is_kept = |name: &&str| {
+                ["result:", "batch:", "sent", "received:"].iter().any(|kind| name.starts_with(kind))
+            };
+            left.extend(
+                server
+                    .command(names)
+                    .list()
+                    .iter()
+                    .map(Reply::text)
+                    .filter(|name| !is_kept(name))
+                    .map(str::to_owned),
+            );
+            left.extend((server.command(&["TTL", &key]).int() == -1).then(|| format!("{key} has no expiry")));
+        } else if QUEUES.iter().any(|queue| key == format!("{group}:{queue}")) {
+            let pending = server.command(&["XPENDING", &key, group, "-", "+", "1"]);
+            if server.command(&["XLEN", &key]).int() > 0
+                || matches!(pending, Reply::List(rows) if !rows.is_empty())
+            {
+                left.push(key);
+            }
+        } else if !is(&[":dead", ":token", ":history:", ":reclaim:", ":metrics", ":instances", ":queues"]) {
+            left.push(key);
+        }
+    }
+    left
+}

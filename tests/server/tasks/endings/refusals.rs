@@ -1,0 +1,188 @@
+//! A command that the ACL refuses in a script that ends tasks only delays them.
+//!
+//! A proxy stops each such script on its way, and tries it on copies of the data: once in full, and once without each
+//! command, followed by a repeat if that failed. All must leave the same data.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fs, iter, thread};
+
+use super::{ALL, BY_NAME, RESULT, SECOND_QUEUE, cases, run_all};
+use crate::logins::set_user;
+use crate::support::scripts::{ASSEMBLED, lua_files};
+use crate::support::{CAP, Server};
+
+const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
+    xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
+
+/// Replaces the keys of one database by those of another that match a pattern.
+const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1])
+    for i = 3, #ARGV do
+      for _, key in ipairs(redis.call('KEYS', ARGV[i])) do redis.call('COPY', key, key, 'DB', ARGV[2]) end
+    end";
+
+/// The data without ids and times. A lock that is listed for release counts as released.
+const CONTENT: &str = r#"local lines, released = {}, {}
+    for _, key in ipairs(redis.call('KEYS', '*:ended-locks:*')) do
+      released[key] = true
+      for _, lock in ipairs(redis.call('ZRANGE', key, 0, -1)) do
+        local name, value = unpack(cjson.decode(lock))
+        if redis.call('GET', 'taskrunner:unique:' .. name) == value then released['taskrunner:unique:' .. name] = true end
+      end
+    end
+    local function add(key, text)
+      text = string.gsub(string.gsub(text, '%d%d%d%d%d%d%d%d%d%d+%-?%d*', 'N'), '[^ -~]', '?')
+      if not released[key] then lines[#lines + 1] = key .. ' ' .. text end
+    end
+    for _, key in ipairs(redis.call('KEYS', '*')) do
+      local kind = redis.call('TYPE', key).ok
+      if kind == 'string' then add(key, redis.call('GET', key)) end
+      for _, member in ipairs(kind == 'zset' and redis.call('ZRANGE', key, 0, -1) or {}) do add(key, member) end
+      for _, field in ipairs(kind == 'hash' and redis.call('HKEYS', key) or {}) do add(key, field .. ' ' .. redis.call('HGET', key, field)) end
+      for _, entry in ipairs(kind == 'stream' and redis.call('XRANGE', key, '-', '+') or {}) do add(key, table.concat(entry[2], ' ')) end
+      for _, group in ipairs(kind == 'stream' and redis.call('XINFO', 'GROUPS', key) or {}) do add(key, 'pending ' .. group[6]) end
+    end
+    table.sort(lines)
+    return lines"#;
+
+#[test]
+fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused() {
+    let server = Server::start();
+    COMMANDS
+        .split(' ')
+        .for_each(|command| set_user(&server, command, &["+@all", "~*", "&*", &format!("-{command}")]));
+    set_user(&server, "all", &["+@all", "~*", "&*"]);
+    let scripts = lua_files(ASSEMBLED.as_ref())
+        .into_iter()
+        .map(|path| fs::read_to_string(&path).map(|text| (path, text)).expect("a script"));
+    let scripts = scripts.filter(|(_, text)| text.contains("function end_task"));
+    let scripts = Vec::from_iter(
+        scripts.map(|(path, text)| (path.file_stem().expect("a name").display().to_string(), text)),
+    );
+    let names = BTreeSet::from_iter(scripts.iter().map(|(name, _)| name.clone()));
+    let connection =
+        redis::Client::open(server.url()).and_then(|client| client.get_connection_with_timeout(CAP));
+    let trials = Trials {
+        connection: connection.expect("it connects"),
+        scripts,
+        tried: BTreeSet::new(),
+        faults: Vec::new(),
+    };
+    let (trials, listener) =
+        (Arc::new(Mutex::new(trials)), TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let (address, target, shared) =
+        (listener.local_addr().expect("an address"), server.address(), Arc::downgrade(&trials));
+    let proxy = thread::spawn(move || {
+        for (client, trials) in listener.incoming().map_while(|client| client.ok().zip(shared.upgrade())) {
+            let trials = Arc::downgrade(&trials);
+            thread::spawn(move || {
+                forward(client, TcpStream::connect(target)?, |command| {
+                    trials
+                        .upgrade()
+                        .iter()
+                        .for_each(|trials| trials.lock().expect("no panic with it").try_script(command));
+                })
+            });
+        }
+    });
+    let typed = ALL & !BY_NAME;
+    run_all(&server, "redis", address.port(), cases(&[typed, typed & !SECOND_QUEUE, RESULT | BY_NAME]));
+
+    let (tried, faults) = {
+        let trials = &mut *trials.lock().expect("no panic with it");
+        (std::mem::take(&mut trials.tried), std::mem::take(&mut trials.faults))
+    };
+    drop(trials);
+    // Each connection lets the proxy check whether it is still needed.
+    while TcpStream::connect(address).is_ok() && !proxy.is_finished() {
+        thread::sleep(Duration::from_millis(1));
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+    assert_eq!(BTreeSet::from_iter(tried.into_iter().map(|(name, _)| name)), names);
+}
+
+struct Trials {
+    connection: redis::Connection,
+    /// The name and the text of each script that can end tasks.
+    scripts: Vec<(String, String)>,
+    /// Each script, with the kinds of keys that it has changed.
+    tried: BTreeSet<(String, BTreeSet<String>)>,
+    faults: Vec<String>,
+}
+
+impl Trials {
+    fn try_script(&mut self, command: &[Vec<u8>]) {
+        let is_it =
+            |(_, text): &&(String, String)| command.get(1).is_some_and(|sent| sent == text.as_bytes());
+        let Some((name, text)) = self.scripts.iter().find(is_it).cloned() else { return };
+        let keys = Vec::from_iter(command[3..].iter().map(|key| String::from_utf8_lossy(key)));
+        let group = keys.iter().find_map(|key| Some(key.split_once(":records:")?.1)).expect("a queue's key");
+        self.eval(COPY, &["0", "1", &format!("*{group}*"), "*taskrunner:leader:*"]);
+        let (before, expected) = (self.content_after(&[], command), self.content_after(&["all"], command));
+        let kind = |line: &String| line.split([' ', '-']).next().unwrap_or_default().replace(group, "");
+        let is_changed = |line: &&String| !before.contains(line) || !expected.contains(line);
+        let changed = BTreeSet::from_iter(before.iter().chain(&expected).filter(is_changed).map(kind));
+        if changed.is_empty() || !self.tried.insert((name.clone(), changed)) {
+            return;
+        }
+        for refused in
+            COMMANDS.split(' ').filter(|command| text.contains(&format!("'{}'", command.to_uppercase())))
+        {
+            let found = self.content_after(&[refused, "all"], command);
+            if found != expected {
+                self.faults
+                    .push(format!("{name} without {refused} leaves {found:#?} instead of {expected:#?}"));
+            }
+        }
+    }
+
+    /// Runs the script on a fresh copy, as each of these users in turn until it succeeds.
+    fn content_after(&mut self, users: &[&str], command: &[Vec<u8>]) -> Vec<String> {
+        self.eval(COPY, &["1", "2", "*"]);
+        let mut send = |command: &mut redis::Cmd| command.query::<redis::Value>(&mut self.connection).is_ok();
+        assert!(send(redis::cmd("SELECT").arg(2)));
+        users.iter().any(|user| {
+            send(redis::cmd("AUTH").arg(user).arg(user)) && send(redis::cmd("EVAL").arg(&command[1..]))
+        });
+        assert!(send(redis::cmd("AUTH").arg("all").arg("all")));
+        self.eval(CONTENT, &[])
+    }
+
+    fn eval(&mut self, script: &str, arguments: &[&str]) -> Vec<String> {
+        redis::cmd("EVAL")
+            .arg(script)
+            .arg(0)
+            .arg(arguments)
+            .query(&mut self.connection)
+            .expect("the test's own script")
+    }
+}
+
+/// Passes commands on, after showing each to `inspect`.
+fn forward(client: TcpStream, mut server: TcpStream, inspect: impl Fn(&[Vec<u8>])) -> io::Result<()> {
+    let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+    to.set_nodelay(true).and(server.set_nodelay(true))?;
+    thread::spawn(move || io::copy(&mut from, &mut to));
+    let mut client = BufReader::new(client);
+    for command in iter::from_fn(|| read_command(&mut client)) {
+        inspect(&command);
+        server.write_all(&redis::Cmd::new().arg(&command).get_packed_command())?;
+    }
+    server.shutdown(Shutdown::Both)
+}
+
+fn read_command(client: &mut BufReader<TcpStream>) -> Option<Vec<Vec<u8>>> {
+    let read_length =
+        |client: &mut BufReader<TcpStream>| client.lines().next()?.ok()?.get(1..)?.parse::<usize>().ok();
+    (0..read_length(client)?)
+        .map(|_| {
+            let mut bytes = vec![0; read_length(client)? + 2];
+            client.read_exact(&mut bytes).ok()?;
+            bytes.truncate(bytes.len() - 2);
+            Some(bytes)
+        })
+        .collect()
+}
