@@ -1,7 +1,7 @@
 //! This build's queue against an earlier commit's, and against itself with a larger backlog or more queues.
 //!
 //! `cargo bench --bench versions -- COMMIT` prints a table of src/guide/performance.md, and fails if a ratio is out of
-//! bounds. It needs the git history. With `--quick` it measures only the throughput.
+//! bounds. It needs the git history. With `--quick` it measures only the rates.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -23,6 +23,14 @@ use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
+/// The label, the kind of trial, its number of tasks, and the lowest ratio. Dispatches pay for a script that chooses ids.
+const RATES: [(&str, &str, u32, f64); 5] = [
+    ("tasks/s under a limit of 1 for each of 100 keys", "limits", 20_000, 0.95),
+    ("tasks/s in a batch, with results and follow-ups", "workflows", 40_000, 0.95),
+    ("single dispatches/s", "single", 5000, 0.8),
+    ("tasks/s dispatched in bulk", "bulk", 200_000, 0.6),
+    ("the same with similar payloads of 1.5 kB", "bulk-large", 50_000, 0.6),
+];
 
 /// A program, the kind of its trial, and the number of tasks.
 type Trial<'a> = (&'a Path, &'a str, u32);
@@ -32,7 +40,7 @@ type Figures = [f64; 4];
 
 fn main() -> ExitCode {
     let commit =
-        env::args().skip(1).find(|arg| arg != "--bench" && arg != "--quick").unwrap_or("4f39bc6".to_owned());
+        env::args().skip(1).find(|arg| arg != "--bench" && arg != "--quick").unwrap_or("9215a0f".to_owned());
     if commit == "trial" {
         trial::run(|kind, builder| match kind {
             "queues" => three_queues(builder),
@@ -50,6 +58,9 @@ fn main() -> ExitCode {
     report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
     let drain = pairs(&server, PAIRS, [(&old, "drain", 200_000), (&new, "drain", 200_000)]);
     let is_fast = row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..);
+    let is_fast = RATES.into_iter().fold(is_fast, |is_fast, (label, kind, tasks, least)| {
+        row(label, &pairs(&server, PAIRS, [(&old, kind, tasks), (&new, kind, tasks)]), 0, least..) && is_fast
+    });
     if env::args().any(|arg| arg == "--quick") {
         return u8::from(!is_fast).into();
     }
@@ -125,9 +136,9 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     };
     let empty = used();
     let tenths: &[_] = match kind {
-        "pickup" => &[],
         "queues" => &[("bench:urgent", 6), ("bench:queue", 3), ("bench:bulk", 1)],
-        _ => &[("bench:queue", 10)],
+        "drain" | "retries" | "backoff" => &[("bench:queue", 10)],
+        _ => &[],
     };
     tenths.iter().for_each(|(stream, tenths)| fill(server, stream, tasks / 10 * tenths));
     let per_task = (used() - empty) / f64::from(tasks);

@@ -8,9 +8,8 @@ use serde::Deserialize;
 
 use super::entry::Entry;
 use super::message::{DelayedDraft, PreparedTask};
-use sha1::{Digest, Sha1};
 
-const NONCE_BYTES: usize = 16;
+const NONCE_CHARS: usize = 26;
 const ID_ALPHABET: Alphabet = Alphabet::Rfc4648Lower { padding: false };
 
 /// How a [task with a result](crate::runner::TaskWithResult) has ended.
@@ -126,19 +125,20 @@ impl BatchInfo {
 
 /// A batch's id includes the queue that counts it, so that it can be found from the id alone. Its random part ends in a
 /// digest of its group.
-pub(crate) fn batch_id(nonce: [u8; NONCE_BYTES], group: &str, queue: &str) -> String {
-    let nonce = base32::encode(ID_ALPHABET, &[&nonce[..], &group_digest(group)].concat());
-    format!("batch-{nonce}-{}", base32::encode(ID_ALPHABET, queue.as_bytes()))
+pub(crate) fn batch_id(nonce: [u8; 16], group: &str, queue: &str) -> String {
+    let [nonce, queue] = [&nonce, queue.as_bytes()].map(|bytes| base32::encode(ID_ALPHABET, bytes));
+    format!("batch-{nonce}{:08x}-{queue}", group_digest(group))
 }
 
-fn group_digest(group: &str) -> Vec<u8> {
-    Sha1::digest(group)[..4].to_vec()
+/// FNV-1a, which is cheap enough to compute for every member.
+fn group_digest(group: &str) -> u32 {
+    group.bytes().fold(0x811c_9dc5, |digest, byte| (digest ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 /// Whether another group of the stream has opened this batch. The ids of release 9215a0f do not say.
 pub(crate) fn is_batch_of_other_group(id: &str, group: &str) -> bool {
-    let nonce = id.split('-').nth(1).and_then(|nonce| base32::decode(ID_ALPHABET, nonce)).unwrap_or_default();
-    nonce.len() > NONCE_BYTES && nonce[NONCE_BYTES..] != group_digest(group)
+    let digest = id.split('-').nth(1).and_then(|part| u32::from_str_radix(part.get(NONCE_CHARS..)?, 16).ok());
+    digest.is_some_and(|digest| digest != group_digest(group))
 }
 
 /// `None` if this is not the id of a batch.

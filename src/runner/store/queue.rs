@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::connection::pool::{Borrower, ConnectionPool};
 use super::connection::{BoundedConnection, USAGE};
+use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
-use crate::clock::Instant;
 use crate::election::{self, Leader, RedisStore};
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
@@ -32,8 +32,7 @@ pub(crate) struct QueueStore {
     pub(crate) options: Queue,
     /// See [`Queue::name_in`].
     pub(crate) name: Arc<str>,
-    /// When the server last refused to run a script for a plain dispatch.
-    pub(super) scripts_denied_at: Mutex<Option<Instant>>,
+    pub(super) ids: Mutex<IdSource>,
     pool: Arc<ConnectionPool>,
 }
 
@@ -69,7 +68,7 @@ impl QueueStore {
             keys,
             options: queue.clone(),
             name: queue.name_in(group).into(),
-            scripts_denied_at: Mutex::default(),
+            ids: Mutex::default(),
             pool,
         })
     }
@@ -140,7 +139,7 @@ impl QueueStore {
             keys: QueueKeys { is_cluster, ..self.keys.clone() },
             options: self.options.clone(),
             name: Arc::clone(&self.name),
-            scripts_denied_at: Mutex::default(),
+            ids: Mutex::default(),
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }

@@ -63,7 +63,7 @@ impl Script {
 
 /// The first argument of a script that includes `append.lua`, after those of a fence.
 pub(crate) fn id_seed() -> u32 {
-    rand::random_range(0..8_000_000)
+    rand::random()
 }
 
 /// Whether a script can copy all fields of this entry.

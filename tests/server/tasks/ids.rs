@@ -41,6 +41,49 @@ fn servers_that_get_tasks_at_the_same_time_give_out_different_ids_in_order() {
 }
 
 #[test]
+fn a_producer_that_others_overtake_adds_each_task_once_and_in_order() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<u32>::new("plain"));
+    for overtaken_at in [0, 1500, 2500] {
+        server.command(&["FLUSHALL"]);
+        let (client, mut admin) = (connect(&server.url()), server.admin());
+        task.dispatch(&client, &0)?;
+        let payloads = (1..4000).inspect(|number| {
+            if *number == overtaken_at + 1 {
+                admin.command(&["XADD", "shop:queue", "99999999999999-0", "other", "producer"]);
+            }
+        });
+        let ids = task.dispatch_many(&client, payloads).into_iter().collect::<Result<Vec<_>, _>>()?;
+        let entries = server.command(&["XRANGE", "shop:queue", "-", "+"]);
+        let ours = Vec::from_iter(
+            entries.list().iter().filter(|entry| entry.list()[1].list()[0].text() == "payload"),
+        );
+        assert_eq!(Vec::from_iter(ours[1..].iter().map(|entry| entry.list()[0].text())), ids);
+        assert!(
+            (0..)
+                .zip(ours)
+                .all(|(number, entry)| entry.list()[1].list()[1].text().ends_with(&format!(":{number}}}")))
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_producer_that_has_the_stream_to_itself_needs_few_scripts_and_stays_behind_the_clock() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<u32>::new("plain"));
+    let (client, mut admin) = (connect(&server.url()), server.admin());
+    for number in 0..500 {
+        let (ms, _) = parts(&task.dispatch(&client, &number)?);
+        let time = admin.command(&["TIME"]);
+        assert!(
+            ms <= time.list()[0].text().parse::<u64>()? * 1000 + time.list()[1].text().parse::<u64>()? / 1000
+        );
+    }
+    assert_eq!(admin.calls("xadd"), 500);
+    assert!(admin.calls("eval") < 250);
+    Ok(())
+}
+
+#[test]
 fn follow_ups_and_final_tasks_get_such_ids_too() -> TaskResult {
     let server = Server::start();
     let (client, next) = (connect(&server.url()), Task::<()>::new("next"));

@@ -359,5 +359,5 @@ fn registering_costs_no_command_per_task() {
     let server = Server::start();
     let client = connect(&server.url(), "shop");
     (0..100).for_each(|number| _ = note().queue("bulk").dispatch(&client, &number).expect("dispatched"));
-    assert_eq!(["xadd", "eval"].map(|command| server.admin().calls(command)), [100, 101]);
+    assert_eq!(["xadd", "hset"].map(|command| server.admin().calls(command)), [100, 1]);
 }

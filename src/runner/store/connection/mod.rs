@@ -162,29 +162,22 @@ impl BoundedConnection {
     }
 
     /// Sends a request, and does something else while the server works. The call limit does not count that time.
-    pub(in crate::runner::store) fn send_and<T>(
+    pub(in crate::runner::store) fn send_and(
         &mut self,
         request: &Request,
-        meanwhile: impl FnOnce() -> T,
-    ) -> (Vec<Reply>, T) {
-        let (stop, mut meanwhile, mut done) = (Arc::clone(&self.stop), Some(meanwhile), None);
-        let replies = self.with_connection(&stop, self.call_limit, request, |connection, deadline| {
+        meanwhile: impl FnOnce(),
+    ) -> Vec<Reply> {
+        let stop = Arc::clone(&self.stop);
+        self.with_connection(&stop, self.call_limit, request, |connection, deadline| {
             let sent = connection.begin(request, deadline);
             let left = deadline.remaining().unwrap_or_default();
-            done = meanwhile.take().map(|meanwhile| meanwhile());
+            meanwhile();
             let waker = connection.waker();
             // If the task runner was stopped meanwhile, no time is left.
             let deadline =
                 stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
             connection.finish(request, sent, &deadline)
-        });
-        (
-            replies,
-            meanwhile
-                .map(|meanwhile| meanwhile())
-                .or(done)
-                .expect("it is called before or after the request"),
-        )
+        })
     }
 
     /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. `split`

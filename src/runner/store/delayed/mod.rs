@@ -5,10 +5,8 @@ pub(super) mod due;
 
 use std::time::Duration;
 
-use redis::Cmd;
-
-use super::dispatch::parts::{DispatchCommands, send_in_parts};
-use super::dispatch::{MAX_TASKS_IN_PART, dispatching};
+use super::dispatch::dispatching;
+use super::dispatch::parts::{MAX_TASKS_IN_PART, send_in_parts};
 use super::registry::Registry;
 use super::reply::{unexpected, unsigned};
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
@@ -81,47 +79,26 @@ impl QueueStore {
         drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
     ) -> Vec<Result<(u64, String), Error>> {
         let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
-        send_in_parts(connection, replicas, task, &DelayedCommands { task, set, key, channel, due }, drafts)
-    }
-}
-
-struct DelayedCommands<'a> {
-    task: &'a AnyTask,
-    set: DelayedSet,
-    key: String,
-    channel: String,
-    due: DueTime,
-}
-
-impl DispatchCommands for DelayedCommands<'_> {
-    type Task = DelayedDraft;
-    type Added = (u64, String);
-
-    fn key(&self) -> &str {
-        &self.key
-    }
-
-    fn counts(&self) -> (usize, usize) {
-        (1, MAX_TASKS_IN_PART)
-    }
-
-    fn size(draft: &DelayedDraft) -> usize {
-        draft.after_time.len()
-    }
-
-    fn command(&self, drafts: &[&DelayedDraft]) -> Cmd {
-        let (mode, time) = match self.due {
-            DueTime::At(time) => ("at", time),
-            DueTime::After(delay) => ("after", delay),
+        let (mode, micros) = match due {
+            DueTime::At(time) => ("at", micros_of(time)),
+            DueTime::After(delay) => ("after", micros_of(delay)),
         };
-        let arguments =
-            [mode, &micros_of(time), &drafts[0].before_time, &drafts[0].after_time, &self.channel];
-        DISPATCH_DELAYED.eval_with(&[&self.key], &arguments).arg(self.set != DelayedSet::Shared).take()
-    }
-
-    fn read(&self, draft: DelayedDraft, reply: Reply) -> Result<(u64, String), Error> {
-        let due = reply.and_then(|reply| unsigned(&reply).ok_or_else(|| unexpected(&reply)));
-        due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(self.task), error))
+        let command = |drafts: &[&DelayedDraft]| {
+            let arguments = [mode, &micros, &drafts[0].before_time, &drafts[0].after_time, &channel];
+            DISPATCH_DELAYED.eval_with(&[&key], &arguments).arg(set != DelayedSet::Shared).take()
+        };
+        let read = |draft: DelayedDraft, reply: Reply| {
+            let due = reply.and_then(|reply| unsigned(&reply).ok_or_else(|| unexpected(&reply)));
+            due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(task), error))
+        };
+        let limits = (MAX_TASKS_IN_PART, (|draft| draft.after_time.len()) as fn(&DelayedDraft) -> usize);
+        send_in_parts(
+            (connection, replicas, &key),
+            (task, drafts),
+            limits,
+            |sender, drafts| sender.send(drafts, 1, command),
+            read,
+        )
     }
 }
 

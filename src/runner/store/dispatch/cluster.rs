@@ -1,26 +1,28 @@
 //! Dispatching a unique task on a cluster.
 
-use super::parts::{DispatchCommands, error_of_later, split_reply};
-use super::{StreamCommands, duplicate};
+use super::parts::{error_of_later, split_reply};
+use super::{duplicate, entry_id};
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome, Reply, Request};
 use crate::runner::error::Error;
-use crate::runner::model::PreparedTask;
-use crate::runner::store::BoundedConnection;
+use crate::runner::model::{AnyTask, PreparedTask};
 use crate::runner::store::locks::LockRequest;
+use crate::runner::store::script::id_seed;
+use crate::runner::store::{BoundedConnection, QueueStore};
 
-impl StreamCommands<'_> {
-    pub(super) fn add_unique_on_cluster(
+impl QueueStore {
+    pub(super) fn dispatch_unique_on_cluster(
         &self,
         connection: &mut BoundedConnection,
         replicas: u32,
+        task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
         let mut failed: Option<Error> = None;
         let add_one = |prepared: Result<PreparedTask, Error>| {
             failed.clone().map_or(Ok(()), Err)?;
-            let added = self.lock_and_add(connection, replicas, prepared?);
-            failed = added.as_ref().err().and_then(|error| error_of_later(self.task, error));
+            let added = self.lock_and_add(connection, replicas, task, prepared?);
+            failed = added.as_ref().err().and_then(|error| error_of_later(task, error));
             added
         };
         tasks.map(add_one).collect()
@@ -31,10 +33,10 @@ impl StreamCommands<'_> {
         &self,
         connection: &mut BoundedConnection,
         replicas: u32,
+        task: &AnyTask,
         mut prepared: PreparedTask,
     ) -> Result<String, Error> {
-        let (Self { keys, task, .. }, (lock, lasts)) =
-            (self, &prepared.lock.take().expect("a unique task has a lock"));
+        let (keys, (lock, lasts)) = (&self.keys, &prepared.lock.take().expect("a unique task has a lock"));
         let deadline = Instant::now() + connection.call_limit();
         // Each step leaves time for those after it.
         let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
@@ -61,13 +63,13 @@ impl StreamCommands<'_> {
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        let add = Request::one(&keys.stream, &self.command(&[&prepared]));
+        let add = Request::one(&keys.stream, &self.dispatch_script(&[&prepared], id_seed()));
         let split = |mut replies: Vec<Reply>| split_reply(replies.swap_remove(0), 1);
         let added = connection.send_durably(quarters(3), &add, replicas, split).swap_remove(0);
         if added.as_ref().is_err_and(|error| !is_unknown(error)) {
             // If this fails, the lock expires.
             request.release(connection, quarters(4)).ok();
         }
-        self.read(prepared, added)
+        entry_id(task, &prepared, added)
     }
 }

@@ -1,17 +1,16 @@
 //! Adding tasks to the queue, one or many at once.
 
 pub(super) mod cluster;
+pub(super) mod ids;
 pub(super) mod parts;
 
-use std::cell::Cell;
-use std::time::Duration;
+use redis::{Cmd, Value};
 
-use redis::{Cmd, Value, cmd};
-
-use self::parts::{DispatchCommands, send_in_parts};
-use super::reply::{bytes, is_denied, malformed};
+use self::ids::ID_STEP;
+use self::parts::{MAX_TASKS_IN_PART, PartSender, send_in_parts};
+use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
@@ -23,16 +22,12 @@ const DISPATCH_PLAIN: Script = script!("dispatch/plain");
 const DISPATCH_UNIQUE: Script = script!("dispatch/unique");
 pub(crate) const ADD_MOVED: Script = script!("dispatch/moved");
 
-/// How many tasks are sent together.
-pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
 /// How many tasks one script adds. Redis 6.2 hashes only a part of each string, so the time that it takes for similar
 /// messages grows with the square of this.
 const MAX_TASKS_IN_SCRIPT: usize = 50;
 /// The same for tasks with limits. Each script is sent after the one before has succeeded, so that a failure leaves no gap
 /// in the order.
 const MAX_LIMITED_TASKS: usize = 100;
-/// For how long a producer that may not run scripts does not try again.
-const WITHOUT_SCRIPTS_FOR: Duration = Duration::from_secs(10 * 60);
 
 impl QueueStore {
     /// Adds tasks of one name and with the same headers, and returns for each its id or why it was not added. A task
@@ -44,89 +39,110 @@ impl QueueStore {
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        let is_plain = !task.is_unique() && task.limits().is_empty();
-        let was_denied =
-            is_plain && locked(&self.scripts_denied_at).is_some_and(|at| at.elapsed() < WITHOUT_SCRIPTS_FOR);
-        let commands =
-            StreamCommands { keys: &self.keys, task, is_plain, uses_scripts: Cell::new(!was_denied) };
         if self.keys.is_cluster && task.is_unique() {
-            return commands.add_unique_on_cluster(connection, replicas, tasks);
+            return self.dispatch_unique_on_cluster(connection, replicas, task, tasks);
         }
-        let results = send_in_parts(connection, replicas, task, &commands, tasks);
-        if !was_denied && !commands.uses_scripts.get() && results.iter().any(Result::is_ok) {
-            log::info!(
+        let is_limited = !task.limits().is_empty();
+        let (most, per_script) = if is_limited {
+            (MAX_LIMITED_TASKS, MAX_LIMITED_TASKS)
+        } else {
+            (MAX_TASKS_IN_PART, MAX_TASKS_IN_SCRIPT)
+        };
+        let size = |task: &PreparedTask| task.message.len() + task.headers.as_deref().map_or(0, str::len);
+        let send = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| match is_limited || task.is_unique()
+        {
+            true => sender.send(tasks, per_script, |tasks| self.dispatch_script(tasks, id_seed())),
+            false => self.send_plain(sender, tasks),
+        };
+        send_in_parts(
+            (connection, replicas, &self.keys.stream),
+            (task, tasks),
+            (most, size),
+            send,
+            |prepared, reply| entry_id(task, &prepared, reply),
+        )
+    }
+
+    /// Adds tasks under ids that are chosen here if that is possible, and otherwise by a script.
+    fn send_plain(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
+        let chosen = locked(&self.ids).choose(id_seed(), Instant::now());
+        let Some((ms, first)) = chosen else { return self.send_by_script(sender, tasks) };
+        let mut numbers = (first..).step_by(ID_STEP as usize);
+        let mut replies = sender.send(tasks, 1, |tasks| {
+            self.xadd(&format!("{ms}-{}", numbers.next().unwrap_or(first)), tasks[0])
+        });
+        let is_overtaken =
+            |reply: &Reply| reply.as_ref().is_err_and(|error| error.to_string().contains("equal or smaller"));
+        let (refused, tasks): (Vec<_>, Vec<_>) =
+            replies.iter_mut().zip(tasks).filter(|(reply, _)| is_overtaken(reply)).unzip();
+        if !refused.is_empty() {
+            locked(&self.ids).overtaken_at = Some(Instant::now());
+            refused
+                .into_iter()
+                .zip(self.send_by_script(sender, &tasks))
+                .for_each(|(reply, again)| *reply = again);
+        }
+        replies
+    }
+
+    /// A plain task needs a script only for its id, so a producer that may not run one leaves that to the stream.
+    fn send_by_script(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
+        let (seed, may_run_scripts) = (id_seed(), locked(&self.ids).may_run_scripts(Instant::now()));
+        if may_run_scripts {
+            let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks| self.dispatch_script(tasks, seed));
+            let lacks_scripts = |error: &CallError| {
+                error.outcome() == Outcome::Refused
+                    && (is_denied(error) || error.to_string().contains("unknown command"))
+            };
+            if !replies.iter().all(|reply| reply.as_ref().is_err_and(lacks_scripts)) {
+                let first_of_last = replies.iter().step_by(MAX_TASKS_IN_SCRIPT).next_back();
+                let id = first_of_last.and_then(|reply| parse_id(text(reply.as_ref().ok()?)?));
+                id.into_iter().for_each(|id| locked(&self.ids).note(id, seed, Instant::now()));
+                return replies;
+            }
+        }
+        let replies = sender.send(tasks, 1, |tasks| self.xadd("*", tasks[0]));
+        if may_run_scripts && replies.iter().any(Result::is_ok) {
+            log::debug!(
                 "this user may not run scripts, so ids in queue {:?} can repeat those of other queues",
                 self.name
             );
-            *locked(&self.scripts_denied_at) = Some(Instant::now());
+            locked(&self.ids).scripts_denied_at = Some(Instant::now());
         }
-        results
-    }
-}
-
-/// Adds tasks to the stream, or to their limits.
-pub(super) struct StreamCommands<'a> {
-    keys: &'a QueueKeys,
-    task: &'a AnyTask,
-    is_plain: bool,
-    uses_scripts: Cell<bool>,
-}
-
-impl DispatchCommands for StreamCommands<'_> {
-    type Task = PreparedTask;
-    type Added = String;
-
-    fn key(&self) -> &str {
-        &self.keys.stream
+        replies
     }
 
-    fn counts(&self) -> (usize, usize) {
-        match self.task.limits().is_empty() {
-            true => (if self.uses_scripts.get() { MAX_TASKS_IN_SCRIPT } else { 1 }, MAX_TASKS_IN_PART),
-            false => (MAX_LIMITED_TASKS, MAX_LIMITED_TASKS),
-        }
+    fn xadd(&self, id: &str, task: &PreparedTask) -> Cmd {
+        let mut command = Cmd::with_capacity(5, self.keys.stream.len() + task.message.len() + 40);
+        command.arg("XADD").arg(&self.keys.stream).arg(id).arg(FIELD).arg(&task.message);
+        command.arg(task.headers.as_deref().map(|headers| (Entry::HEADERS_FIELD, headers))).take()
     }
 
-    fn size(task: &PreparedTask) -> usize {
-        task.message.len() + task.headers.as_deref().map_or(0, str::len)
-    }
-
-    fn command(&self, tasks: &[&PreparedTask]) -> Cmd {
-        let (keys, first) = (self.keys, tasks[0]);
-        if !self.task.limits().is_empty() {
+    /// The script that adds these tasks and takes their locks.
+    fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
+        let (keys, first) = (&self.keys, tasks[0]);
+        if !first.lanes.is_empty() {
             return keys.add_limited(tasks);
-        }
-        if !self.uses_scripts.get() {
-            return cmd("XADD").arg(&keys.stream).arg("*").arg(first.fields()).take();
         }
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let locks = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
         let script = if locks.is_empty() { DISPATCH_PLAIN } else { DISPATCH_UNIQUE };
         let mut eval =
             script.eval(&Vec::from_iter([&keys.stream].into_iter().chain(&locks).map(String::as_str)));
-        eval.arg(id_seed()).arg(first.headers.as_deref().unwrap_or_default());
+        eval.arg(seed).arg(first.headers.as_deref().unwrap_or_default());
         for task in tasks {
             eval.arg(&task.message)
                 .arg(task.lock.as_ref().map(|(lock, lasts)| (&lock.value, millis(*lasts))));
         }
         eval
     }
+}
 
-    fn read(&self, task: PreparedTask, reply: Reply) -> Result<String, Error> {
-        let failed = |error| Error::call(dispatching(self.task), error);
-        match (reply.map_err(failed)?, task.lock) {
-            (Value::Nil, Some((lock, _))) => Err(duplicate(self.task, &lock.name)),
-            (id, _) => bytes(id).and_then(|id| String::from_utf8(id).ok()).ok_or_else(|| failed(malformed())),
-        }
-    }
-
-    /// A plain task needs a script only for its id.
-    fn falls_back(&self, error: &CallError) -> bool {
-        let lacks_scripts = is_denied(error) || error.to_string().contains("unknown command");
-        self.is_plain
-            && error.outcome() == Outcome::Refused
-            && lacks_scripts
-            && self.uses_scripts.replace(false)
+pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) -> Result<String, Error> {
+    let failed = |error| Error::call(dispatching(task), error);
+    match (reply.map_err(failed)?, &prepared.lock) {
+        (Value::Nil, Some((lock, _))) => Err(duplicate(task, &lock.name)),
+        (id, _) => bytes(id).and_then(|id| String::from_utf8(id).ok()).ok_or_else(|| failed(malformed())),
     }
 }
 

@@ -4,60 +4,65 @@ use std::iter;
 
 use redis::{Cmd, Value};
 
-use crate::redis::{CallError, Reply, Request};
+use crate::redis::{Reply, Request};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::AnyTask;
 use crate::runner::store::BoundedConnection;
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::malformed;
 
+/// How many tasks are sent together.
+pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
 /// How many bytes of tasks are sent together. A single task can have more.
 const MAX_BYTES_IN_PART: usize = 256 << 10;
 
-/// One way to add tasks of one name.
-pub(crate) trait DispatchCommands {
-    type Task;
-    type Added;
-
-    fn key(&self) -> &str;
-    /// How many tasks one command adds, and how many are sent together.
-    fn counts(&self) -> (usize, usize);
-    fn size(task: &Self::Task) -> usize;
-    /// Its reply is a list with a value for each task, or just the value for a single one.
-    fn command(&self, tasks: &[&Self::Task]) -> Cmd;
-    fn read(&self, task: Self::Task, reply: Reply) -> Result<Self::Added, Error>;
-
-    /// Whether to send a part again, with other commands, after the server has refused it with this error.
-    fn falls_back(&self, _: &CallError) -> bool {
-        false
-    }
+/// Sends tasks of one name to one key. A task counts as added once this many `replicas` have it.
+pub(crate) struct PartSender<'a> {
+    pub(crate) connection: &'a mut BoundedConnection,
+    pub(crate) replicas: u32,
+    pub(crate) key: &'a str,
+    /// Prepares the next part while the server works. It is safe to call again.
+    meanwhile: &'a mut dyn FnMut(),
 }
 
-/// Returns a result for each task, and stops after a failure that would affect the rest. A task counts as added once this
-/// many `replicas` have it.
-pub(crate) fn send_in_parts<C: DispatchCommands>(
-    connection: &mut BoundedConnection,
-    replicas: u32,
-    task: &AnyTask,
-    commands: &C,
-    tasks: impl Iterator<Item = Result<C::Task, Error>>,
-) -> Vec<Result<C::Added, Error>> {
+/// Returns a result for each task, and stops after a failure that would affect the rest. `send` gets up to `most` tasks,
+/// and returns a reply for each.
+pub(crate) fn send_in_parts<T, R>(
+    (connection, replicas, key): (&mut BoundedConnection, u32, &str),
+    (task, tasks): (&AnyTask, impl Iterator<Item = Result<T, Error>>),
+    (most, size): (usize, fn(&T) -> usize),
+    send: impl Fn(&mut PartSender<'_>, &[&T]) -> Vec<Reply>,
+    read: impl Fn(T, Reply) -> Result<R, Error>,
+) -> Vec<Result<R, Error>> {
     let (mut tasks, mut results) = (tasks.fuse(), Vec::new());
-    let mut part = DispatchPart::next(commands, &mut tasks);
-    while !part.tasks.is_empty() {
-        let (mut replies, mut next) =
-            part.send(connection, replicas, commands.key(), || DispatchPart::next(commands, &mut tasks));
-        if matches!(replies.first(), Some(Err(error)) if commands.falls_back(error)) {
-            (part, next) = (DispatchPart::of(commands, part.tasks), DispatchPart::of(commands, next.tasks));
-            (replies, ()) = part.send(connection, replicas, commands.key(), || ());
+    let mut next_part = || {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while part.len() < most
+            && bytes < MAX_BYTES_IN_PART
+            && let Some(task) = tasks.next()
+        {
+            bytes += task.as_ref().map_or(0, size);
+            part.push(task);
         }
-        let (first, mut replies) = (results.len(), replies.into_iter());
-        let result = |sent| commands.read(sent?, replies.next().unwrap_or_else(|| Err(malformed())));
-        results.extend(part.tasks.into_iter().map::<Result<_, Error>, _>(result));
+        part
+    };
+    let mut part = next_part();
+    while !part.is_empty() {
+        let mut next = None;
+        let meanwhile = &mut || _ = next.get_or_insert_with(&mut next_part);
+        let replies = send(
+            &mut PartSender { connection, replicas, key, meanwhile },
+            &Vec::from_iter(part.iter().flatten()),
+        );
+        let (first, mut replies, next) =
+            (results.len(), replies.into_iter(), next.unwrap_or_else(&mut next_part));
+        results.extend(
+            part.into_iter().map(|sent| read(sent?, replies.next().unwrap_or_else(|| Err(malformed())))),
+        );
         if let Some(error) =
             results[first..].iter().find_map(|added| error_of_later(task, added.as_ref().err()?))
         {
-            results.extend(iter::repeat_n(error, next.tasks.len() + tasks.count()).map(Err));
+            results.extend(iter::repeat_n(error, next.len() + tasks.count()).map(Err));
             break;
         }
         part = next;
@@ -76,66 +81,30 @@ pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
     Some(Error::with(kind, what, error.clone()))
 }
 
-/// Tasks that are sent together.
-struct DispatchPart<T> {
-    /// An error stands for a task that is not sent.
-    tasks: Vec<Result<T, Error>>,
-    /// Each with its number of tasks.
-    commands: Vec<(Cmd, usize)>,
-}
-
-impl<T> DispatchPart<T> {
-    /// Takes as many tasks as fit.
-    fn next<C: DispatchCommands<Task = T>>(
-        commands: &C,
-        all: &mut impl Iterator<Item = Result<T, Error>>,
-    ) -> Self {
-        let (mut tasks, mut bytes, (_, most)) = (Vec::new(), 0, commands.counts());
-        while tasks.len() < most
-            && bytes < MAX_BYTES_IN_PART
-            && let Some(task) = all.next()
-        {
-            bytes += task.as_ref().map_or(0, C::size);
-            tasks.push(task);
+impl PartSender<'_> {
+    /// Sends a command for each `count` tasks, whose reply is a list with a value for each, or just the value for one.
+    pub(crate) fn send<T>(
+        &mut self,
+        tasks: &[T],
+        count: usize,
+        mut command: impl FnMut(&[T]) -> Cmd,
+    ) -> Vec<Reply> {
+        if self.replicas == 0 && (1..=count).contains(&tasks.len()) {
+            return split_reply(self.connection.send(self.key, &command(tasks)), tasks.len());
         }
-        Self::of(commands, tasks)
-    }
-
-    fn of(commands: &impl DispatchCommands<Task = T>, tasks: Vec<Result<T, Error>>) -> Self {
-        let valid = Vec::from_iter(tasks.iter().flatten());
-        let commands =
-            valid.chunks(commands.counts().0).map(|tasks| (commands.command(tasks), tasks.len())).collect();
-        Self { tasks, commands }
-    }
-
-    /// Returns a reply for each task that was sent. `meanwhile` runs while the server works, if that is worthwhile.
-    fn send<M>(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        key: &str,
-        meanwhile: impl FnOnce() -> M,
-    ) -> (Vec<Reply>, M) {
+        let mut request = Request::about(self.key);
+        tasks.chunks(count).for_each(|tasks| request.add(&command(tasks)));
         let split = |replies: Vec<Reply>| {
             replies
                 .into_iter()
-                .zip(&self.commands)
-                .flat_map(|(reply, (_, count))| split_reply(reply, *count))
+                .zip(tasks.chunks(count))
+                .flat_map(|(reply, tasks)| split_reply(reply, tasks.len()))
                 .collect()
         };
-        if let ([(only, _)], 0) = (&self.commands[..], replicas) {
-            return (split(vec![connection.send(key, only)]), meanwhile());
+        match self.replicas {
+            0 => split(self.connection.send_and(&request, &mut self.meanwhile)),
+            replicas => self.connection.send_durably(self.connection.call_limit(), &request, replicas, split),
         }
-        let mut request = Request::about(key);
-        self.commands.iter().for_each(|(command, _)| request.add(command));
-        if replicas > 0 {
-            return (
-                connection.send_durably(connection.call_limit(), &request, replicas, split),
-                meanwhile(),
-            );
-        }
-        let (replies, done) = connection.send_and(&request, meanwhile);
-        (split(replies), done)
     }
 }
 

@@ -8,7 +8,9 @@
 --#include "../limits/opened.lua"
 --#include "../workflow/effects.lua"
 
-local endings = {acknowledged = {}, deleted = {}, members = {}, locks = {}, limited = {}, holders = {{}, {}, {}}, known = {}}
+local endings = {acknowledged = {}, deleted = {}, members = {}, locks = {}, limited = {}, known = {}}
+-- The tasks that may be the holders of their lanes.
+local holder_lanes, holder_entries, holder_ids = {}, {}, {}
 
 local function key_exists(key)
   if endings.known[key] == nil then endings.known[key] = redis.call('EXISTS', key) == 1 end
@@ -36,7 +38,7 @@ end
 local function leave_stream(task_id, entry, deletes)
   endings.acknowledged[#endings.acknowledged + 1] = entry
   if deletes then endings.deleted[#endings.deleted + 1] = entry end
-  if task_id ~= entry and key_exists(queue_keys.index) then remove_member(queue_keys.index, task_id .. ' ' .. entry) end
+  if task_id ~= entry and endings.known[queue_keys.index] ~= false then remove_member(queue_keys.index, task_id .. ' ' .. entry) end
 end
 
 local function release_lock(name, value) push_pair(endings.locks, name, value) end
@@ -67,11 +69,11 @@ local function end_task(task)
   if task.entry then leave_stream(id, task.entry, task.is_deleted) end
   if task.set then remove_member(task.set, task.member) end
   if task.index then remove_member(task.index, id) end
-  remove_member(queue_keys.cancelled, id)
-  if task.record or not used_limits() then return end
+  if endings.known[queue_keys.cancelled] ~= false then remove_member(queue_keys.cancelled, id) end
+  if task.record or not (opened_limits or used_limits()) then return end
   if task.lane then
-    local lanes, entries, ids = unpack(endings.holders)
-    lanes[#ids + 1], entries[#ids + 1], ids[#ids + 1] = task.lane, task.entry, id
+    local at = #holder_ids + 1
+    holder_lanes[at], holder_entries[at], holder_ids[at] = task.lane, task.entry, id
   else
     endings.limited[#endings.limited + 1] = id
   end
@@ -113,8 +115,7 @@ local function commit_endings()
   local has_listed = endings.locks[1] and commit_locks()
   workflow.commit()
   if opened_limits then
-    local lanes, entries, ids = unpack(endings.holders)
-    if ids[1] then hand_over(opened_limits, lanes, entries, ids, endings.limited) end
+    if holder_ids[1] then hand_over(opened_limits, holder_lanes, holder_entries, holder_ids, endings.limited) end
     for _, id in ipairs(endings.limited) do opened_limits.task_ended(id) end
     opened_limits.commit()
   end

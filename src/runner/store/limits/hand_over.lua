@@ -20,8 +20,8 @@ local function hand_over(limits, names, entries, ids, others)
     local _, _, _, _, _, second, fields, _, other_lane = decode(record or '')
     if fields and not other_lane then
       if type(fields) == 'number' then bytes_left, removed[#removed + 1] = bytes_left - fields, first .. ' ' end
-      entry, count, removed[#removed + 1] = limits.entry_id(), count + 1, ids[i]
-      limits.append(entry, limits.list_fields(first, fields), entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
+      entry, count, removed[#removed + 1] = count == 0 and limits.entry_id() or next_id(), count + 1, ids[i]
+      limits.append(entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
       lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rest
       if not second then emptied[#emptied + 1] = name end
       limit.waiting, limit.users = limit.waiting - 1, limit.users - 1

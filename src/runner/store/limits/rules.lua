@@ -183,7 +183,9 @@ local function open_limits(stream)
   end
 
   -- Other scripts expect the message first and `retry` last.
-  function self.append(entry, fields, permit)
+  function self.append(entry, id, fields, permit)
+    if type(fields) == 'string' then return redis.call('XADD', stream, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
+    fields = self.list_fields(id, fields)
     redis.call('XADD', stream, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
   end
 
@@ -223,7 +225,7 @@ local function open_limits(stream)
         local numbers = self.limit_of(name).numbers
         if numbers ~= '' then permit = permit .. numbers .. ' ' .. name .. '\n' end
       end
-      entries[i] = {task.entry, self.take_fields(task), permit}
+      entries[i] = {task.entry, task.id, self.take_fields(task), permit}
       local is_holder = #task.lanes == 1 and not is_rate(lane) and lane.latest == task.id
       if is_holder then lane.entry = task.entry end
       checks[is_holder and lane.name or task.id] = self.first_check

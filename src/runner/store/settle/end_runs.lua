@@ -6,11 +6,14 @@
 -- Returns whether the queue needs upkeep.
 --#include "../includes/end.lua"
 
-local values, STEP = cmsgpack.unpack(ARGV[1]), 6
+local values, STEP, SUCCESS = cmsgpack.unpack(ARGV[1]), 6, {'succeeded'}
 
-local pending, consumer = {}, nil
+local pending, consumer, has_cancelled = {}, nil, key_exists(queue_keys.cancelled)
+-- One table for all, which is faster.
+local task = {is_deleted = queue_options.deletes}
 for i = 1, #values, STEP do
-  local entry, next_consumer, deliveries, task_id, lane, effects = unpack(values, i, i + STEP - 1)
+  local entry, next_consumer, deliveries, task_id, lane, effects =
+    values[i], values[i + 1], values[i + 2], values[i + 3], values[i + 4], values[i + 5]
   consumer = next_consumer or consumer
   if not pending[entry] then
     -- Entries that end together are usually neighbours, so one call finds most of them.
@@ -20,9 +23,10 @@ for i = 1, #values, STEP do
   local row = pending[entry]
   -- Otherwise an earlier call has done this and its reply was lost, or the entry was taken over.
   if row and row[2] == consumer and row[4] == deliveries then
-    local task = {id = task_id, outcome = 'succeeded', entry = entry, is_deleted = queue_options.deletes, lane = lane}
-    if effects then task.outcome, task.tag, task.detail, task.follow_ups = unpack(effects) end
-    if is_cancelled(task_id, task.tag) then task.outcome = 'cancelled' end
+    task.id, task.entry, task.lane = task_id, entry, lane
+    effects = effects or SUCCESS
+    task.outcome, task.tag, task.detail, task.follow_ups = effects[1], effects[2], effects[3], effects[4]
+    if has_cancelled and is_cancelled(task_id, task.tag) then task.outcome = 'cancelled' end
     end_task(task)
     row[2] = false
   end

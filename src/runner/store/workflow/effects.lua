@@ -65,6 +65,7 @@ function workflow.ended(task)
   local id, outcome, tag = task.id, task.outcome or 'cancelled', task.tag or ''
   if workflow.has_records == nil then workflow.has_records = redis.call('EXISTS', records.hash) == 1 end
   if workflow.has_records and id then workflow.runs[#workflow.runs + 1] = 'run:' .. id end
+  if tag == '' and not (task.name or task.follow_ups) then return end
   local lasts, counts = workflow.parse(tag)
   if counts then counts[outcome] = (counts[outcome] or 0) + 1 end
   if lasts == 0 and task.name and queue_options.results ~= '' then
