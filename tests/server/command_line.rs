@@ -494,7 +494,7 @@ fn a_queue_that_keeps_what_is_done_has_the_length_of_what_is_not() {
     ]);
     server.command(&["XACK", "example_tasks:default", GROUP, &id]);
     let length = |more: &[&str]| json(&server, &[&["stats"], more].concat())[0]["length"].as_u64();
-    assert_eq!((length(&[]), length(&["--keep-acknowledged"])), (Some(3), Some(2)));
+    assert_eq!((length(&[]), length(&["--keep-acknowledged"])), (Some(2), Some(2)));
     // The server no longer knows how many entries are new, and they are too large to be read and counted.
     for _ in 0..3 {
         client.dispatch("mail", &"x".repeat(200_000)).expect("it is dispatched");

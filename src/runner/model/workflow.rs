@@ -20,7 +20,7 @@ pub enum Completion<R> {
     Succeeded(R),
     /// It was given up, with this error from its last attempt.
     Failed(String),
-    /// It was cancelled or purged.
+    /// It was cancelled or purged, or was delayed and then dropped as a duplicate.
     Cancelled,
 }
 

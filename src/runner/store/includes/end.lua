@@ -64,7 +64,7 @@ local function end_task(task)
   local id = task.id
   if task.record then task.fields = opened_limits.remove(task.record) end
   if task.fields then read_fields(task) end
-  workflow.ended(task)
+  if task.tag or workflow.has_records ~= false then workflow.ended(task) end
   if not id then return end
   if task.entry then leave_stream(id, task.entry, task.is_deleted) end
   if task.set then remove_member(task.set, task.member) end
@@ -80,13 +80,14 @@ local function end_task(task)
 end
 
 -- Fails now if `commit_endings` would, so that a script which is repeated has written nothing.
-local function check_endings()
+local function check_endings(is_committing)
   if endings.is_checked then return end
-  check_access(queue_keys.cancelled, 'ZREM')
   if endings.acknowledged[1] then check_access(queue_keys.stream, 'XACK', endings.deleted[1] and 'XDEL') end
+  if next(endings.members) or not endings.acknowledged[1] then check_access(queue_keys.cancelled, 'ZREM') end
   if endings.locks[1] then check_access(queue_keys.locks, 'ZADD') end
   if workflow.is_used then workflow.check() elseif workflow.runs[1] then check_access(queue_keys.records, 'HDEL') end
-  if opened_limits then check_limits() end
+  -- If the limits write first, they check for themselves.
+  if opened_limits and (workflow.runs[1] or endings.locks[1] or not is_committing) then check_limits() end
   endings.is_checked = true
 end
 
@@ -111,7 +112,7 @@ end
 
 -- Returns whether the queue needs upkeep.
 local function commit_endings()
-  check_endings()
+  check_endings(true)
   local has_listed = endings.locks[1] and commit_locks()
   workflow.commit()
   if opened_limits then
