@@ -79,7 +79,7 @@ run() {
         UPGRADE_RELEASE=$release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip a_release_without_limits
         ((!short)) || return 0
         instance=$(tests/release.sh "$basic_release" tests/soak/upgrade/basic.rs)
-        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}"
+        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip delays::
         ;;
     versions)
         local server servers skip only=() status=0

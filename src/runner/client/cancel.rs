@@ -11,7 +11,7 @@ impl Client {
     /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
     /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
-    /// It looks only in this client's queue, and tasks in different queues can have the same id. For a task that went to
+    /// It looks only in this client's queue. For a task that went to
     /// another queue, use [`Task::cancel`], or call it on [`for_queue`](Self::for_queue).
     ///
     /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another

@@ -334,7 +334,7 @@ fn time_in_queue(entry: &Entry) -> Duration {
     added.and_then(|added| UNIX_EPOCH.elapsed().ok()?.checked_sub(added)).unwrap_or_default()
 }
 
-/// Identifies a task in a message. Ids are unique only within a queue.
+/// Identifies a task in a message.  An id does not name its queue.
 fn full_id(queue: &QueueState, entry: &Entry) -> String {
     format!("{} in queue {:?}", entry.task_id(), queue.store.name)
 }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
+mod delays;
 mod fleet;
 mod instance;
 mod ledger;

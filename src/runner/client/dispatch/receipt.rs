@@ -16,7 +16,7 @@ pub struct Dispatched {
 }
 
 impl Dispatched {
-    /// Its id. A task in another queue can have the same one.
+    /// Its [id](crate::guide::dispatching#ids).
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id

@@ -21,7 +21,7 @@ Exit status:
   2  invalid option, cursor or URL";
 
 pub(super) const SHOW_NOTES: &str = "\
-Ids are unique only within a queue. Without --queue, every match is shown.
+Ids from other producers can repeat across queues. Without --queue, every match is shown.
 A task that has ended is shown only while it is a dead letter or has a result.
 
 Exit status:
