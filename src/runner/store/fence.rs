@@ -4,11 +4,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, FromRedisValue, Value};
 
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
+use super::reply::decode;
 use super::script::{FenceCheck, Script};
 use crate::clock::Instant;
 use crate::election::{Group, InstanceId, Leadership};
@@ -114,6 +115,18 @@ impl<'a> FencedStore<'a> {
             Ok(value) => Ok(value),
             Err(error) => Err(Error::call(action(), error).into()),
         }
+    }
+
+    /// Like [`send`](Self::send), and decodes the reply.
+    pub(crate) fn query<T: FromRedisValue>(
+        &self,
+        connection: &mut BoundedConnection,
+        key: &str,
+        eval: &Cmd,
+        action: impl Fn() -> String,
+    ) -> Result<T, ChoreError> {
+        Ok(decode(self.send(connection, key, eval, &action)?)
+            .map_err(|error| Error::call(action(), error))?)
     }
 
     /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead

@@ -1,6 +1,6 @@
 //! Decoding replies, in RESP2 and RESP3.
 
-use redis::Value;
+use redis::{FromRedisValue, Value};
 
 use crate::redis::{CallError, ErrorClass, Outcome};
 use crate::runner::model::Entry;
@@ -38,6 +38,11 @@ pub(super) fn malformed() -> CallError {
 
 fn invalid(message: String) -> CallError {
     CallError::new(Outcome::Unknown, ErrorClass::Permanent, message)
+}
+
+/// Reads a reply as a type of the `redis` crate. A tuple needs a list of exactly its length.
+pub(super) fn decode<T: FromRedisValue>(reply: Value) -> Result<T, CallError> {
+    T::from_redis_value(reply).map_err(|_| malformed())
 }
 
 /// An integer, also if it was sent as text.

@@ -13,7 +13,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use rustix::io::Errno;
 
 use self::pool::{Borrower, ConnectionPool, stopping};
-use super::reply::{malformed, unsigned};
+use super::reply::{decode, unsigned};
 use crate::clock::Instant;
 use crate::redis::{CallError, Connection, Deadline, ErrorClass, Outcome, Reply, Request, Usage};
 use crate::runner::model::millis;
@@ -114,7 +114,7 @@ impl BoundedConnection {
         key: &str,
         command: &Cmd,
     ) -> Result<T, CallError> {
-        T::from_redis_value(self.send(key, command)?).map_err(|_| malformed())
+        decode(self.send(key, command)?)
     }
 
     /// Like [`send`](Self::send), with another time limit.

@@ -1,10 +1,9 @@
 //! Deleting the dead letters that exceed the retention limits.
 
-use redis::{FromRedisValue, Value};
+use redis::Value;
 
-use crate::runner::error::Error;
 use crate::runner::model::{Retention, millis};
-use crate::runner::store::reply::{malformed, text};
+use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
 
 const DROP_DEAD_LETTERS: Script = script!("dead/prune");
@@ -38,10 +37,9 @@ impl FencedStore<'_> {
         eval.arg(max_age.map_or(u64::MAX, millis)).arg(max_count.unwrap_or(u64::MAX));
         eval.arg(u8::from(spares_format_1)).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
         let action = || format!("delete old dead letters in {key:?}");
-        let reply = self.send(connection, key, &eval, action)?;
         let (has_more, tasks): (bool, Vec<Value>);
         (has_more, tasks, cursor.skip_to, cursor.counted_to, cursor.spared) =
-            FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action(), malformed()))?;
+            self.query(connection, key, &eval, action)?;
         Ok((has_more, tasks.iter().map(|task| text(task).unwrap_or_default().to_owned()).collect()))
     }
 }

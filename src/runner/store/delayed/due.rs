@@ -8,7 +8,7 @@ use redis::Value;
 use crate::runner::error::{Error, counted};
 use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
 use crate::runner::store::connection::USAGE;
-use crate::runner::store::reply::{bytes, list, malformed, text};
+use crate::runner::store::reply::{list, malformed, text};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{
     BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
@@ -119,8 +119,14 @@ impl QueueStore {
         let key = &self.keys.delayed_set(set);
         let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
         let eval = READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]);
-        let reply = connection.send(key, &eval).map_err(failed)?;
-        parse_due(reply).ok_or_else(|| failed(malformed()))
+        let (now_micros, entries, next): (_, _, Option<f64>) =
+            connection.query(key, &eval).map_err(failed)?;
+        // An infinite score is never due, and a negative one is.
+        let until = |score: f64| {
+            Duration::try_from_secs_f64(score.max(0.0))
+                .map_or(Duration::MAX, |due| due.saturating_sub(Duration::from_micros(now_micros)))
+        };
+        Ok(DueEntries { entries, next: next.map(until) })
     }
 }
 
@@ -229,30 +235,9 @@ impl FencedStore<'_> {
         let micros = pause.as_micros().to_string();
         eval.arg(skipped).arg(max_bytes).arg(micros).arg(why).arg(given_up);
         let action = || format!("postpone a delayed task in {delayed:?}");
-        let reply = self.send(connection, delayed, &eval, action)?;
-        let mut parts = list(reply).unwrap_or_default().into_iter();
-        let (Some(Value::Int(size)), Some(beginning)) = (parts.next(), parts.next().and_then(bytes)) else {
-            return Ok(None);
-        };
-        Ok(Some(Postponed { size, beginning, is_dead_letter: parts.next().is_some() }))
+        let reply: Option<_> = self.query(connection, delayed, &eval, action)?;
+        Ok(reply.map(|(size, beginning, is_dead_letter)| Postponed { size, beginning, is_dead_letter }))
     }
-}
-
-fn parse_due(reply: Value) -> Option<DueEntries> {
-    let mut parts = list(reply)?.into_iter();
-    let now_micros = text(&parts.next()?)?.parse::<u64>().ok()?;
-    let entries = list(parts.next()?)?.into_iter().map(bytes).collect::<Option<_>>()?;
-    let next = match parts.next() {
-        None | Some(Value::Nil) => None,
-        Some(Value::Double(score)) => Some(score),
-        Some(score) => Some(text(&score)?.parse::<f64>().ok()?),
-    };
-    // An infinite score is never due, and a negative one is.
-    let until = |score: f64| {
-        Duration::try_from_secs_f64(score.max(0.0))
-            .map_or(Duration::MAX, |due| due.saturating_sub(Duration::from_micros(now_micros)))
-    };
-    Some(DueEntries { entries, next: next.map(until) })
 }
 
 /// The key of the set that these entries come from.

@@ -3,7 +3,7 @@
 -- KEYS: delayed tasks, and the dead letters if any task was postponed too often.
 -- ARGV: how many entries to skip, the size in bytes from which on a task is large, for how many µs to postpone it,
 -- the error of the dead letter, and the beginnings of the tasks that were postponed too often...
--- Returns the task's size and beginning, and the id of its dead letter if it has one; or nil if no large task is due.
+-- Returns the task's size and beginning, and whether it is a dead letter now; or nil if no large task is due.
 --#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
 
@@ -21,9 +21,9 @@ for i = 5, #ARGV do
     -- If this is refused, the task is postponed again.
     if type(id) == 'string' then
       redis.call('ZREM', delayed, entry)
-      return {#entry, beginning, id}
+      return {#entry, beginning, 1}
     end
   end
 end
 redis.call('ZADD', delayed, 'XX', string.format('%.6f', (now + postponed_for) / 1000000), entry)
-return {#entry, beginning}
+return {#entry, beginning, 0}

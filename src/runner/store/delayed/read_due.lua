@@ -20,4 +20,4 @@ while not next do
     due[#due + 1], at = entry, at + 1
   end
 end
-return {digits(now), due, next}
+return {digits(now), due, next or false}

@@ -8,7 +8,7 @@ use redis::{Cmd, Value, cmd};
 
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT, millis};
-use crate::runner::store::reply::{array, int, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{decode, list, malformed, texts};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
@@ -65,8 +65,7 @@ impl QueueStore {
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
         ids.for_each(|id| _ = eval.arg(id));
         let (reply, cancelled) = self.with_cancelled(connection, limit, &eval)?;
-        let reply = array(reply);
-        let [lost, deleted] = reply.ok_or_else(malformed)?.map(texts::<HashSet<_>>);
+        let (lost, deleted) = decode(reply)?;
         Ok(HeartbeatReply { lost, deleted, cancelled })
     }
 
@@ -88,8 +87,14 @@ impl QueueStore {
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
         eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(takes_extra).arg(keys.returned_channel());
-        let reply = connection.send(&keys.stream, &eval)?;
-        parse(reply).ok_or_else(malformed)
+        let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
+            connection.query(&keys.stream, &eval)?;
+        let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
+            id: id.into(),
+            deliveries: deliveries.try_into().unwrap_or(u32::MAX),
+            has_waited,
+        });
+        Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
     }
 
     /// Reads the entries that this consumer still has, and the ids of cancelled tasks. Entries that were deleted have
@@ -184,18 +189,4 @@ impl QueueStore {
         // The next heartbeat reads them again, and `read_cancelled` reports a lasting error.
         Ok((reply, replies.next().and_then(Result::ok).map(texts).unwrap_or_default()))
     }
-}
-
-fn parse(reply: Value) -> Option<Claim> {
-    let mut parts = list(reply)?.into_iter();
-    let claimed = list(parts.next()?)?.into_iter().map(|value| {
-        let [id, deliveries, has_waited] = array(value)?;
-        let deliveries = u32::try_from(int(&deliveries)?).unwrap_or(u32::MAX);
-        Some(ClaimedEntry { id: text(&id)?.into(), deliveries, has_waited: int(&has_waited)? == 1 })
-    });
-    let claimed = claimed.collect::<Option<Vec<_>>>()?;
-    let deleted = list(parts.next()?)?.iter().map(|id| text(id).map(str::to_owned)).collect::<Option<_>>()?;
-    let has_more = int(&parts.next()?) == Some(1);
-    let pause = parts.next().as_ref().and_then(unsigned).map(Duration::from_millis);
-    Some(Claim { claimed, deleted, has_more, pause })
 }

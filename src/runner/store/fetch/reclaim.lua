@@ -42,12 +42,12 @@ local holders = '\n' .. taken_from .. '\n'
 for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
   if string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
     for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
-      if left == 0 then return {claimed, deleted, 1} end
+      if left == 0 then return {claimed, deleted, 1, false} end
       claim(entry[1], entry[4], false)
     end
   end
 end
-if most + most_idle == 0 then return {claimed, deleted, 0} end
+if most + most_idle == 0 then return {claimed, deleted, 0, false} end
 left = left + most_idle
 
 local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
@@ -55,7 +55,7 @@ from, holder = from or '-', holder or ''
 -- A key without expiry, or with a longer one than any consumer sets, is ignored: the clock was set back, or somebody
 -- has changed the key.
 local lasts = redis.call('PTTL', search)
-if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0} end
+if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0, false} end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
 local longest, has_more, returned = 0, 0, string.match(taken_from, '[^\n]*$')
 for _, entry in ipairs(pending) do

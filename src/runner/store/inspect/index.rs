@@ -11,10 +11,10 @@
 //!
 //! Whoever ends a task removes its member. The leader sweeps up after other versions.
 
-use redis::{FromRedisValue, Value, cmd};
+use redis::{Value, cmd};
 
 use crate::runner::error::Error;
-use crate::runner::store::reply::{bytes, malformed};
+use crate::runner::store::reply::bytes;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
 
 const SWEEP: Script = script!("inspect/sweep");
@@ -73,9 +73,8 @@ impl FencedStore<'_> {
         for (((place, key), index), position) in places.into_iter().zip(&indexes).zip(&mut cursor.0) {
             let Some(from) = &*position else { continue };
             let mut eval = self.eval(SWEEP, &[key, index]);
-            let reply = self.send(connection, key, eval.arg(place).arg(&keys.group).arg(from), action)?;
             let (next, count): (Value, u64) =
-                FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action(), malformed()))?;
+                self.query(connection, key, eval.arg(place).arg(&keys.group).arg(from), action)?;
             *position = bytes(next);
             removed += count;
         }

@@ -6,7 +6,7 @@ use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Entry, LaneList, RETRY_FIELD, Retried};
-use crate::runner::store::reply::{bytes, malformed};
+use crate::runner::store::reply::bytes;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const START: Script = script!("limits/start");
@@ -135,9 +135,8 @@ impl QueueStore {
         command: &Cmd,
         action: &str,
     ) -> Result<T, Error> {
-        let reply = connection.send(&self.keys.stream, command);
-        reply
-            .and_then(|reply| T::from_redis_value(reply).map_err(|_| malformed()))
+        connection
+            .query(&self.keys.stream, command)
             .map_err(|error| Error::call(format!("{action} the limits of queue {:?}", self.name), error))
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value, cmd};
+use redis::{Cmd, cmd};
 
 use super::keys::{LOCK_PREFIX, unique_lock};
-use super::reply::{list, malformed, text};
+use super::reply::{decode, malformed};
 use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
 use crate::redis::{CallError, Reply};
@@ -45,15 +45,13 @@ impl LockRequest<'_> {
         let [shared, scoped] = &self.keys;
         let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
         eval.arg(self.value).arg(millis(self.lasts)).arg(u8::from(self.ignores_maxmemory));
-        match list(connection.send_within(limit, shared, &eval)?).as_deref() {
-            Some([]) => Ok(None),
-            Some([key, is_own]) => {
-                let name = text(key).and_then(|key| key.strip_prefix(LOCK_PREFIX)).ok_or_else(malformed)?;
-                let lock = UniqueLock { name: name.to_owned(), value: self.value.to_owned() };
-                Ok(Some(TakenLock { lock, was_free: *is_own == Value::Int(0) }))
-            }
-            _ => Err(malformed()),
-        }
+        let Some((key, is_own)): Option<(String, bool)> =
+            decode(connection.send_within(limit, shared, &eval)?)?
+        else {
+            return Ok(None);
+        };
+        let name = key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?.to_owned();
+        Ok(Some(TakenLock { lock: UniqueLock { name, value: self.value.to_owned() }, was_free: !is_own }))
     }
 
     /// Releases whichever key was taken.

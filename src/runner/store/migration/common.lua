@@ -1,4 +1,5 @@
 --#include "../includes/lists.lua"
+--#include "../includes/streams.lua"
 
 -- Helpers for the scripts that read the legacy queue.
 local MAX_ENTRIES, MAX_BYTES = 500, 1048576
@@ -8,16 +9,7 @@ local function is_stream(key) return redis.call('TYPE', key).ok == 'stream' end
 
 -- Visits one batch of the entries after an id, up to another id. Returns whether it stopped because the batch was full.
 local function scan(stream, after, to, visit)
-  local bytes = 0
-  for _ = 1, MAX_ENTRIES do
-    -- One by one, since a whole range could be too large.
-    local entry = redis.call('XRANGE', stream, '(' .. after, to, 'COUNT', 1)[1]
-    if not entry then return false end
-    after, bytes = entry[1], bytes + size_of(entry[2])
-    visit(entry[1], entry[2])
-    if bytes >= MAX_BYTES then break end
-  end
-  return true
+  return (select(2, walk_stream('XRANGE', stream, '(' .. after, to, MAX_ENTRIES, visit)))
 end
 
 -- Returns the XINFO of a consumer group, or nil, and the number of other groups.

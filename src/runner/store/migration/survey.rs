@@ -11,7 +11,6 @@ use crate::runner::error::{Error, counted};
 use crate::runner::model::millis;
 use crate::runner::store::keys::{quoted, replication};
 use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::reply::malformed;
 use crate::runner::store::{BoundedConnection, Script, script};
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
@@ -145,8 +144,7 @@ impl Migration<'_> {
         key: &str,
         command: &Cmd,
     ) -> Result<T, Error> {
-        let reply = connection.send(key, command);
-        reply.and_then(|reply| T::from_redis_value(reply).map_err(|_| malformed())).map_err(|error| {
+        connection.query(key, command).map_err(|error| {
             Error::call(format!("inspect the old default stream {:?}", self.legacy.stream), error)
         })
     }

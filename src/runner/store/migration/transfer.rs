@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use redis::{FromRedisValue, Value};
+use redis::Value;
 
 use super::keys::{Migration, Part};
 use super::survey::Survey;
@@ -14,7 +14,7 @@ use crate::runner::error::{Error, counted};
 use crate::runner::model::{TaskMessage, millis};
 use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::locks::UNLOCK;
-use crate::runner::store::reply::{malformed, unsigned};
+use crate::runner::store::reply::{decode, malformed, unsigned};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{Script, script};
 
@@ -117,7 +117,7 @@ impl Migration<'_> {
             Option<String>,
             Option<Vec<u8>>,
             Vec<Vec<_>>,
-        ) = FromRedisValue::from_redis_value(reply).map_err(|_| Error::call(action, malformed()))?;
+        ) = decode(reply).map_err(|error| Error::call(action, error))?;
         *count += moved;
         for lock in dropped.iter().filter_map(|message| TaskMessage::parse(message).ok()?.lock()) {
             // It needs no fence, since it compares the value.

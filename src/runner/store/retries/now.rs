@@ -3,7 +3,7 @@
 use redis::Value;
 
 use crate::runner::error::Error;
-use crate::runner::store::reply::{bytes, list, malformed, text, unsigned};
+use crate::runner::store::reply::{bytes, malformed};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RETRY_TASK: Script = script!("retries/retry_task");
@@ -40,16 +40,14 @@ impl QueueStore {
             return Ok(0);
         }
         let name = task.unwrap_or_default();
-        let (mut done, mut from) = (0, [String::new(), "0".to_owned()]);
-        loop {
-            let arguments = [name, &keys.retries_channel(), &from[0], &from[1]];
-            let reply = connection
-                .send(&key, &RETRY_NOW.eval_with(&[&key, &keys.retries_index()], &arguments))
-                .map_err(failed)?;
-            let reply = list(reply).unwrap_or_default();
-            done += reply.first().and_then(unsigned).ok_or_else(|| failed(malformed()))?;
-            let [_, at, skipped] = &reply[..] else { return Ok(done) };
-            from = [text(at).unwrap_or_default().to_owned(), unsigned(skipped).unwrap_or(0).to_string()];
+        let (mut done, mut from) = (0, Some((String::new(), 0)));
+        while let Some((at, skipped)) = from {
+            let mut eval =
+                RETRY_NOW.eval_with(&[&key, &keys.retries_index()], &[name, &keys.retries_channel(), &at]);
+            let (count, next): (u64, Option<(String, u64)>) =
+                connection.query(&key, eval.arg(skipped)).map_err(failed)?;
+            (done, from) = (done + count, next);
         }
+        Ok(done)
     }
 }

@@ -33,4 +33,4 @@ for _ = 1, 1000 do
 end
 -- If the user may not publish, the leader finds the tasks at its next look.
 if count > 0 then redis.pcall('PUBLISH', channel, 'retry') end
-return has_more and {count, at, skipped} or {count}
+return {count, has_more and {at, skipped}}

@@ -59,8 +59,7 @@ impl FencedStore<'_> {
         let mut eval = self.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
         eval.arg(delete_on_ack == Some(true)).arg(&backlog_arguments(keys, delete_on_ack.unwrap_or(true)));
         let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
-        let seconds = unsigned(&self.send(connection, &key, &eval, action)?);
-        Ok(Duration::from_secs(seconds.ok_or_else(|| Error::call(action(), malformed()))?))
+        Ok(Duration::from_secs(self.query(connection, &key, &eval, action)?))
     }
 }
 

@@ -9,7 +9,7 @@ use super::parse_metrics_field;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{TaskTiming, millis};
 use crate::runner::store::keys::beside;
-use crate::runner::store::reply::{array, int, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{list, malformed, text, unsigned};
 use crate::runner::store::{
     BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script,
 };
@@ -69,9 +69,8 @@ impl QueueStore {
             [[format!("{task}_sum"), sum_ms.to_string()], [format!("{task}_count"), count.to_string()]]
         });
         eval.arg(serde_json::json!(amounts.collect::<Vec<_>>()).to_string());
-        let reply = connection.send(metrics, &eval).map_err(|error| Error::call(action(), error))?;
-        let refused = list(reply).and_then(|all| all.into_iter().map(refusal).collect::<Option<Vec<_>>>());
-        let refused = refused.ok_or_else(|| Error::call(action(), malformed()))?;
+        let refused: Vec<(usize, String)> =
+            connection.query(metrics, &eval).map_err(|error| Error::call(action(), error))?;
         let error = refused.first().and_then(|(position, why)| {
             let task = &times.get(position / 2)?.task;
             let part = if position % 2 == 0 { "sum" } else { "count" };
@@ -111,13 +110,11 @@ impl FencedStore<'_> {
         keys.extend(tokens.iter().map(|token| beside(metrics, token)));
         let mut eval = self.eval(COLLECT_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
         let action = || format!("collect the timings in {metrics:?}");
-        let reply = self.send(connection, metrics, eval.arg(number).arg(tokens), action)?;
-        let parsed = list(reply).and_then(|parts| {
-            let [taken, others] = <[Value; 2]>::try_from(parts).ok()?;
-            let parse = |value| TimingCollection::from_value(self.keys(), value);
-            Some((list(taken)?.into_iter().map(parse).collect::<Option<_>>()?, texts(others)))
-        });
-        parsed.ok_or_else(|| Error::call(action(), malformed()).into())
+        let (taken, others): (Vec<Value>, _) =
+            self.query(connection, metrics, eval.arg(number).arg(tokens), action)?;
+        let taken: Option<_> =
+            taken.into_iter().map(|value| TimingCollection::from_value(self.keys(), value)).collect();
+        Ok((taken.ok_or_else(|| Error::call(action(), malformed()))?, others))
     }
 
     /// Deletes timings that were used, and stores their sum for [`Stats`](crate::runner::Stats).
@@ -163,10 +160,4 @@ impl TimingCollection {
         }
         Some(Self { token, number, fields })
     }
-}
-
-/// Reads `[position, error]`.
-fn refusal(value: Value) -> Option<(usize, String)> {
-    let [position, why] = array(value)?;
-    Some((usize::try_from(int(&position)?).ok()?, text(&why)?.to_owned()))
 }

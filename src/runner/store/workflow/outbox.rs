@@ -18,7 +18,7 @@ use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
-use crate::runner::store::reply::{array, bytes, list, malformed, text, texts, unsigned};
+use crate::runner::store::reply::{decode, list, malformed};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const READ_OUTBOX: Script = script!("workflow/read_outbox");
@@ -78,24 +78,13 @@ struct OutboxMessage {
 
 impl OutboxMessage {
     fn parse(value: Value) -> Option<Self> {
-        let [number, kind, target, lock, batch, packed] = array(value)?;
-        let (kind, target) = (text(&kind)?, text(&target)?);
-        let queue =
-            if kind == "count" { queue_of_batch(target).unwrap_or_default() } else { target.to_owned() };
-        let lock = match <[String; 3]>::try_from(texts::<Vec<_>>(lock)) {
-            Ok([name, value, ms]) => {
-                Some((UniqueLock { name, value }, Duration::from_millis(ms.parse().ok()?)))
-            }
-            Err(_) => None,
-        };
-        Some(Self {
-            number: unsigned(&number)?,
-            queue,
-            is_task: kind == "task",
-            batch: text(&batch)?.to_owned(),
-            lock,
-            packed: bytes(packed)?,
-        })
+        let (number, kind, target, lock, batch, packed): (_, String, String, Value, _, _) =
+            decode(value).ok()?;
+        let queue = if kind == "count" { queue_of_batch(&target).unwrap_or_default() } else { target };
+        let lock = decode(lock)
+            .ok()
+            .map(|(name, value, ms)| (UniqueLock { name, value }, Duration::from_millis(ms)));
+        Some(Self { number, queue, is_task: kind == "task", batch, lock, packed })
     }
 }
 
