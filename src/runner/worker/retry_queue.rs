@@ -99,7 +99,7 @@ impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
             let count = T::per_call(context, self.items.iter()).min(self.items.len());
             let mut items = Vec::from_iter(self.items.drain(..count));
             let result = T::send(&mut items, context);
-            // At the back, so that an item that always fails holds up no other.
+            // At the back, so that the next call tries others.
             self.items.extend(items);
             self.record(result.is_ok(), Instant::now());
             result.unwrap_or_else(|error| context.report(error));

@@ -29,11 +29,13 @@ pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -
 /// Sees to what the last tasks have left, since this may be the queue's last instance.
 pub(super) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     let (store, limit) = (&queue.store, connection.call_limit() / 4);
+    let report = |error| instance.report_unless(&instance.exiting, error);
     if queue.has_records.load(Ordering::Relaxed)
-        && let Err(error) = forward(instance, queue, connection, limit)
-            .and_then(|_| store.release_ended_locks(connection, limit))
+        && let Err(error) = store
+            .forward_and_leave(connection, &mut locked(&queue.forwarder), limit, report)
+            .and_then(|()| store.release_ended_locks(connection, limit))
     {
-        instance.report_unless(&instance.exiting, error);
+        report(error);
     }
 }
 
@@ -57,18 +59,7 @@ fn keep_up_queue(
     }
     // First, so that a unique follow-up finds its lock free.
     let has_locks = queue.store.release_ended_locks(connection, FORWARD_FOR);
-    let has_messages = forward(instance, queue, connection, FORWARD_FOR)?;
+    let report = |error| instance.report_unless(&instance.exiting, error);
+    let has_messages = queue.store.forward(connection, &mut locked(&queue.forwarder), FORWARD_FOR, report)?;
     Ok(if has_locks? || has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
-}
-
-fn forward(
-    instance: &Instance,
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-    limit: Duration,
-) -> Result<bool, Error> {
-    let mut forwarder = locked(&queue.forwarder);
-    queue
-        .store
-        .forward(connection, &mut forwarder, limit, |error| instance.report_unless(&instance.exiting, error))
 }

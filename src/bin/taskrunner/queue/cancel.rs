@@ -26,7 +26,10 @@ pub(super) fn run(options: &CancelOptions, console: &mut Console<'_>) -> Result<
             }
             Cancellation::NotFound => {
                 missing.push(id.as_str());
-                ("not_found", format!("not found in queue {queue:?}"))
+                match target.client.batch_info(id) {
+                    Ok(Some(_)) => ("not_found", "this batch has already finished".to_owned()),
+                    _ => ("not_found", format!("not found in queue {queue:?}")),
+                }
             }
         };
         console.advance(done);

@@ -21,11 +21,17 @@ pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(
             "purge deletes tasks permanently; preview it with --dry-run, and confirm with --yes",
         ));
     }
-    let (stats, format) = (target.require()?, options.target.format);
+    let waiting: u64 = target.readable_queues().iter().map(|queue| queue.outbox).sum();
+    // A queue may exist only as the target of messages in an outbox.
+    let stats = if waiting == 0 {
+        target.require()?
+    } else {
+        target.refuse_dead_letter_stream().and_then(|()| target.client.stats().map_err(read_error))?
+    };
+    let format = options.target.format;
     if options.dry_run || !options.yes {
         console.begin("counting tasks");
         let preview = Preview::read(&target, &stats, &options.states).map_err(read_error)?;
-        let waiting: u64 = target.readable_queues().iter().map(|queue| queue.outbox).sum();
         if waiting > 0 {
             console.note(&format!("{waiting} messages are in the group's outboxes; follow-ups for this queue among them are deleted too"));
         }

@@ -126,7 +126,7 @@ fn problems(stats: &Stats, unhandled: Option<&str>, stuck_after: Duration) -> Ve
             "has {} follow-ups or batch counts in its outbox, and no instance to forward them",
             stats.outbox
         );
-        add("unserved", &text, "start an instance, or purge the queues that they are for");
+        add("unserved", &text, "start an instance that serves it");
     }
     if let Some(wait) = too_long(stats.longest_wait) {
         let text = format!("is stuck or overloaded: a task has been waiting for {wait}");

@@ -18,7 +18,8 @@ use crate::runner::store::{BatchChange, DueTime, RecordName};
 /// [Batches](crate::guide::workflows#batches) for an example.
 ///
 /// Members start as soon as they are added, but the batch cannot finish before it is [sealed](Self::seal). Dropping it
-/// unsealed cancels its members and releases their unique locks, so that it can be built again. Its final task never runs.
+/// unsealed cancels its members and releases the unique locks that [`add`](Self::add) took, so that it can be built again.
+/// Its final task never runs.
 #[must_use = "a batch is cancelled unless you seal() it"]
 pub struct Batch {
     client: Client,

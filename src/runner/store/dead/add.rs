@@ -79,8 +79,14 @@ impl QueueStore {
                 .take_if(|lock| connection.send(&unique_lock(&lock.name), &release_command(lock)).is_ok());
             // A task that was cancelled has ended.
             let cancelled = keys.cancelled();
-            let look_up = cmd("ZSCORE").arg(&cancelled).arg(entry.task_id()).take();
-            if connection.send(&cancelled, &look_up).map_err(failed)? == Value::Nil {
+            let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
+            let scores =
+                connection.send_all(&cancelled, ids.map(|id| cmd("ZSCORE").arg(&cancelled).arg(id).take()));
+            if Result::<Vec<_>, _>::from_iter(scores)
+                .map_err(failed)?
+                .iter()
+                .all(|score| *score == Value::Nil)
+            {
                 dead_letter.copied_to =
                     Some(self.copy_to_dead_letters(connection, entry, &dead_letter.error).map_err(failed)?);
             }

@@ -1,4 +1,4 @@
-//! Choosing the ids of plain tasks without a script, which would halve the rate of dispatches.
+//! Choosing the ids of plain tasks without a script, which would almost halve the rate of dispatches.
 //!
 //! An id that `append.lua` has chosen tells the server's time. For a moment after that, a producer can choose the next
 //! ids in the same way, by its own clock. The stream refuses them if anybody else has added an entry meanwhile. Then the

@@ -1,4 +1,4 @@
--- The one way into a queue's stream. It takes the first argument, a random number, off ARGV.
+-- How tasks enter a queue's stream and get their ids. It takes the first argument, a random number, off ARGV.
 --
 -- With `XADD *`, two streams or two primaries give out the same ids. So a script's first id has ten digits after the
 -- server's ms: they grow with the µs, so that a later script's are larger, and the rest is random. Further ids count on.

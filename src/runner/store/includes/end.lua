@@ -54,12 +54,17 @@ local function read_fields(task)
   task.tag, task.name = task.tag or workflow.tag_of(task.fields), head.task_name
 end
 
--- Ends a task, which is a table with:
---   `id`, unless it is a follow-up that never got one;
---   `outcome`: 'succeeded', 'dead', or by default 'cancelled'; with its result or error as `detail`, and its `follow_ups`;
---   its `fields`, or just its workflow `tag` and perhaps its `name`; and the `lane` of its permit, if that names only one;
---   its place: an `entry`, and whether that `is_deleted`; a `member` of a `set`, and that set's `index`; or its `record`
---   in a limit's line.
+-- Ends a task. All fields of the table are optional.
+--   id                   nil for a follow-up that never got one
+--   outcome              'succeeded', 'dead', or by default 'cancelled'
+--   detail, follow_ups   its result or error, and what it has added
+--   fields               its entry's fields and values, from which the next two and its lock are read
+--   tag, name            its workflow tag, and its name
+--   queue                for a delayed follow-up, its queue if that is another one
+--   lane                 the lane that has admitted it, if it has no other
+--   entry, is_deleted    where it is: its entry in the stream, and whether to delete that;
+--   set, member, index   or its member of a sorted set, and that set's index;
+--   record               or its record in a limit's line
 local function end_task(task)
   local id = task.id
   if task.record then task.fields = opened_limits.remove(task.record) end
@@ -84,7 +89,7 @@ local function check_endings(is_committing)
   if endings.is_checked then return end
   if endings.acknowledged[1] then check_access(queue_keys.stream, 'XACK', endings.deleted[1] and 'XDEL') end
   if next(endings.members) or not endings.acknowledged[1] then check_access(queue_keys.cancelled, 'ZREM') end
-  if endings.locks[1] then check_access(queue_keys.locks, 'ZADD') end
+  if endings.locks[1] then check_access(queue_keys.ended_locks, 'ZADD') end
   if workflow.is_used then workflow.check() elseif workflow.runs[1] then check_access(queue_keys.records, 'HDEL') end
   -- If the limits write first, they check for themselves.
   if opened_limits and (workflow.runs[1] or endings.locks[1] or not is_committing) then check_limits() end
@@ -104,8 +109,8 @@ local function commit_locks()
     if type(holder) == 'table' then push_pair(listed, '0', cjson.encode({name, value})) end
   end
   if not listed[1] then return false end
-  call_in_parts('ZADD', queue_keys.locks, listed)
-  redis.pcall('PEXPIRE', queue_keys.locks, 30 * records.DAY)
+  call_in_parts('ZADD', queue_keys.ended_locks, listed)
+  redis.pcall('PEXPIRE', queue_keys.ended_locks, 30 * records.DAY)
   records.request_upkeep()
   return true
 end

@@ -1,6 +1,6 @@
 //! Rate and concurrency limits. A limited task waits outside the stream, and enters it when it may run.
 //!
-//! A task passes its [lanes](crate::runner::model::LaneList) in a fixed order, and takes a *permit* from each. A lane that
+//! A task passes its [lanes](crate::runner::model::LaneList) in turn, and takes a *permit* from each. A lane that
 //! has none left holds it back. With all its permits, a task is *admitted* to the stream. The script that ends it releases
 //! them and admits the next. Heartbeats and reclaiming cover a crash, so a permit needs no expiry.
 //!
@@ -27,7 +27,7 @@
 //! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
 //! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
 //!
-//! `hand_over.lua` and `moved.lua` decode records by position, so change them together with `records.lua`.
+//! `hand_over.lua` and `moved.lua` decode records by position, as the scripts of release 9215a0f do.
 
 pub(super) mod admit;
 pub(super) mod dispatch;

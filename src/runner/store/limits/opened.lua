@@ -20,6 +20,6 @@ local function check_limits()
   opened_limits.check_access()
   check_access(limit_keys.limits, 'HGET')
   check_access(limit_keys.lanes, 'HMGET')
-  check_append(queue_keys.locks)
+  check_append(queue_keys.ended_locks)
   are_limits_checked = true
 end

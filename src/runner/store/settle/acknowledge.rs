@@ -26,7 +26,6 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
         ids: impl Iterator<Item = &'a str> + Clone,
-
         locks: impl Iterator<Item = &'a UniqueLock>,
         ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {

@@ -3,7 +3,8 @@
 -- KEYS: retries, their index, and the queue's keys.
 -- ARGV: the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and the cursor
 -- (empty at first).
--- Returns 'removed'; 'requested' if an instance has the task, and has to end it; 'none' if there is no such task; or a cursor.
+-- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
+-- such task; or a cursor.
 --#include "../../../lua/time.lua"
 --#include "../includes/end.lua"
 --#include "../includes/streams.lua"

@@ -72,8 +72,9 @@ impl QueueStore {
     /// Whether anything follows from the end of a delayed task.
     pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
         let has_result = |task: &str| self.options.results.contains_key(task);
-        DelayedMessage::parse(member)
-            .is_ok_and(|it| it.headers.contains_key(Tag::HEADER) || has_result(&it.task))
+        DelayedMessage::parse(member).is_ok_and(|it| {
+            it.headers.contains_key(Tag::HEADER) || it.target.is_some() || has_result(&it.task)
+        })
     }
 
     /// Cancels a member of a set of delayed tasks. Returns whether it was there.
@@ -108,7 +109,7 @@ impl QueueStore {
         let warn =
             |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
         if self.has_outbox(connection).unwrap_or(false)
-            && let Err(error) = self.forward(connection, &mut Forwarder::default(), limit, warn)
+            && let Err(error) = self.forward_and_leave(connection, &mut Forwarder::default(), limit, warn)
         {
             warn(error);
         }

@@ -8,7 +8,7 @@ local function delayed_task(set, member)
   local head = parse_head(member)
   local tag = type(head.headers) == 'table' and head.headers['']
   return {id = type(head.id) == 'string' and head.id or '', name = head.task, tag = type(tag) == 'string' and tag or '',
-    set = set, member = member}
+    queue = type(head.target) == 'string' and head.target or nil, set = set, member = member}
 end
 
 local function failing_task(set, index, member)

@@ -1,7 +1,7 @@
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 
--- The acknowledged entries that a worker did not live to delete. Nil if there are so many that somebody keeps them.
+-- The acknowledged entries that a worker did not live to delete. Nil beyond 1,000 or 1 MiB, which look like a history.
 local function undeleted(stream, group, delivered)
   local GAPS, ids, from, bytes = 100, {}, '-', 0
   local pending = redis.call('XPENDING', stream, group, '-', '+', GAPS)

@@ -2,7 +2,8 @@
 -- KEYS: the queue's keys.
 -- ARGV: the action; the batch's id; its final task to open it, or its number of members to seal or abandon it (empty if
 -- unknown); the channel for cancellations; the group's other queues.
--- Returns 'done'; 'cancelled' if it has sealed a cancelled batch; 'finished' if it had finished before; or 'missing'.
+-- Returns 'done'; 'cancelled' if it has sealed a cancelled batch, which the caller then cancels again;
+-- 'finished' if it had finished before; or 'missing'.
 --#include "records.lua"
 --#include "outbox.lua"
 --#include "batches.lua"

@@ -9,7 +9,7 @@
 --#include "../delayed/add.lua"
 
 -- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
-local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, delayed = {}, runs = {}, swept = {}}
+local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, delayed = {}, runs = {}, swept = {}, elsewhere = {}}
 
 -- Fails now if `workflow.commit` would.
 function workflow.check()
@@ -17,7 +17,7 @@ function workflow.check()
   check_access(records.hash, 'HDEL', 'HGET', 'HSET')
   check_access(records.expiries, 'ZREM', 'ZSCORE', 'ZRANGE')
   check_access(outbox.key, 'ZADD')
-  if workflow.delayed[1] then check_access(queue_keys.delayed, 'ZADD') end
+  if workflow.delayed[1] then check_access(queue_keys.workflow_delayed, 'ZADD') end
   check_access(queue_keys.stream, 'XDEL')
   local lasts = redis.call('PTTL', records.hash)
   if lasts ~= -1 then redis.call('PEXPIRE', records.hash, math.max(lasts, 1)) end
@@ -27,7 +27,7 @@ function workflow.check()
   if not opened_limits and redis.call('EXISTS', keys.limits, keys.lanes, keys.tasks, keys.held, keys.timers, keys.checks) > 0 then
     opened_limits = open_limits(queue_keys.stream)
   end
-  if opened_limits then check_limits() else check_append(queue_keys.locks) end
+  if opened_limits then check_limits() else check_append(queue_keys.ended_locks) end
   workflow.is_checked = true
 end
 
@@ -68,6 +68,12 @@ function workflow.ended(task)
   if tag == '' and not (task.name or task.follow_ups) then return end
   local lasts, counts = workflow.parse(tag)
   if counts then counts[outcome] = (counts[outcome] or 0) + 1 end
+  if task.queue then
+    -- Its waiter looks there.
+    workflow.is_used = true
+    local ended = {id = id, tag = digits(lasts), name = task.name, outcome = outcome, detail = task.detail}
+    return table.insert(workflow.elsewhere, {'unmark', task.queue, id, '', {}, ended})
+  end
   if lasts == 0 and task.name and queue_options.results ~= '' then
     workflow.kept_for = workflow.kept_for or cjson.decode(queue_options.results)
     lasts = workflow.kept_for[task.name] or 0
@@ -98,7 +104,7 @@ function workflow.commit()
     if not task.queue then enqueue(task.packed) end
   end
   -- Each a µs later than the one before, so that those with the same delay keep their order.
-  for i, task in ipairs(workflow.delayed) do add_delayed(queue_keys.delayed, records.micros + task[1] + i, task[2], task[3]) end
+  for i, task in ipairs(workflow.delayed) do add_delayed(queue_keys.workflow_delayed, records.micros + task[1] + i, task[2], task[3]) end
   if workflow.delayed[1] then redis.pcall('PUBLISH', 'taskrunner:' .. queue_options.group .. ':workflow-delayed:wake', '') end
   -- The counts go first, or a batch could learn that a follow-up has ended before it knows that it exists.
   for id, counts in pairs(workflow.counts) do
@@ -108,6 +114,7 @@ function workflow.commit()
   for _, task in ipairs(workflow.follow_ups) do
     if task.queue then outbox.add('task', task.queue, task.packed, workflow.batch_of(task.tag), task.lock) end
   end
+  for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
   for _, result in ipairs(workflow.results) do
     records.put(unpack(result))
     records.announce(result[1])

@@ -1,4 +1,4 @@
--- Enqueues the delayed follow-ups and members that are still there. They go the way of all follow-ups, and so arrive once.
+-- Enqueues the delayed follow-ups and members that are still in their set. They go the way of any follow-up, and so arrive once.
 -- KEYS: their set, and the queue's keys.
 -- ARGV: for each, its member, and the follow-up as MessagePack.
 --#include "../includes/fence.lua"

@@ -4,8 +4,8 @@
 -- Messages for other queues, in order. outbox.rs explains how they get there. The script sets `key`.
 local outbox = {}
 
--- Older releases ignore `is_swept`, which follows the body.
-function outbox.add(kind, target, body, batch, lock, is_swept)
+-- Older releases ignore `extra`, which follows the body. keys.md says what it means for each kind.
+function outbox.add(kind, target, body, batch, lock, extra)
   if not outbox.last then
     -- The clock keeps the numbers rising after a failover has lost the last one.
     records.now()
@@ -14,7 +14,7 @@ function outbox.add(kind, target, body, batch, lock, is_swept)
   outbox.last = outbox.last + 1
   local number = digits(outbox.last)
   local message = cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body)
-  redis.call('ZADD', outbox.key, number, is_swept and message .. cmsgpack.pack(true) or message)
+  redis.call('ZADD', outbox.key, number, extra and message .. cmsgpack.pack(extra) or message)
 end
 
 function outbox.commit()

@@ -5,7 +5,7 @@
 //! keeps instances from doing the same work.
 
 use std::cell::OnceCell;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use redis::{Value, cmd};
@@ -13,7 +13,7 @@ use redis::{Value, cmd};
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
@@ -27,12 +27,18 @@ const DELIVER: Script = script!("workflow/deliver");
 /// How long a target is skipped after it has failed.
 const SKIP_FOR: Duration = Duration::from_secs(4);
 
+/// For how long after a cancellation a batch's unique follow-up waits for its lock, and how often it tries.
+const WAIT_FOR_LOCK: Duration = Duration::from_secs(10);
+const TRY_LOCK_EVERY: Duration = Duration::from_millis(250);
+
 /// One party that forwards an outbox.
 pub(crate) struct Forwarder {
     id: u64,
     pass: OutboxPass,
     /// Where the previous pass ended. This one does not start over before it has got as far.
     previous_end: u64,
+    /// It has given up its lease, and must not take it again.
+    has_left: bool,
 }
 
 #[derive(Default)]
@@ -44,12 +50,12 @@ struct OutboxPass {
     /// The batches with a skipped count. Their follow-ups wait, or a batch could finish early.
     skipped_batches: HashSet<String>,
     retry_at: Option<Instant>,
-    registered: HashSet<String>,
+    targets: HashMap<String, QueueStore>,
 }
 
 impl Default for Forwarder {
     fn default() -> Self {
-        Self { id: rand::random(), pass: OutboxPass::default(), previous_end: 0 }
+        Self { id: rand::random(), pass: OutboxPass::default(), previous_end: 0, has_left: false }
     }
 }
 
@@ -58,9 +64,14 @@ impl OutboxPass {
         self.skipped_queues.contains(&message.queue) || self.skipped_batches.contains(&message.batch)
     }
 
+    fn skip_for(&mut self, messages: &[OutboxMessage], pause: Duration) {
+        self.skip(messages);
+        self.retry_at = self.retry_at.max(Some(Instant::now() + pause));
+    }
+
     fn skip(&mut self, messages: &[OutboxMessage]) {
         self.skipped_queues.insert(messages[0].queue.clone());
-        let counts = messages.iter().filter(|message| !message.is_task && !message.batch.is_empty());
+        let counts = messages.iter().filter(|message| !message.is_task() && !message.batch.is_empty());
         self.skipped_batches.extend(counts.map(|count| count.batch.clone()));
     }
 }
@@ -68,7 +79,7 @@ impl OutboxPass {
 struct OutboxMessage {
     number: u64,
     queue: String,
-    is_task: bool,
+    kind: String,
     /// The batch of a count or a task, or empty.
     batch: String,
     /// The lock that a unique task needs, and for how long.
@@ -77,6 +88,10 @@ struct OutboxMessage {
 }
 
 impl OutboxMessage {
+    fn is_task(&self) -> bool {
+        self.kind == "task"
+    }
+
     fn parse(value: Value) -> Option<Self> {
         let (number, kind, target, lock, batch, packed): (_, String, String, Value, _, _) =
             decode(value).ok()?;
@@ -84,7 +99,7 @@ impl OutboxMessage {
         let lock = decode(lock)
             .ok()
             .map(|(name, value, ms)| (UniqueLock { name, value }, Duration::from_millis(ms)));
-        Some(Self { number, queue, is_task: kind == "task", batch, lock, packed })
+        Some(Self { number, queue, kind, batch, lock, packed })
     }
 }
 
@@ -98,6 +113,9 @@ impl QueueStore {
         limit: Duration,
         report: impl Fn(Error),
     ) -> Result<bool, Error> {
+        if forwarder.has_left {
+            return Ok(false);
+        }
         let (now, mut delivered, mut is_late) = (Instant::now(), Vec::new(), false);
         if forwarder
             .pass
@@ -107,9 +125,7 @@ impl QueueStore {
             forwarder.previous_end = std::mem::take(&mut forwarder.pass).position;
         }
         loop {
-            let messages = self.read_outbox(connection, forwarder, &std::mem::take(&mut delivered));
-            let messages =
-                messages.map_err(|error| Error::call(format!("read {:?}", self.keys.outbox()), error))?;
+            let messages = self.read_outbox(connection, forwarder, &std::mem::take(&mut delivered))?;
             if messages.is_empty() {
                 forwarder.previous_end = 0;
                 return Ok(false);
@@ -121,12 +137,15 @@ impl QueueStore {
             for run in messages.chunk_by(|a, b| a.queue == b.queue && a.lock.is_none() && b.lock.is_none()) {
                 if run.iter().any(|message| pass.must_skip(message)) {
                     pass.skip(run);
-                } else if let Err(error) = self.forward_run(connection, run, &mut pass.registered) {
-                    pass.skip(run);
-                    pass.retry_at = Some(Instant::now() + SKIP_FOR);
-                    report(error);
                 } else {
-                    delivered.extend(run.iter().map(|message| message.number));
+                    match self.forward_run(connection, run, &mut pass.targets) {
+                        Ok(true) => delivered.extend(run.iter().map(|message| message.number)),
+                        Ok(false) => pass.skip_for(run, TRY_LOCK_EVERY),
+                        Err(error) => {
+                            pass.skip_for(run, SKIP_FOR);
+                            report(error);
+                        }
+                    }
                 }
                 (pass.position, is_late) = (run[run.len() - 1].number, now.elapsed() >= limit);
                 if is_late {
@@ -136,26 +155,46 @@ impl QueueStore {
         }
     }
 
-    /// Delivers messages with the same target.
+    /// Like [`forward`](Self::forward), for a party that will not come back. Others can continue at once.
+    pub(crate) fn forward_and_leave(
+        &self,
+        connection: &mut BoundedConnection,
+        forwarder: &mut Forwarder,
+        limit: Duration,
+        report: impl Fn(Error),
+    ) -> Result<(), Error> {
+        if self.forward(connection, forwarder, limit, report)? {
+            // A read that finds nothing gives up the lease.
+            (forwarder.pass.position, forwarder.has_left) = (u64::MAX, true);
+            self.read_outbox(connection, forwarder, &[])?;
+        }
+        Ok(())
+    }
+
+    /// Delivers messages with the same target. Returns false if they have to wait.
     fn forward_run(
         &self,
         connection: &mut BoundedConnection,
         run: &[OutboxMessage],
-        registered: &mut HashSet<String>,
-    ) -> Result<(), Error> {
+        targets: &mut HashMap<String, Self>,
+    ) -> Result<bool, Error> {
         let (from, to) = (&*self.name, &run[0].queue);
-        let Ok(target) = self.sibling(&Queue::named(to)) else {
+        let Ok(named) = self.sibling(&Queue::named(to)) else {
             // Clients check the names, so another program has written this one.
             log::warn!("a task in queue {from:?} named the invalid batch {:?}", run[0].batch);
-            return Ok(());
+            return Ok(true);
         };
-        let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
-        target.receive(connection, self, run).map_err(|error| Error::call(action(), error))?;
-        if from != to && run.iter().any(|message| message.is_task) && registered.insert(to.clone()) {
-            // So that the queue is listed even if no runner serves it.
-            target.register(connection, connection.call_limit()).ok();
+        if !targets.contains_key(to) && run.iter().any(|message| message.kind != "count") {
+            if from != to && run.iter().any(OutboxMessage::is_task) {
+                // First, so that a cancellation finds the queue even if no runner serves it.
+                named.register(connection, connection.call_limit()).ok();
+            }
+            // Its runners know which tasks have results.
+            targets.insert(to.clone(), named.with_registered_options(connection)?);
         }
-        Ok(())
+        let target = targets.get(to).unwrap_or(&named);
+        let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
+        target.receive(connection, self, run).map_err(|error| Error::call(action(), error))
     }
 
     pub(crate) fn has_outbox(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
@@ -166,12 +205,18 @@ impl QueueStore {
     pub(crate) fn drain_outbox(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         let (key, mut forwarder, failed) = (self.keys.outbox(), Forwarder::default(), OnceCell::new());
         let (mut least, mut shrank_at) = (u64::MAX, Instant::now());
-        while shrank_at.elapsed() < SKIP_FOR && failed.get().is_none() {
+        while failed.get().is_none() {
             let count = connection.query(&key, cmd("ZCARD").arg(&key));
             match count.map_err(|error| Error::call(format!("read {key:?}"), error))? {
                 0 => break,
                 count if count < least => (least, shrank_at) = (count, Instant::now()),
-                _ => std::thread::sleep(Duration::from_millis(20)),
+                _ if shrank_at.elapsed() < SKIP_FOR => std::thread::sleep(Duration::from_millis(20)),
+                count => {
+                    return Err(Error::new(
+                        ErrorKind::Transient,
+                        format!("{count} messages stay in {key:?}; try again"),
+                    ));
+                }
             }
             self.forward(connection, &mut forwarder, connection.call_limit(), |error| _ = failed.set(error))?;
         }
@@ -183,35 +228,61 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         forwarder: &Forwarder,
         delivered: &[u64],
-    ) -> Result<Vec<OutboxMessage>, CallError> {
-        let mut eval = self.keys.eval_records(READ_OUTBOX, Some(&self.keys.outbox()));
-        let reply = connection
-            .send(&self.keys.stream, eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered))?;
-        list(reply).and_then(|all| all.into_iter().map(OutboxMessage::parse).collect()).ok_or_else(malformed)
+    ) -> Result<Vec<OutboxMessage>, Error> {
+        let key = self.keys.outbox();
+        let mut eval = self.keys.eval_records(READ_OUTBOX, Some(&key));
+        let parse = |reply| list(reply)?.into_iter().map(OutboxMessage::parse).collect::<Option<_>>();
+        connection
+            .send(&self.keys.stream, eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered))
+            .and_then(|reply| parse(reply).ok_or_else(malformed))
+            .map_err(|error| Error::call(format!("read {key:?}"), error))
     }
 
-    /// Applies messages from another queue. A unique task comes alone.
+    /// Applies messages from another queue. A unique task comes alone. Returns false if it has to wait for its lock.
     fn receive(
         &self,
         connection: &mut BoundedConnection,
         source: &Self,
         messages: &[OutboxMessage],
-    ) -> Result<(), CallError> {
+    ) -> Result<bool, CallError> {
         let (keys, limit) = (&self.keys, connection.call_limit());
         let Some((lock, lasts)) = &messages[0].lock else {
-            return self.deliver(connection, source, messages, "").map(drop);
+            return self.deliver(connection, source, messages, "").map(|_| true);
         };
         let keys = keys.lock_keys(&lock.name, lock.scope());
         let request = LockRequest { keys, value: &lock.value, lasts: *lasts, ignores_maxmemory: true };
-        let Some(taken) = request.take(connection, limit)? else {
+        let mut taken = request.take(connection, limit)?;
+        if taken.is_none() && !messages[0].batch.is_empty() {
+            // Its batch may replace a cancelled one, whose tasks are still being ended.
+            if self.has_cancelled_just_before(connection, &messages[0])? {
+                return Ok(false);
+            }
+            self.release_ended_locks(connection, limit).ok();
+            taken = request.take(connection, limit)?;
+        }
+        let Some(taken) = taken else {
             log::debug!("a follow-up is dropped: another task with the lock {:?} has not ended", lock.name);
-            return self.deliver(connection, source, messages, "duplicate").map(drop);
+            return self.deliver(connection, source, messages, "duplicate").map(|_| true);
         };
         if !self.deliver(connection, source, messages, &unique_lock(&taken.lock.name))? && taken.was_free {
             // The task was delivered before, and has ended since.
             request.release(connection, limit)?;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Whether something was cancelled here before this message was written, less than [`WAIT_FOR_LOCK`] ago, and has not ended.
+    fn has_cancelled_just_before(
+        &self,
+        connection: &mut BoundedConnection,
+        message: &OutboxMessage,
+    ) -> Result<bool, CallError> {
+        let key = self.keys.cancelled();
+        let (seconds, _): (u64, u64) = connection.query(&key, &cmd("TIME"))?;
+        let (from, to) = (seconds.saturating_sub(WAIT_FOR_LOCK.as_secs()) * 1000, message.number / 1000);
+        let ids: Vec<String> =
+            connection.query(&key, cmd("ZRANGE").arg(&key).arg(from).arg(to).arg("BYSCORE"))?;
+        Ok(ids.iter().any(|id| *id != message.batch))
     }
 
     /// Returns whether any message was new.
@@ -222,8 +293,14 @@ impl QueueStore {
         messages: &[OutboxMessage],
         lock: &str,
     ) -> Result<bool, CallError> {
+        let (key, mut cancelled) = (source.keys.cancelled(), Vec::<String>::new());
+        if source.name != self.name
+            && messages.iter().any(|message| message.is_task() && !message.batch.is_empty())
+        {
+            cancelled = connection.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
+        }
         let mut eval = self.eval_ending(DELIVER, &[]);
-        eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock);
+        eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
         messages.iter().for_each(|message| _ = eval.arg(&message.packed));
         Ok(connection.send(&self.keys.stream, &eval)? == Value::Int(1))
     }

@@ -18,10 +18,14 @@ use crate::support::{CAP, Server};
 const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
     xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
 
-/// Replaces the keys of one database by those of another that match a pattern.
+/// Replaces the keys of one database by those of another that match a pattern. No copy expires during the test.
 const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1])
     for i = 3, #ARGV do
       for _, key in ipairs(redis.call('KEYS', ARGV[i])) do redis.call('COPY', key, key, 'DB', ARGV[2]) end
+    end
+    redis.call('SELECT', ARGV[2])
+    for _, key in ipairs(redis.call('KEYS', '*')) do
+      if redis.call('PTTL', key) >= 0 then redis.call('PEXPIRE', key, math.max(redis.call('PTTL', key), 3600000)) end
     end";
 
 /// The data without ids and times. A lock that is listed for release counts as released.

@@ -131,3 +131,50 @@ fn on_a_cluster_a_unique_task_that_fails_before_it_hears_of_its_cancellation_rel
     assert_eq!(shop.client.stats()?.failing, 0);
     Ok(())
 }
+
+#[test]
+fn a_follow_up_that_is_in_an_outbox_at_the_cancellation_never_reaches_its_new_queue() -> TaskResult {
+    let shop = Shop::new();
+    // Nobody forwards while another has the lease.
+    shop.server.command(&["HSET", super::RECORDS, "forwarder", "1"]);
+    shop.server.command(&["ZADD", super::EXPIRIES, "9999999999999", "forwarder"]);
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(step(), "new>ok").and(batch.seal())?;
+    let _runner = shop.instance().task(step(), act).start()?;
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 1);
+    shop.client.cancel_batch(batch.id())?;
+    shop.server.command(&["HDEL", super::RECORDS, "forwarder"]);
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
+    let info = shop.finished(batch.id());
+    assert_eq!((info.succeeded, info.cancelled, shop.count("XLEN", "shop:new")), (1, 1, 0));
+    Ok(())
+}
+
+#[test]
+fn the_unique_follow_up_of_a_rebuilt_batch_waits_for_the_lock_of_the_dropped_one() -> TaskResult {
+    let (shop, next) = (Shop::new(), Task::<()>::new("next").unique(HOUR));
+    let ((end, ends), follow_up) = (unbounded::<()>(), next.clone());
+    let runner = shop.instance().task("first", move |context: &Context, ()| context.then(&follow_up, &()));
+    let _runner =
+        runner.task(&next, move |_: &Context, ()| Ok::<_, String>(_ = ends.recv_timeout(CAP))).start()?;
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(Task::<()>::new("first"), &())?;
+    shop.reaches("EXISTS", "taskrunner:unique:next", 1);
+    shop.has("queue", TaskState::Running, &["null"]);
+    drop(batch);
+    let mut batch = shop.client.batch(last(), &0)?;
+    batch.add(Task::<()>::new("first"), &()).and(batch.seal())?;
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 1);
+    // A pass that has ended has deleted the lease, and left the follow-up.
+    shop.server.command(&["HSETNX", super::RECORDS, "forwarder", "expired"]);
+    crate::support::eventually(CAP, || {
+        (shop.server.command(&["HEXISTS", super::RECORDS, "forwarder"]).int() == 0)
+            .then_some(())
+            .ok_or("no pass")
+    });
+    assert_eq!(shop.count("ZCARD", "shop:queue:outbox:shop"), 1);
+    drop(end);
+    let info = shop.finished(batch.id());
+    assert_eq!((info.succeeded, info.cancelled), (2, 0));
+    Ok(())
+}

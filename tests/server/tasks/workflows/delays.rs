@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{
-    Cancellation, Context, Error, ErrorKind, Task, TaskQuery, TaskResult, TaskState, TestClient,
+    Cancellation, Completion, Context, Error, ErrorKind, Task, TaskQuery, TaskResult, TaskState, TestClient,
 };
 
 use super::{HOUR, Shop, act, step};
-use crate::support::CAP;
+use crate::support::{CAP, eventually};
 
 const DELAY: Duration = Duration::from_millis(200);
 
@@ -88,5 +88,39 @@ fn the_test_client_records_their_delays_and_a_batch_refuses_one_that_it_would_no
     assert_eq!(client.run(last(), |_, _| Ok::<_, Error>(()))?, 0);
     client.run(step(), act)?;
     assert_eq!(client.wait_for_batch(batch.id(), Duration::ZERO)?.map(|batch| batch.succeeded), Some(2));
+    Ok(())
+}
+
+#[test]
+fn one_that_never_runs_has_its_result_in_its_own_queue_even_if_only_its_workers_know_of_results() -> TaskResult
+{
+    let (shop, plain) = (Shop::new(), Task::<()>::new("late").unique(HOUR).queue("b"));
+    let (late, next) = (plain.clone().returning::<()>(HOUR), plain.clone());
+    let follow = move |context: &Context, ()| context.then_after(&next, &(), HOUR);
+    let runner = shop.instance().add_queue("b").task("first", follow);
+    let _runner = runner.task_with_result(&late, |context: &Context, ()| context.sleep(HOUR)).start()?;
+    eventually(CAP, || {
+        shop.server
+            .command(&["HGETALL", "taskrunner:shop:queues"])
+            .list()
+            .iter()
+            .any(|it| it.text().contains("late"))
+            .then_some(())
+            .ok_or("not registered")
+    });
+    let cancels: [&dyn Fn(&str) -> Result<(), Error>; 2] = [&|id| shop.client.cancel(id).map(drop), &|_| {
+        shop.client.inspector().purge("queue", &[TaskState::Delayed], drop).map(drop)
+    }];
+    for cancel in cancels {
+        Task::<()>::new("first").dispatch(&shop.client, &())?;
+        shop.has("queue", TaskState::Delayed, &["null"]);
+        let id =
+            shop.client.inspector().list("queue", &TaskQuery::new(TaskState::Delayed))?.tasks.remove(0).id;
+        cancel(&id)?;
+        assert_eq!(late.wait(&shop.client, &id, CAP)?, Some(Completion::Cancelled));
+    }
+    let mut batch = shop.client.batch(last(), &0)?;
+    let duplicate = batch.add(&plain, &()).and(batch.add_after(&plain, &(), DELAY))?;
+    assert_eq!(late.wait(&shop.client, &duplicate, CAP)?, Some(Completion::Cancelled));
     Ok(())
 }

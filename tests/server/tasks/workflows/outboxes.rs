@@ -1,10 +1,12 @@
 //! Follow-ups that are still in an outbox when the last instance stops.
 
+use std::time::Duration;
+
 use crossbeam_channel::unbounded;
-use taskrunner::runner::{Context, Task, TaskResult, TaskState};
+use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner, TaskState};
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, expect_report};
-use crate::support::CAP;
+use crate::support::{CAP, Proxy};
 
 #[test]
 fn they_are_reported_counted_and_purged() -> TaskResult {
@@ -34,5 +36,29 @@ fn they_are_reported_counted_and_purged() -> TaskResult {
     }
     assert_eq!(shop.client.stats()?.outbox, 0);
     assert!(shop.server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited() -> TaskResult {
+    let (shop, unique) = (Shop::new(), Task::<u32>::new("next").unique_by(HOUR, u32::to_string).queue("b"));
+    let fan_out = move |context: &Context, ()| (0..600).try_for_each(|number| context.then(&unique, &number));
+    let (proxy, limit) = (Proxy::to(&shop.server), Duration::from_secs(1));
+    // So that forwarding takes many call limits.
+    proxy.delay(Duration::from_millis(1));
+    let runner =
+        TaskRunner::builder(shop.url_by(&proxy), "shop").call_limit(limit).task("first", fan_out).start()?;
+    Task::<()>::new("first").dispatch(&shop.client, &())?;
+    shop.reaches("EXISTS", "shop:b", 1);
+    runner.stop(CAP)?;
+    assert_eq!(shop.count("EXISTS", "shop:queue:outbox:shop"), 1);
+    assert_eq!(shop.server.command(&["HEXISTS", RECORDS, "forwarder"]).int(), 0);
+
+    // As if its holder had died.
+    let now: u64 = shop.server.command(&["TIME"]).list()[0].text().parse()?;
+    shop.server.command(&["HSET", RECORDS, "forwarder", "1"]);
+    shop.server.command(&["ZADD", EXPIRIES, &((now + 3) * 1000).to_string(), "forwarder"]);
+    let client = Client::builder(shop.url_by(&proxy), "shop").call_limit(limit).connect()?;
+    assert_eq!(client.inspector().purge("b", TaskState::QUEUED, drop)?, 600);
     Ok(())
 }
