@@ -1,6 +1,7 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use redis::ServerError;
@@ -22,6 +23,8 @@ pub(super) struct ClusterMap {
     /// Those that the user named; at least one.
     pub(super) seeds: Vec<Address>,
     learned: Mutex<Learned>,
+    /// How often a slot has left the node that was known to have it.
+    moves: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +37,11 @@ struct Learned {
 
 impl ClusterMap {
     pub(super) fn new(seeds: Vec<Address>) -> Self {
-        Self { seeds, learned: Mutex::default() }
+        Self { seeds, learned: Mutex::default(), moves: AtomicU64::new(0) }
+    }
+
+    pub(super) fn moves(&self) -> u64 {
+        self.moves.load(Ordering::SeqCst)
     }
 
     /// All known nodes. Each can say which one has a slot.
@@ -49,7 +56,9 @@ impl ClusterMap {
 
     pub(super) fn learn(&self, slot: u16, node: &Address) {
         let mut learned = self.learned();
-        let is_new = learned.slots.insert(slot, node.clone()).as_ref() != Some(node);
+        let before = learned.slots.insert(slot, node.clone());
+        let is_new = before.as_ref() != Some(node);
+        self.moves.fetch_add((is_new && before.is_some()).into(), Ordering::SeqCst);
         if !self.seeds.contains(node) && !learned.named.contains(node) {
             learned.named.push_back(node.clone());
             if learned.named.len() > MAX_NAMED {
@@ -65,7 +74,9 @@ impl ClusterMap {
 
     /// Forgets which slots a node has, for it may have lost them.
     pub(super) fn forget_slots(&self, node: &Address) {
-        self.learned().slots.retain(|_, other| other != node);
+        let slots = &mut self.learned().slots;
+        let count = slots.extract_if(|_, other| other == node).count();
+        self.moves.fetch_add(count as u64, Ordering::SeqCst);
     }
 
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.

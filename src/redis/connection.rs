@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
+use super::changes::ChangeGuard;
 use super::cluster::{ClusterMap, Redirect, slot};
 use super::connect::{Connected, Connector};
 use super::deadline::{Deadline, Waker};
@@ -16,6 +17,7 @@ use super::lookup::Lookups;
 use super::server::Address;
 use super::server_error::{Usage, classify};
 use super::stream::Stream;
+use crate::clock::Instant;
 use crate::log;
 
 /// How many redirects of one call are followed. One is usual, and two while a slot moves.
@@ -61,6 +63,11 @@ impl Request {
         self.ends.push(self.bytes.len());
     }
 
+    #[cfg(feature = "runner")]
+    pub(crate) fn slot(&self) -> u16 {
+        self.slot
+    }
+
     /// How many commands it has.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
@@ -87,6 +94,7 @@ pub(crate) struct Connection {
     last_route: Option<Route>,
     last_server: Option<Address>,
     waker: Waker,
+    pub(crate) guard: ChangeGuard,
 }
 
 /// The server for the next attempt of a call.
@@ -153,6 +161,7 @@ impl Connection {
             last_route: None,
             last_server: None,
             waker: Waker::new()?,
+            guard: ChangeGuard::default(),
         })
     }
 
@@ -171,6 +180,7 @@ impl Connection {
     pub(crate) fn open(&mut self, deadline: &Deadline) -> Result<(), CallError> {
         if !self.connector.endpoint.is_cluster() {
             self.connected.insert(None, self.connector.connect(None, deadline)?);
+            self.guard.note_socket(self.last_server.is_some());
         }
         Ok(())
     }
@@ -222,7 +232,8 @@ impl Connection {
         let (mut redirects, mut was_elsewhere) = (0, false);
         loop {
             let attempt = self.exchange(&route, request, &pending, wait, deadline);
-            let redirect = self.learn(&map, &route, request.slot, &attempt);
+            let redirect =
+                if self.guard.has_refused { None } else { self.learn(&map, &route, request.slot, &attempt) };
             let mut redirected = Vec::new();
             for (index, result) in pending.into_iter().zip(attempt.results) {
                 if redirect.is_some() && is_redirected(request.slot, attempt.address.as_ref(), &result) {
@@ -469,11 +480,7 @@ impl Connection {
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
         if is_complete && (is_cluster || !results.iter().any(|result| self.is_wrong_node(result))) {
-            let node = is_cluster.then(|| address.clone());
-            if route.node.is_none() {
-                self.any_node.clone_from(&node);
-            }
-            self.connected.insert(node.clone(), connected);
+            let node = self.keep(route, connected);
             self.last_route = Some(Route { node, is_asking: route.is_asking, needs_kept: true });
         }
         Attempt { address: Some(address), results, wait }
@@ -482,20 +489,32 @@ impl Connection {
     /// Sends bytes over the kept connection to a server, or over a new one. The connection is kept no longer, unless the caller
     /// puts it back.
     fn send(&mut self, route: &Route, bytes: &[u8], deadline: &Deadline) -> Result<Connected, SendError> {
-        self.last_route = None;
+        (self.last_route, self.guard.has_refused) = (None, false);
         if deadline.remaining().is_none() {
             return Err(CallError::not_sent("there was no time left to begin").into());
         }
         if self.connected.len() > MAX_SERVERS {
             self.connected.clear();
         }
+        if self.guard.is_behind() {
+            // The other connection may have found the host name pointing elsewhere.
+            let named = self.connected.values_mut().filter(|kept| kept.address.has_name());
+            named.for_each(|kept| kept.check_name_at = Instant::now());
+        }
         let node = route.node.as_ref().or(self.any_node.as_ref()).cloned();
+        let mut is_replacement =
+            self.last_server.is_some() && (!self.connector.endpoint.is_cluster() || node == self.last_server);
         if let Some(mut kept) = self.connected.remove(&node) {
             if !route.needs_kept
                 && let Some(new) = self.connector.follow_name(&mut kept, deadline)
             {
                 kept = new;
+                self.guard.note_socket(true);
             }
+            if self.guard.refuses() {
+                return Err(self.keep_unused(route, kept));
+            }
+            is_replacement = true;
             let sent = match kept.stream.is_idle(deadline) {
                 true => kept.stream.send(bytes, deadline),
                 false => Err((0, io::ErrorKind::BrokenPipe.into())),
@@ -513,10 +532,30 @@ impl Connection {
             return Err(CallError::not_sent("the connection was closed").into());
         }
         let mut connected = self.connector.connect(route.node.as_ref(), deadline)?;
+        self.guard.note_socket(is_replacement);
+        if self.guard.refuses() {
+            return Err(self.keep_unused(route, connected));
+        }
         match connected.stream.send(bytes, deadline) {
             Ok(()) => Ok(connected),
             Err((sent, error)) => Err(SendError::new(sent, error, connected.address, deadline)),
         }
+    }
+
+    /// Returns the key under which it is kept.
+    fn keep(&mut self, route: &Route, connected: Connected) -> Option<Address> {
+        let node = self.connector.endpoint.is_cluster().then(|| connected.address.clone());
+        if route.node.is_none() {
+            self.any_node.clone_from(&node);
+        }
+        self.connected.insert(node.clone(), connected);
+        node
+    }
+
+    fn keep_unused(&mut self, route: &Route, connected: Connected) -> SendError {
+        self.last_server = Some(connected.address.clone());
+        self.keep(route, connected);
+        CallError::not_sent("the connections keep being replaced, so the server may have changed").into()
     }
 
     /// How many writes the kept connections have made.

@@ -9,6 +9,7 @@
 //! URLs, commands and values come from the `redis` crate. Its connections are not used: they limit each read instead of
 //! the whole call, send a command again whose outcome is unknown, and never recover from the loss of a cluster node.
 
+mod changes;
 mod cluster;
 mod connect;
 mod connection;
@@ -31,6 +32,8 @@ pub(crate) mod tests;
 mod tls;
 mod url;
 
+#[cfg(feature = "runner")]
+pub(crate) use changes::{Generation, ServerChanges};
 pub(crate) use cluster::slot;
 pub(crate) use connection::{Connection, Reply, Request};
 pub(crate) use deadline::{Deadline, Waker};

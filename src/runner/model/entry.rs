@@ -45,6 +45,11 @@ impl Entry {
         Retried::parse(&found?.1)
     }
 
+    /// Whether its id has the form of ours, and not that of `XADD *`.
+    pub(crate) fn has_random_id(&self) -> bool {
+        self.id.split_once('-').is_some_and(|(_, number)| number.len() >= 10)
+    }
+
     /// When a periodic task was due, in Unix ms.
     pub(crate) fn due(&self) -> Option<u64> {
         let found = self.fields.iter().find(|(field, _)| field == DUE_FIELD.as_bytes());

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::panics::locked;
+use crate::redis::Generation;
 use crate::runner::model::{Entry, ReturnedEntry, millis};
 use crate::runner::threads::StopSignal;
 
@@ -23,6 +24,15 @@ pub(crate) struct EntryBatch {
     entries: Vec<TrackedEntry>,
     /// How long an entry may go without a heartbeat, in ms.
     heartbeat_interval: AtomicU64,
+    confirmation: Mutex<Confirmation>,
+}
+
+/// The last delivery or heartbeat by which a server has said that this instance holds some entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Confirmation {
+    pub(crate) generation: Generation,
+    /// No other instance reclaims them before this. It counts from before the request was sent.
+    pub(crate) deadline: Instant,
 }
 
 #[derive(Debug)]
@@ -31,6 +41,8 @@ struct TrackedEntry {
     state: AtomicU8,
     /// It was deleted from the stream: it can be run, but gets no heartbeats.
     is_deleted: AtomicBool,
+    /// Another server has delivered it, so its id means nothing to the present one.
+    is_foreign: AtomicBool,
     /// When this instance learned that somebody has cancelled the task.
     cancelled_at: OnceLock<Instant>,
     /// Set when its task begins.
@@ -109,6 +121,7 @@ impl EntryBatch {
             entry,
             state: AtomicU8::new(WAITING),
             is_deleted: AtomicBool::new(false),
+            is_foreign: AtomicBool::new(false),
             cancelled_at: OnceLock::new(),
             run: OnceLock::new(),
         });
@@ -116,7 +129,16 @@ impl EntryBatch {
             consumer: Arc::clone(consumer),
             entries: entries.collect(),
             heartbeat_interval: AtomicU64::new(millis(heartbeat_interval).max(1)),
+            confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
         })
+    }
+
+    pub(crate) fn confirmation(&self) -> Confirmation {
+        *locked(&self.confirmation)
+    }
+
+    pub(crate) fn confirm(&self, confirmation: Confirmation) {
+        *locked(&self.confirmation) = confirmation;
     }
 
     /// Whether its entries were taken over from another consumer. Each instance does that as its consumer 0.
@@ -152,12 +174,16 @@ impl EntryBatch {
     }
 
     /// Another instance has taken over an entry.
-    pub(crate) fn set_lost(&self, id: &str) {
-        let Some(index) = self.entries.iter().position(|tracked| &*tracked.entry.id == id) else { return };
+    pub(crate) fn set_lost(&self, index: usize) {
         if !self.withdraw(index) {
             self.change(index, RUNNING, RUNNING_LOST);
             self.entries[index].end_wait();
         }
+    }
+
+    pub(crate) fn set_foreign(&self, index: usize) {
+        self.entries[index].is_foreign.store(true, Ordering::Release);
+        self.set_lost(index);
     }
 
     pub(crate) fn is_lost(&self, index: usize) -> bool {
@@ -180,9 +206,8 @@ impl EntryBatch {
     }
 
     /// An entry was deleted from the stream. Returns false if that was known.
-    pub(crate) fn set_deleted(&self, id: &str) -> bool {
-        let found = self.entries.iter().find(|tracked| &*tracked.entry.id == id);
-        found.is_some_and(|tracked| !tracked.is_deleted.swap(true, Ordering::AcqRel))
+    pub(crate) fn set_deleted(&self, index: usize) -> bool {
+        !self.entries[index].is_deleted.swap(true, Ordering::AcqRel)
     }
 
     /// Makes heartbeats at least this frequent.
@@ -199,13 +224,17 @@ impl EntryBatch {
         self.entries.iter().any(|tracked| tracked.state.load(Ordering::Acquire) == WAITING)
     }
 
-    /// The ids of the entries that need heartbeats.
-    pub(crate) fn ids(&self) -> Vec<Arc<str>> {
-        let needs_heartbeat = |tracked: &&TrackedEntry| {
-            matches!(tracked.state.load(Ordering::Acquire), WAITING | RUNNING)
-                && !tracked.is_deleted.load(Ordering::Acquire)
-        };
-        self.entries.iter().filter(needs_heartbeat).map(|tracked| Arc::clone(&tracked.entry.id)).collect()
+    /// The entries that need heartbeats.
+    pub(crate) fn held(&self) -> impl Iterator<Item = usize> {
+        (0..self.len()).filter(|&index| {
+            let TrackedEntry { state, is_deleted, .. } = &self.entries[index];
+            matches!(state.load(Ordering::Acquire), WAITING | RUNNING) && !is_deleted.load(Ordering::Acquire)
+        })
+    }
+
+    /// The entries that this instance may yet run or settle.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = usize> {
+        (0..self.len()).filter(|&index| self.entries[index].state.load(Ordering::Acquire) != RELEASED)
     }
 
     /// Withdraws all entries that wait. This delivery of them does not count as an attempt.
@@ -229,6 +258,11 @@ impl FetchedEntry {
 
     pub(crate) fn id(&self) -> &Arc<str> {
         &self.entry().id
+    }
+
+    /// Whether another server has delivered it. Then the present one must hear nothing of it.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.batch.entries[self.index].is_foreign.load(Ordering::Acquire)
     }
 
     /// Names this attempt in a message.
@@ -261,7 +295,7 @@ impl FetchedEntry {
 
 /// All batches with entries that need heartbeats, and the entries that are to be handed back.
 ///
-/// An entry's heartbeats end with its state, see [`EntryBatch::ids`]. A batch is forgotten when nobody holds an entry of it.
+/// An entry's heartbeats end with its state, see [`EntryBatch::held`]. A batch is forgotten when nobody holds an entry of it.
 #[derive(Debug, Default)]
 pub(crate) struct FetchedBatches {
     batches: Mutex<Vec<FetchedBatch>>,
@@ -297,7 +331,7 @@ impl FetchedBatches {
             let Some(batch) = fetched.batch.upgrade() else { return false };
             let every = Duration::from_millis(batch.heartbeat_interval.load(Ordering::Acquire));
             if fetched.last_heartbeat + every <= now {
-                if batch.ids().is_empty() {
+                if batch.held().next().is_none() {
                     return false;
                 }
                 due.push(DueHeartbeat { batch, last_heartbeat: fetched.last_heartbeat });
@@ -318,7 +352,7 @@ impl FetchedBatches {
         }
     }
 
-    fn all(&self) -> Vec<Arc<EntryBatch>> {
+    pub(crate) fn all(&self) -> Vec<Arc<EntryBatch>> {
         locked(&self.batches).iter().filter_map(|fetched| fetched.batch.upgrade()).collect()
     }
 
@@ -381,14 +415,13 @@ mod tests {
     fn an_entry_is_run_once_and_not_after_it_was_lost_or_withdrawn() {
         let batch = batch(&["1-0", "2-0", "3-0"]);
         assert!(batch.begin(0) && !batch.begin(0));
-        batch.set_lost("1-0");
-        batch.set_lost("2-0");
-        batch.set_lost("9-0");
+        batch.set_lost(0);
+        batch.set_lost(1);
         assert!(batch.is_lost(0) && !batch.begin(1));
         assert_eq!(batch.withdraw_all(), [("3-0".into(), 1)]);
         assert!(!batch.begin(2));
         batch.end_heartbeats(0);
-        assert!(!batch.is_lost(0) && batch.ids().is_empty());
+        assert!(!batch.is_lost(0) && batch.held().count() == 0);
     }
 
     #[test]
@@ -399,7 +432,7 @@ mod tests {
         let ms = |millis| now + Duration::from_millis(millis);
         assert!(fetched.due(now).0.is_empty());
         let (due, next) = fetched.due(ms(101));
-        assert_eq!((due.len(), due[0].batch.ids().len(), next), (1, 2, ms(201)));
+        assert_eq!((due.len(), due[0].batch.held().count(), next), (1, 2, ms(201)));
         // It fails, and is still due.
         fetched.heartbeat_failed(&due[0]);
         assert_eq!(fetched.due(ms(101)).0.len(), 1);
@@ -409,10 +442,10 @@ mod tests {
         assert_eq!(fetched.due(ms(110)).1, ms(131));
         assert!(batch.begin(0));
         batch.end_heartbeats(0);
-        assert_eq!(fetched.due(ms(131)).0[0].batch.ids(), [Arc::<str>::from("2-0")]);
+        assert_eq!(Vec::from_iter(fetched.due(ms(131)).0[0].batch.held()), [1]);
         // A deleted entry can be run, but gets no heartbeats.
-        assert!(batch.set_deleted("2-0") && !batch.set_deleted("2-0") && !batch.set_deleted("9-0"));
-        assert!(batch.ids().is_empty() && batch.has_waiting());
+        assert!(batch.set_deleted(1) && !batch.set_deleted(1));
+        assert!(batch.held().count() == 0 && batch.has_waiting());
         assert!(batch.withdraw(1));
         assert!(fetched.due(ms(900)).0.is_empty());
         assert!(locked(&fetched.batches).is_empty());

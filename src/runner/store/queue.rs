@@ -8,6 +8,7 @@ use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use crate::election::{self, Leader, RedisStore};
+use crate::redis::ServerChanges;
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
 use crate::runner::threads::StopSignal;
@@ -107,8 +108,12 @@ impl QueueStore {
         stop: &Arc<StopSignal>,
         call_limit: Duration,
     ) -> BoundedConnection {
-        let pool = Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE));
-        BoundedConnection::new(pool, (Borrower::Runner, 1), stop, call_limit)
+        BoundedConnection::new(Arc::new(self.pool.sibling()), (Borrower::Runner, 1), stop, call_limit)
+    }
+
+    /// Counts when this queue's connections may have reached another server.
+    pub(crate) fn changes(&self) -> &ServerChanges {
+        &self.pool.changes
     }
 
     /// Closes the connections that a burst of calls has left behind.

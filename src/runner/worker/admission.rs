@@ -16,7 +16,7 @@ use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, fits_script};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
-const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether the entry's task needs or may hold permits.
 pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{admit, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, is_limited};
+use super::confirm::confirm_for_start;
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
@@ -47,6 +48,7 @@ fn work(instance: &Instance) {
         while let Some((index, _busy)) = pool.take(&shared) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
             if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
+                queue.leave_pending(&shared.batch.entry(index).id);
                 shared.batch.end_heartbeats(index);
                 instance.report_worker_panic(&full_id(queue, shared.batch.entry(index)), &panic);
             }
@@ -59,6 +61,13 @@ const MAX_LISTED_CHARS: usize = 1000;
 
 /// Runs the task of an entry, unless another instance has taken it over, and settles the entry.
 fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
+    let is_confirmed = queue.is_confirmed(batch)
+        || confirm_for_start(instance, queue, batch)
+            .map_err(|error| {
+                instance.report_unless(&instance.exiting, error);
+                instance.stopping.wait(FAILURE_PAUSE);
+            })
+            .is_ok();
     if !batch.begin(index) {
         return;
     }
@@ -69,7 +78,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         return instance
             .settle(queue, Settlement::Acknowledge(Acknowledgement { entry: fetched, lock: None }));
     }
-    if queue.is_paused() {
+    if queue.is_paused() || !is_confirmed {
         return instance.settle(
             queue,
             Settlement::Reassign(Reassignment { entry: fetched, to: NextInstance::AnyAtOnce }),
@@ -113,7 +122,11 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     }
     if batch.is_lost(index) {
         instance.counters.failed.fetch_add(1, Ordering::Relaxed);
-        let error = error.and(", and another instance has taken it over");
+        let error = error.and(if fetched.is_foreign() {
+            ", and the server has lost its delivery"
+        } else {
+            ", and another instance has taken it over"
+        });
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
         return fetched.end_heartbeats();
     }
@@ -193,6 +206,7 @@ fn settle_failure(
         Transition::Abandon => {
             let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
+            queue.leave_pending(&entry.id);
             return fetched.end_heartbeats();
         }
         Transition::Retry(..) | Transition::DeadLetter => {

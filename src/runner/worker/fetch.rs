@@ -11,14 +11,16 @@ use std::time::Duration;
 use super::instance::Instance;
 use super::queue::QueueState;
 use super::reclaim::Reclaimer;
-use super::returns::return_unreceived;
+use super::returns::recover;
+
 use super::throughput::Throughput;
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turns};
-use crate::runner::store::{BoundedConnection, lacks_group, may_lack_group, read_new};
+use crate::runner::shared::fetched::Confirmation;
+use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server, read_new};
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
@@ -85,7 +87,7 @@ impl<'a> Fetcher<'a> {
         shared: &'a mut BoundedConnection,
     ) -> Self {
         let (consumer, now) = (consumer.into(), Instant::now());
-        queues.iter().for_each(|queue| queue.cursors.begin(&consumer, now));
+
         let source = |queue| FetchSource {
             queue,
             reclaimer: Reclaimer::new(instance, queue),
@@ -200,7 +202,7 @@ impl<'a> Fetcher<'a> {
         if self.instance.settings.is_strict {
             found.sort_by_key(|(index, _)| u32::MAX - self.sources[*index].queue.store.options.weight);
         }
-        found.into_iter().map(|(index, entries)| self.accept(index, entries)).sum()
+        found.into_iter().map(|(index, delivery)| self.accept(index, delivery)).sum()
     }
 
     fn call(
@@ -208,37 +210,45 @@ impl<'a> Fetcher<'a> {
         queues: &[&QueueState],
         count: u32,
         block: Option<Duration>,
-    ) -> Result<Vec<Vec<Entry>>, CallError> {
+    ) -> Result<Vec<(Vec<Entry>, Confirmation)>, CallError> {
         let Self { instance, consumer, connection, .. } = self;
-        // Does something only if the reply to the last fetch was lost: its entries are pending, and nobody runs them.
-        queues.iter().try_for_each(|queue| return_unreceived(instance, queue, connection, consumer))?;
+        let interruptions = instance.store.changes().interruptions();
+        queues.iter().try_for_each(|queue| recover(instance, queue, connection))?;
         // So that a stop does not have to wait for this call.
         if instance.stopping.is_set() {
             return Ok(Vec::new());
         }
         let stores = Vec::from_iter(queues.iter().map(|queue| &*queue.store));
-        read_new(&stores, connection, consumer, count, block, &instance.stopping).inspect_err(|error| {
-            queues.iter().for_each(|queue| {
-                queue.cursors.set_reply_lost(consumer, error.outcome() == Outcome::Unknown);
-            });
+        on_one_server(connection, &stores[0].keys.stream, |connection, generation| {
+            // What this instance holds is checked first, since a new primary may deliver the same ids.
+            if instance.store.changes().interruptions() != interruptions {
+                return Ok(Vec::new());
+            }
+            let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));
+            let found = read_new(&stores, connection, consumer, count, block, &instance.stopping)?;
+            Ok(Vec::from_iter(found.into_iter().zip(confirmations)))
+        })
+        .inspect_err(|error: &CallError| {
+            if error.outcome() == Outcome::Unknown {
+                instance.store.changes().count_interruption();
+            }
         })
     }
 
-    fn accept(&mut self, index: usize, entries: Vec<Entry>) -> usize {
+    fn accept(&mut self, index: usize, (entries, confirmation): (Vec<Entry>, Confirmation)) -> usize {
         let (FetchSource { queue, retry, read_at, .. }, count) = (&mut self.sources[index], entries.len());
         *read_at = Instant::now();
         retry.succeeded(*read_at);
         queue.has_group.store(true, Ordering::Release);
         queue.is_empty.store(count == 0, Ordering::Relaxed);
-        if let Some(last) = entries.last() {
-            queue.cursors.advance(&self.consumer, &last.id);
+        if count > 0 {
             queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
             // The members of a cancelled batch stay in the stream. If this read fails, the first heartbeat repeats it.
             let cancelled = match entries.iter().any(|entry| entry.tag().batch.is_some()) {
                 true => queue.store.read_cancelled(&mut self.connection).unwrap_or_default(),
                 false => HashSet::new(),
             };
-            self.instance.accept(queue, &self.consumer, entries, &cancelled);
+            self.instance.accept(queue, &self.consumer, (entries, confirmation), &cancelled);
             self.turns.fetched(index, count);
         } else {
             queue.wake_watcher.wake();
@@ -249,9 +259,6 @@ impl<'a> Fetcher<'a> {
     fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
         let queue = self.sources[index].queue;
         if may_lack_group(&error) {
-            if lacks_group(&error) {
-                queue.cursors.begin(&self.consumer, Instant::now());
-            }
             return self
                 .instance
                 .create_group(queue, &mut self.connection)

@@ -19,7 +19,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, Entry, FailedTaskCallback, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
@@ -142,10 +142,11 @@ impl Instance {
         &self,
         queue: &QueueState,
         consumer: &Arc<str>,
-        entries: Vec<Entry>,
+        (entries, confirmation): (Vec<Entry>, Confirmation),
         cancelled: &HashSet<String>,
     ) -> Arc<EntryBatch> {
         let batch = EntryBatch::new(consumer, entries, queue.heartbeat_interval());
+        batch.confirm(confirmation);
         batch.cancel(cancelled);
         queue.fetched.add(&batch);
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };

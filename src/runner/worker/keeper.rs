@@ -24,6 +24,7 @@ use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
+const CHECK_INTERRUPTIONS_EVERY: Duration = Duration::from_secs(1);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
 /// How often the capacity is read, in case a message was missed.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
@@ -39,8 +40,8 @@ struct KeeperState<'a> {
     poll: PollState,
     /// The last decision of a leader that was applied here.
     applied: Option<CapacityDecision>,
-    /// Whether the schedules were declared since the start.
-    has_declared: bool,
+    /// When the schedules were last declared, and after how many of the connections' interruptions.
+    declared: Option<(Instant, u64)>,
     leader_check: LeaderCheck,
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         connection,
         poll: PollState::default(),
         applied: None,
-        has_declared: false,
+        declared: None,
         leader_check: LeaderCheck::default(),
     };
     let mut events = instance.elector.events();
@@ -125,15 +126,19 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
 impl KeeperState<'_> {
     /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
-        let Self { instance, connection, has_declared, .. } = self;
+        let Self { instance, connection, declared, .. } = self;
         if instance.schedules.is_empty() {
             return Ok(Instant::NEVER);
         }
-        all_of(&instance.schedules, |(store, schedules)| {
-            store.declare_schedules(connection, &instance.id, schedules, !*has_declared)
-        })?;
-        *has_declared = true;
-        Ok(Instant::now() + DECLARE_EVERY)
+        let (now, interruptions) = (Instant::now(), instance.store.changes().interruptions());
+        // After a failover or a restart, the server may lack them.
+        if declared.is_none_or(|(at, before)| at + DECLARE_EVERY <= now || before != interruptions) {
+            all_of(&instance.schedules, |(store, schedules)| {
+                store.declare_schedules(connection, &instance.id, schedules, declared.is_none())
+            })?;
+            *declared = Some((now, interruptions));
+        }
+        Ok(now + CHECK_INTERRUPTIONS_EVERY)
     }
 
     /// Reads the leader's last decision about the number of workers, and applies it if it is new. Without a decision

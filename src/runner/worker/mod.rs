@@ -12,7 +12,8 @@
 //! that it cannot start soon, and those that a stop interrupts.
 
 mod admission;
-mod cursors;
+mod confirm;
+mod custody;
 pub(crate) mod execute;
 pub(crate) mod fetch;
 pub(crate) mod handler;

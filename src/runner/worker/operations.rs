@@ -4,17 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
 use super::returns::hand_back;
 use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry};
 use crate::clock::Instant;
+use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
-use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
-    Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, retries_per_call,
+    Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
+    retries_per_call,
 };
 
 /// How many settlements one call carries.
@@ -29,6 +32,11 @@ pub(super) trait Operation: Sized {
 
     /// The entry that gets heartbeats until this is done.
     fn entry(&self) -> Option<&FetchedEntry> {
+        None
+    }
+
+    /// The lock of a task that has ended. It is released even if the server has to hear nothing else.
+    fn take_lock(&mut self) -> Option<UniqueLock> {
         None
     }
 
@@ -59,7 +67,42 @@ pub(super) struct OperationContext<'a> {
     pub(super) unreleased: Vec<UniqueLock>,
 }
 
+impl AsMut<BoundedConnection> for OperationContext<'_> {
+    fn as_mut(&mut self) -> &mut BoundedConnection {
+        self.connection
+    }
+}
+
 impl OperationContext<'_> {
+    /// Sends items to the server that has delivered their entries, or has confirmed them since. Drops those that it does not know.
+    pub(super) fn send<T: Operation>(&mut self, items: &mut Vec<T>) -> Result<(), Error> {
+        let (instance, queue) = (self.instance, self.queue);
+        if items.iter().all(|item| item.entry().is_none()) {
+            return T::send(items, self);
+        }
+        on_one_server(self, &queue.store.keys.stream, |context, generation| {
+            let is_in_doubt = |batch: &EntryBatch| batch.confirmation().generation != generation;
+            let batches = items.iter().filter_map(|item| Some(&*item.entry()?.batch));
+            let batches = Vec::from_iter(batches.filter(|batch| is_in_doubt(batch)));
+            if !batches.is_empty() {
+                confirm(instance, queue, (context.connection, generation), &batches, is_in_doubt)
+                    .map_err(|error| context.not_acknowledged(items.len(), error))?;
+            }
+            let mut foreign = Vec::from_iter(
+                items.extract_if(.., |item| item.entry().is_some_and(FetchedEntry::is_foreign)),
+            );
+            if !foreign.is_empty() {
+                let (tasks, name) = (counted(foreign.len(), "task"), &queue.store.name);
+                log::warn!(
+                    "the server has lost the delivery of {tasks} that ran in queue {name:?}, as in a failover; any that it still has run again"
+                );
+                context.unreleased.extend(foreign.iter_mut().filter_map(T::take_lock));
+                done(&mut foreign);
+            }
+            if items.is_empty() { Ok(()) } else { T::send(items, context) }
+        })
+    }
+
     pub(super) fn report(&self, error: Error) {
         self.instance.report_unless(&self.instance.exiting, error);
     }
@@ -104,6 +147,10 @@ impl Operation for Acknowledgement {
         Some(&self.entry)
     }
 
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.lock.take()
+    }
+
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let store = &context.queue.store;
         let ids = items.iter().map(|item| &**item.entry.id());
@@ -128,6 +175,10 @@ impl Operation for Acknowledgement {
 impl Operation for EndedTask {
     fn entry(&self) -> Option<&FetchedEntry> {
         Some(&self.entry)
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.lock.take()
     }
 
     fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {

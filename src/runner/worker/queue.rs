@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use super::cursors::Cursors;
+use super::custody::Custody;
 use super::settlement::Settlement;
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::redis::CallError;
+use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::shared::fetched::FetchedBatches;
+use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedBatches};
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BatchSizer, BoundedConnection, Forwarder, QueueStore, Topic};
 
@@ -30,7 +30,7 @@ pub(crate) struct QueueState {
     pub(crate) store: Arc<QueueStore>,
     /// Fetchers share what they learn about the entries' sizes.
     pub(crate) fetch_sizes: Mutex<BatchSizer>,
-    pub(crate) cursors: Cursors,
+    pub(super) custody: Custody,
     pub(crate) fetched: FetchedBatches,
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
@@ -69,7 +69,7 @@ impl QueueState {
             index,
             store,
             fetch_sizes: Mutex::new(BatchSizer::new(batch)),
-            cursors: Cursors::default(),
+            custody: Custody::default(),
             fetched: FetchedBatches::default(),
             settlements,
             unsettled: AtomicUsize::new(0),
@@ -85,6 +85,22 @@ impl QueueState {
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),
         }
+    }
+
+    /// What a fetch or heartbeat confirms if it is sent now. Clocks may differ by a few percent.
+    pub(super) fn confirmation(&self, generation: Generation) -> Confirmation {
+        Confirmation { generation, deadline: Instant::now() + self.store.options.reclaim_delay / 10 * 9 }
+    }
+
+    /// Whether a task of this batch may start without asking the server.
+    pub(super) fn is_confirmed(&self, batch: &EntryBatch) -> bool {
+        let Confirmation { generation, deadline } = batch.confirmation();
+        generation == self.store.changes().generation() && Instant::now() < deadline
+    }
+
+    /// Lets an entry wait for the reclaim delay, even after an interruption.
+    pub(super) fn leave_pending(&self, id: &Arc<str>) {
+        self.custody.leave_pending(id, self.store.options.reclaim_delay);
     }
 
     pub(crate) fn is_paused(&self) -> bool {

@@ -16,9 +16,9 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind, counted};
 use crate::runner::model::{Entry, RetryLimits};
-use crate::runner::shared::fetched::EntryBatch;
+use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
-    BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
+    BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group, on_one_server,
 };
 
 /// The longest time between two looks, in case a notification is lost.
@@ -104,13 +104,34 @@ impl<'a> Reclaimer<'a> {
         let (instance, queue, longest) = (self.instance, self.queue, self.longest_pause);
         let known = instance.handlers.keys().map(|name| &**name);
         let last = highest_limits(instance, queue).last_attempt();
-        let claim = queue.store.claim(connection, &self.consumer, (room, takes_extra), longest, last, known);
-        let result = claim.and_then(|Claim { claimed, deleted, has_more, pause }| {
+        let claim = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
+            let (_turn, confirmation) =
+                (queue.custody.take_turn(connection)?, queue.confirmation(generation));
+            let claim = queue.store.claim(
+                connection,
+                &self.consumer,
+                (room, takes_extra),
+                longest,
+                last,
+                known.clone(),
+            )?;
+            let ids = Vec::from_iter(claim.claimed.iter().map(|one| Arc::clone(&one.id)));
+            queue.custody.set_unread(&ids, true);
+            Ok((claim, ids, confirmation))
+        });
+        let result = claim.and_then(|(Claim { claimed, deleted, has_more, pause }, ids, confirmation)| {
             deleted.iter().for_each(|id| instance.report_deleted(queue, id));
             let count = claimed.len();
-            let accepted =
-                read_claimed(instance, queue, &self.consumer, connection, claimed, &mut self.sizes)?;
-            if let Some(accepted) = accepted.filter(|_| takes_extra) {
+            let accepted = read_claimed(
+                instance,
+                queue,
+                &self.consumer,
+                connection,
+                (claimed, confirmation),
+                &mut self.sizes,
+            );
+            queue.custody.set_unread(&ids, false);
+            if let Some(accepted) = accepted?.filter(|_| takes_extra) {
                 self.extra = Arc::downgrade(&accepted);
             }
             queue.has_returned.store(has_more, Ordering::Relaxed);
@@ -197,7 +218,7 @@ fn read_claimed(
     queue: &QueueState,
     consumer: &Arc<str>,
     connection: &mut BoundedConnection,
-    mut claimed: Vec<ClaimedEntry>,
+    (mut claimed, confirmation): (Vec<ClaimedEntry>, Confirmation),
     sizes: &mut BatchSizer,
 ) -> Result<Option<Arc<EntryBatch>>, CallError> {
     let mut accepted = None;
@@ -215,7 +236,7 @@ fn read_claimed(
                     entries.into_iter().partition(|entry| entry.fields.is_empty());
                 deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
                 if !entries.is_empty() {
-                    accepted = Some(instance.accept(queue, consumer, entries, &cancelled));
+                    accepted = Some(instance.accept(queue, consumer, (entries, confirmation), &cancelled));
                 }
                 claimed.drain(..asked);
             }
@@ -226,6 +247,7 @@ fn read_claimed(
                     continue;
                 }
                 let ClaimedEntry { id, deliveries, .. } = claimed.remove(0);
+                queue.leave_pending(&id);
                 if deliveries >= highest_limits(instance, queue).last_delivery() {
                     give_up_unread(instance, queue, connection, consumer, &id, deliveries);
                 } else {

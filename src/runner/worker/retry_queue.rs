@@ -98,7 +98,7 @@ impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
         while self.pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end {
             let count = T::per_call(context, self.items.iter()).min(self.items.len());
             let mut items = Vec::from_iter(self.items.drain(..count));
-            let result = T::send(&mut items, context);
+            let result = context.send(&mut items);
             // At the back, so that the next call tries others.
             self.items.extend(items);
             self.record(result.is_ok(), Instant::now());

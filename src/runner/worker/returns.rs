@@ -1,13 +1,17 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 
+use std::sync::Arc;
+
+use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
+use crate::log;
 use crate::redis::{CallError, Outcome};
-use crate::runner::error::Error;
+use crate::runner::error::{Error, counted};
 use crate::runner::model::{NextInstance, ReturnedEntry};
-use crate::runner::store::{BoundedConnection, may_lack_group};
+use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
 
 /// Hands a consumer's entries back, and reports those that were deleted meanwhile.
 pub(super) fn hand_back(
@@ -19,6 +23,9 @@ pub(super) fn hand_back(
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
     let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
+    if *to == NextInstance::AnyAfterDelay {
+        entries.iter().for_each(|(id, _)| queue.leave_pending(id));
+    }
     match queue.store.return_entries(connection, consumer, to, entries) {
         Ok(deleted) => deleted.iter().for_each(|id| instance.report_deleted(queue, id)),
         // If this consumer has claimed them again, repeating the call would give away tasks that run here.
@@ -31,25 +38,70 @@ pub(super) fn hand_back(
     Ok(())
 }
 
-/// Returns the entries that were delivered to a consumer in a reply that was lost. The delivery does not count as an
-/// attempt.
-pub(crate) fn return_unreceived(
+/// After an interruption, hands back the entries that are pending under this instance's name although it does not hold
+/// them: their delivery never arrived, or a failover has lost their end. That delivery does not count as an attempt.
+pub(super) fn recover(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<(), CallError> {
+    let (custody, changes) = (&queue.custody, queue.store.changes());
+    if !custody.needs_recovery(changes.interruptions()) {
+        return Ok(());
+    }
+    let interruptions = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
+        let (interruptions, all) = (changes.interruptions(), queue.fetched.all());
+        let all = Vec::from_iter(all.iter().map(|batch| &**batch));
+        confirm(instance, queue, (connection, generation), &all, |batch| {
+            batch.confirmation().generation != generation
+        })?;
+        Ok::<_, CallError>(interruptions)
+    })?;
+    let _turn = custody.take_turn(connection)?;
+    // Another thread may have done it meanwhile.
+    if !custody.needs_recovery(interruptions) {
+        return Ok(());
+    }
+    for consumer in instance.consumers() {
+        match return_unheld(instance, queue, connection, &consumer) {
+            Err(error) if !may_lack_group(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    custody.set_recovered(interruptions);
+    Ok(())
+}
+
+fn return_unheld(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
     consumer: &str,
 ) -> Result<(), CallError> {
-    let Some(cursor) = queue.cursors.with_lost_reply(consumer) else { return Ok(()) };
-    // Up to the latest time at which the script can run.
-    let fetching = Instant::now().saturating_duration_since(cursor.since) + connection.remaining();
-    queue.store.return_unreceived(
-        connection,
-        consumer,
-        &cursor.last_id,
-        fetching,
-        instance.settings.batch,
-    )?;
-    queue.cursors.set_reply_lost(consumer, false);
+    let known = || {
+        let mut ids = queue.custody.spared();
+        for batch in queue.fetched.all().iter().filter(|batch| *batch.consumer == *consumer) {
+            ids.extend(batch.held().map(|index| Arc::clone(&batch.entry(index).id)));
+        }
+
+        ids
+    };
+    let (before, mut unheld) =
+        (known(), queue.store.list_pending(connection, consumer, queue.custody.since)?);
+    unheld.retain(|(id, _)| !before.contains(id));
+    if unheld.is_empty() {
+        return Ok(());
+    }
+    // A delivery that is still on its way must now be confirmed before it starts, and then turns out to be lost.
+    queue.store.changes().begin_generation();
+    let after = known();
+    unheld.retain(|(id, _)| !after.contains(id));
+    log::debug!(
+        "handing back {} that the consumer {consumer:?} does not hold",
+        counted(unheld.len(), "task")
+    );
+    hand_back(instance, queue, connection, consumer, &NextInstance::AnyAtOnce, &unheld)?;
+    queue.wakeups.wake(Topic::EntriesReturned);
     Ok(())
 }
 
@@ -98,11 +150,9 @@ pub(crate) fn return_all(
 ) -> Result<(), Error> {
     queue.fetched.withdraw_all();
     let mut outcome = return_withdrawn(instance, queue, connection);
-    for consumer in consumers {
-        let unreceived = return_unreceived(instance, queue, connection, consumer);
-        outcome = outcome.and(check(queue, "return entries to", consumer, unreceived));
-    }
     if let Some(consumer) = consumers.first() {
+        outcome =
+            outcome.and(check(queue, "return entries to", consumer, recover(instance, queue, connection)));
         let ended = queue.store.end_search(connection, consumer);
         outcome = outcome.and(check(queue, "leave", consumer, ended));
     }

@@ -10,6 +10,7 @@ mod dead_letters;
 mod deploys;
 mod durable;
 mod endings;
+mod failovers;
 mod failures;
 mod hosted;
 mod hostile;

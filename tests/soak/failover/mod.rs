@@ -4,6 +4,7 @@
 mod data_loss;
 mod partitions;
 mod planned;
+mod queue;
 mod servers;
 mod slots;
 

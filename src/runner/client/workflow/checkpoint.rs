@@ -74,12 +74,14 @@ impl Context {
         }
         self.workflow().effects.has_saved = true;
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
-        if client.with_store(|store, connection| {
-            store.save_run(connection, fetched.entry(), &fetched.batch.consumer, update)
-        })? {
+        if !fetched.is_foreign()
+            && client.with_store(|store, connection| {
+                store.save_run(connection, fetched.entry(), &fetched.batch.consumer, update)
+            })?
+        {
             return Ok(());
         }
-        fetched.batch.set_lost(fetched.id());
+        fetched.batch.set_lost(self.entry.index);
         Err(Error::new(ErrorKind::Cancelled, "another instance has taken the task over"))
     }
 }

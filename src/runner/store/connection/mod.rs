@@ -15,7 +15,9 @@ use rustix::io::Errno;
 use self::pool::{Borrower, ConnectionPool, stopping};
 use super::reply::{decode, unsigned};
 use crate::clock::Instant;
-use crate::redis::{CallError, Connection, Deadline, ErrorClass, Outcome, Reply, Request, Usage};
+use crate::redis::{
+    CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Usage, slot,
+};
 use crate::runner::model::millis;
 use crate::runner::threads::StopSignal;
 
@@ -36,6 +38,9 @@ pub(in crate::runner::store) static USAGE: Usage = Usage {
     ],
 };
 
+/// How often [`on_one_server`] tries. After a failover, each of a runner's connections begins a generation.
+const MAX_GENERATIONS: u32 = 20;
+
 /// A connection on which every call ends within the call limit, or as soon as the task runner stops.
 #[derive(Debug)]
 pub(crate) struct BoundedConnection {
@@ -48,6 +53,44 @@ pub(crate) struct BoundedConnection {
     deadline: Instant,
     /// Since when the system has refused every descriptor for a connection.
     refused_since: Option<Instant>,
+    pinned: Option<Pinned>,
+}
+
+/// The state of [`on_one_server`].
+#[derive(Debug)]
+struct Pinned {
+    /// On a cluster, the slot that it concerns.
+    slot: Option<u16>,
+    generation: Generation,
+    has_refused: bool,
+}
+
+/// Runs `body` so that its commands reach the server that has this key in the generation which it is given. If that ends
+/// and a command is therefore not sent, it starts over.
+pub(crate) fn on_one_server<C: AsMut<BoundedConnection>, T, E>(
+    holder: &mut C,
+    key: &str,
+    mut body: impl FnMut(&mut C, Generation) -> Result<T, E>,
+) -> Result<T, E> {
+    let mut tries = 0;
+    loop {
+        let connection = holder.as_mut();
+        let (generation, is_cluster) = (connection.pool.changes.generation(), connection.pool.is_cluster());
+        connection.pinned =
+            Some(Pinned { slot: is_cluster.then(|| slot(key.as_bytes())), generation, has_refused: false });
+        let result = body(holder, generation);
+        let has_refused = holder.as_mut().pinned.take().is_some_and(|pinned| pinned.has_refused);
+        tries += 1;
+        if result.is_ok() || !has_refused || tries == MAX_GENERATIONS {
+            return result;
+        }
+    }
+}
+
+impl AsMut<Self> for BoundedConnection {
+    fn as_mut(&mut self) -> &mut Self {
+        self
+    }
 }
 
 impl BoundedConnection {
@@ -65,12 +108,18 @@ impl BoundedConnection {
             call_limit,
             deadline: Instant::NEVER,
             refused_since: None,
+            pinned: None,
         }
     }
 
     /// Whether the system has refused a descriptor for this long.
     pub(crate) fn is_refused_for(&self, time: Duration) -> bool {
         self.refused_since.is_some_and(|since| since.elapsed() >= time)
+    }
+
+    /// Whether [`on_one_server`] has kept a command from being sent.
+    pub(in crate::runner::store) fn is_outdated(&self) -> bool {
+        self.pinned.as_ref().is_some_and(|pinned| pinned.has_refused)
     }
 
     /// Sets a deadline for all further calls together.
@@ -225,7 +274,11 @@ impl BoundedConnection {
         let replies = self.pool.lend(self.borrower, stop, end).and_then(|mut loan| {
             let left = end.saturating_duration_since(Instant::now());
             let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+            let pinned =
+                self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
+            loan.connection.guard.only_in = pinned.as_ref().map(|pinned| pinned.generation);
             let replies = send(&mut loan.connection, &deadline);
+            pinned.into_iter().for_each(|pinned| pinned.has_refused |= loan.connection.guard.has_refused);
             loan.keep(&self.stop);
             Ok(replies)
         });

@@ -1,14 +1,14 @@
 //! The connections that the threads of one runner or client share. Each call borrows one.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::digests::ScriptDigests;
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::redis::{CallError, Connection, Endpoint, Usage};
+use crate::redis::{CallError, Connection, Endpoint, ServerChanges, Usage};
 use crate::runner::threads::StopSignal;
 
 /// How often a waiting caller checks its stop signal.
@@ -30,6 +30,7 @@ pub(crate) struct ConnectionPool {
     usage: &'static Usage,
     state: Mutex<Connections>,
     pub(super) digests: ScriptDigests,
+    pub(crate) changes: Arc<ServerChanges>,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +55,22 @@ struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
 
 impl ConnectionPool {
     pub(crate) fn new(endpoint: &Endpoint, usage: &'static Usage) -> Self {
-        Self { endpoint: endpoint.clone(), usage, state: Mutex::default(), digests: ScriptDigests::default() }
+        Self {
+            endpoint: endpoint.clone(),
+            usage,
+            state: Mutex::default(),
+            digests: ScriptDigests::default(),
+            changes: ServerChanges::new(endpoint),
+        }
+    }
+
+    /// An empty pool that counts the server's changes together with this one.
+    pub(crate) fn sibling(&self) -> Self {
+        Self { changes: Arc::clone(&self.changes), ..Self::new(&self.endpoint, self.usage) }
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.endpoint.is_cluster()
     }
 
     /// Borrows a connection. If this kind of borrower already has `limit` of them, waits for most of the time until `end`.
@@ -108,6 +124,7 @@ impl ConnectionPool {
             idle.map_or_else(|| self.endpoint.connection(self.usage), Ok).map_err(|error| {
                 CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
             })?;
+        connection.guard.changes.get_or_insert_with(|| Arc::clone(&self.changes));
         if is_additional && !connection.is_open() {
             let deadline = stop.deadline(end.saturating_duration_since(Instant::now()), &connection.waker());
             connection.open(&*deadline.ok_or_else(stopping)?)?;

@@ -1,18 +1,31 @@
 -- Resets the idle time of a consumer's entries, so that no other instance reclaims them.
 -- KEYS: stream.
--- ARGV: group, consumer, the idle time in ms that marks returned entries, ids...
--- Returns the ids that this consumer no longer has, and those that were deleted from the stream.
-local stream = KEYS[1]
+-- ARGV: group, consumer, the idle time in ms that marks returned entries; then for each entry its id and, if another server
+-- may have delivered it, its number of deliveries and its digest (either can be empty).
+-- Returns for each the name of a `Holding`.
+--#include "../includes/streams.lua"
+
+local key = KEYS[1]
 local group, consumer, returned_idle = unpack(ARGV, 1, 3)
 
-local lost, deleted = {}, {}
-for i = 4, #ARGV do
-  local id = ARGV[i]
-  local pending = redis.call('XPENDING', stream, group, id, id, 1)
-  if not pending[1] or pending[1][2] ~= consumer or pending[1][3] >= tonumber(returned_idle) then
-    lost[#lost + 1] = id
-  elseif #redis.call('XCLAIM', stream, group, consumer, 0, id, 'JUSTID') == 0 then
-    deleted[#deleted + 1] = id
-  end
+local stream = nil
+-- Whether the id names another task here, or may yet do so.
+local function is_foreign(id, digest)
+  stream = stream or queue_stream(key, group)
+  if is_before(stream.delivered, id) then return true end
+  local entry = digest ~= '' and redis.call('XRANGE', key, id, id)[1]
+  return entry and redis.sha1hex(table.concat(entry[2])) ~= digest
 end
-return {lost, deleted}
+
+local function check(id, deliveries, digest)
+  if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
+  local row = redis.call('XPENDING', key, group, id, id, 1)[1]
+  if not row or row[2] ~= consumer or row[3] >= tonumber(returned_idle) or row[4] ~= (tonumber(deliveries) or row[4]) then
+    return 'lost'
+  end
+  return redis.call('XCLAIM', key, group, consumer, 0, id, 'JUSTID')[1] and 'held' or 'deleted'
+end
+
+local found = {}
+for i = 4, #ARGV, 3 do found[#found + 1] = check(unpack(ARGV, i, i + 2)) end
+return found

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
+use sha1::{Digest, Sha1};
 
+use crate::clock::Instant;
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT, millis};
-use crate::runner::store::reply::{decode, list, malformed, texts};
+use crate::runner::store::reply::{list, malformed, text, texts};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
@@ -16,20 +18,27 @@ const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
-const RETURN_UNRECEIVED: Script = script!("fetch/return_unreceived");
 
 /// The most entries that one call of this module may name.
 pub(crate) const MAX_IDS: usize = 500;
 
-/// What a heartbeat has found out.
-pub(crate) struct HeartbeatReply {
-    /// The entries that the consumer no longer owns.
-    pub(crate) lost: HashSet<String>,
-    /// The entries that were deleted from the stream.
-    pub(crate) deleted: HashSet<String>,
-    /// The ids of cancelled tasks.
-    pub(crate) cancelled: HashSet<String>,
+/// The most bytes of entries that one heartbeat compares. A single entry can have more.
+const MAX_COMPARED: usize = 1 << 20;
+
+/// What a heartbeat has found out about an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holding {
+    Held,
+    /// The consumer no longer owns it.
+    Lost,
+    /// It was deleted from the stream.
+    Deleted,
+    /// This server has never delivered it, and its id may name another task.
+    Foreign,
 }
+
+/// An entry that needs a heartbeat, and whether another server may have delivered it.
+pub(crate) type HeartbeatRequest<'a> = (&'a Entry, bool);
 
 /// An entry that this consumer has claimed and not read.
 pub(crate) struct ClaimedEntry {
@@ -52,21 +61,39 @@ pub(crate) struct Claim {
 }
 
 impl QueueStore {
-    /// Resets the idle time of a consumer's entries.
+    /// Resets the idle time of a consumer's first entries: as many as fit into one call. Also returns the ids of cancelled tasks.
     pub(crate) fn heartbeat<'a>(
         &self,
         connection: &mut BoundedConnection,
-        limit: Duration,
         consumer: &str,
-        ids: impl Iterator<Item = &'a str>,
-    ) -> Result<HeartbeatReply, CallError> {
-        let keys = &self.keys;
+        entries: impl Iterator<Item = HeartbeatRequest<'a>>,
+    ) -> Result<(Vec<Holding>, HashSet<String>), CallError> {
+        let (keys, mut count, mut bytes) = (&self.keys, 0, 0);
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
-        ids.for_each(|id| _ = eval.arg(id));
-        let (reply, cancelled) = self.with_cancelled(connection, limit, &eval)?;
-        let (lost, deleted) = decode(reply)?;
-        Ok(HeartbeatReply { lost, deleted, cancelled })
+        for (entry, is_in_doubt) in entries.take(MAX_IDS) {
+            // Reading a large entry blocks the server, and our own ids hardly ever repeat.
+            let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
+            bytes += if compares { entry.size() } else { 0 };
+            if bytes > MAX_COMPARED && count > 0 {
+                break;
+            }
+            eval.arg(&*entry.id).arg(if is_in_doubt { entry.deliveries.to_string() } else { String::new() });
+            eval.arg(if compares { digest(entry) } else { String::new() });
+            count += 1;
+        }
+        let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
+        let parse = |value: &Value| match text(value)? {
+            "held" => Some(Holding::Held),
+            "lost" => Some(Holding::Lost),
+            "deleted" => Some(Holding::Deleted),
+            "foreign" => Some(Holding::Foreign),
+            _ => None,
+        };
+        let found = list(reply)
+            .filter(|found| found.len() == count)
+            .and_then(|found| found.iter().map(parse).collect());
+        Ok((found.ok_or_else(malformed)?, cancelled))
     }
 
     /// Claims up to `max` entries that are idle, were handed back, or wait for one of the `known` tasks.
@@ -109,7 +136,7 @@ impl QueueStore {
         let mut eval = READ_CLAIMED.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
         claimed.iter().for_each(|one| _ = eval.arg(&*one.id));
-        let (entries, cancelled) = self.with_cancelled(connection, connection.call_limit(), &eval)?;
+        let (entries, cancelled) = self.with_cancelled(connection, &eval)?;
         let entries = list(entries).ok_or_else(malformed)?.into_iter().map(|value| {
             let entry = Entry::from_delivery(value)?;
             let one = claimed.iter().find(|one| one.id == entry.id)?;
@@ -146,22 +173,25 @@ impl QueueStore {
         Ok(deleted)
     }
 
-    /// Returns the entries after `last_id` that a lost reply delivered to a consumer, which has been `fetching` for
-    /// this long in batches of at most `batch`.
-    pub(crate) fn return_unreceived(
+    /// Lists a consumer's entries that were delivered or got a heartbeat after `since`, as they would be handed back unused.
+    pub(crate) fn list_pending(
         &self,
         connection: &mut BoundedConnection,
         consumer: &str,
-        last_id: &str,
-        fetching: Duration,
-        batch: u32,
-    ) -> Result<(), CallError> {
-        let keys = &self.keys;
-        let mut eval = RETURN_UNRECEIVED.eval(&[&keys.stream]);
-        eval.arg(&keys.group).arg(consumer).arg(last_id);
-        eval.arg(millis(fetching)).arg(millis(self.returned_idle())).arg(batch);
-        eval.arg(keys.returned()).arg(keys.returned_channel());
-        connection.send(&keys.stream, &eval).map(drop)
+        since: Instant,
+    ) -> Result<Vec<ReturnedEntry>, CallError> {
+        let (keys, mut all, mut from) = (&self.keys, Vec::new(), "-".to_owned());
+        loop {
+            let mut list = cmd("XPENDING");
+            list.arg(&keys.stream).arg(&keys.group).arg(&from).arg("+").arg(MAX_IDS).arg(consumer);
+            let rows: Vec<(String, String, u64, u32)> = connection.query(&keys.stream, &list)?;
+            let recent = rows.iter().filter(|(_, _, idle, _)| *idle <= millis(since.elapsed()) + 1);
+            all.extend(
+                recent.map(|(id, _, _, deliveries)| (id.as_str().into(), deliveries.saturating_sub(1))),
+            );
+            let Some((last, ..)) = rows.get(MAX_IDS - 1) else { return Ok(all) };
+            from = format!("({last}");
+        }
     }
 
     /// Ends this consumer's search for idle entries, so that another instance can search at once.
@@ -180,13 +210,21 @@ impl QueueStore {
     fn with_cancelled(
         &self,
         connection: &mut BoundedConnection,
-        limit: Duration,
         eval: &Cmd,
     ) -> Result<(Value, HashSet<String>), CallError> {
         let read = cmd("ZRANGE").arg(self.keys.cancelled()).arg(0).arg(-1).take();
-        let mut replies = connection.send_all_within(limit, &self.keys.stream, [eval, &read]).into_iter();
+        let mut replies = connection.send_all(&self.keys.stream, [eval, &read]).into_iter();
         let reply = replies.next().ok_or_else(malformed)??;
         // The next heartbeat reads them again, and `read_cancelled` reports a lasting error.
         Ok((reply, replies.next().and_then(Result::ok).map(texts).unwrap_or_default()))
     }
+}
+
+/// What `heartbeat.lua` computes from the stored entry.
+fn digest(entry: &Entry) -> String {
+    let hash = entry
+        .fields
+        .iter()
+        .fold(Sha1::new(), |hash, (field, value)| hash.chain_update(field).chain_update(value));
+    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,9 @@ use crate::redis::CallError;
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, confirmations, release_command};
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+
+const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
 
 /// The results of the commands that were sent along with an acknowledgement.
 pub(crate) struct Acknowledged {
@@ -68,14 +70,15 @@ impl QueueStore {
         connection.send(&keys.stream, cmd("XACK").arg(&keys.stream).arg(&keys.group).arg("0-0")).map(drop)
     }
 
-    /// Deletes entries from the stream.
+    /// Deletes acknowledged entries from the stream.
     pub(crate) fn delete_entries(
         &self,
         connection: &mut BoundedConnection,
         ids: &[Arc<str>],
     ) -> Result<(), CallError> {
         let stream = &self.keys.stream;
-        connection.send(stream, &with_ids(cmd("XDEL").arg(stream), ids.iter().map(|id| &**id))).map(drop)
+        let mut eval = DELETE_ACKNOWLEDGED.eval_with(&[stream], &[&self.keys.group]);
+        connection.send(stream, &with_ids(&mut eval, ids.iter().map(|id| &**id))).map(drop)
     }
 }
 

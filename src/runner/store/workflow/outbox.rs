@@ -12,10 +12,11 @@ use redis::{Value, cmd};
 
 use crate::clock::Instant;
 use crate::log;
-use crate::redis::CallError;
+use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
+use crate::runner::store::connection::on_one_server;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{decode, list, malformed};
@@ -39,6 +40,8 @@ pub(crate) struct Forwarder {
     previous_end: u64,
     /// It has given up its lease, and must not take it again.
     has_left: bool,
+    /// That of the pass.
+    generation: Generation,
 }
 
 #[derive(Default)]
@@ -55,7 +58,13 @@ struct OutboxPass {
 
 impl Default for Forwarder {
     fn default() -> Self {
-        Self { id: rand::random(), pass: OutboxPass::default(), previous_end: 0, has_left: false }
+        Self {
+            id: rand::random(),
+            pass: OutboxPass::default(),
+            previous_end: 0,
+            has_left: false,
+            generation: 0,
+        }
     }
 }
 
@@ -116,6 +125,23 @@ impl QueueStore {
         if forwarder.has_left {
             return Ok(false);
         }
+        let began = Instant::now();
+        // What one primary has sent, another must not receive or delete: it may send something else under the same number.
+        on_one_server(connection, &self.keys.stream, |connection, generation| {
+            if std::mem::replace(&mut forwarder.generation, generation) != generation {
+                forwarder.pass.position = 0;
+            }
+            self.forward_pass(connection, forwarder, began + limit, &report)
+        })
+    }
+
+    fn forward_pass(
+        &self,
+        connection: &mut BoundedConnection,
+        forwarder: &mut Forwarder,
+        end: Instant,
+        report: impl Fn(Error),
+    ) -> Result<bool, Error> {
         let (now, mut delivered, mut is_late) = (Instant::now(), Vec::new(), false);
         if forwarder
             .pass
@@ -141,13 +167,14 @@ impl QueueStore {
                     match self.forward_run(connection, run, &mut pass.targets) {
                         Ok(true) => delivered.extend(run.iter().map(|message| message.number)),
                         Ok(false) => pass.skip_for(run, TRY_LOCK_EVERY),
+                        Err(error) if connection.is_outdated() => return Err(error),
                         Err(error) => {
                             pass.skip_for(run, SKIP_FOR);
                             report(error);
                         }
                     }
                 }
-                (pass.position, is_late) = (run[run.len() - 1].number, now.elapsed() >= limit);
+                (pass.position, is_late) = (run[run.len() - 1].number, Instant::now() >= end);
                 if is_late {
                     break;
                 }

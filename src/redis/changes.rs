@@ -1,0 +1,87 @@
+//! Noticing that a key may have moved to another server, which can lack the latest writes.
+//!
+//! A server does not say which one it is without further permissions, and a proxy hides its address. But it cannot
+//! change behind an open socket. So each new socket counts as a possible change, as does each move of a cluster's slot.
+
+#![cfg_attr(not(feature = "runner"), allow(dead_code, reason = "only the task queue counts changes"))]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::cluster::ClusterMap;
+use super::endpoint::{Endpoint, Topology};
+
+/// A period in which some connections have reached the same servers.
+pub(crate) type Generation = u64;
+
+/// Counts the possible changes for the connections that share it.
+#[derive(Debug)]
+pub(crate) struct ServerChanges {
+    generation: AtomicU64,
+    interruptions: AtomicU64,
+    cluster: Option<Arc<ClusterMap>>,
+}
+
+impl ServerChanges {
+    pub(crate) fn new(endpoint: &Endpoint) -> Arc<Self> {
+        let cluster = match &endpoint.topology {
+            Topology::Cluster(map) => Some(Arc::clone(map)),
+            Topology::Server | Topology::Sentinel(_) => None,
+        };
+        Arc::new(Self { generation: AtomicU64::new(0), interruptions: AtomicU64::new(0), cluster })
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation.load(Ordering::SeqCst) + self.moves()
+    }
+
+    /// How often a socket was replaced, a slot has moved or a reply was lost. Additional sockets do not count.
+    pub(crate) fn interruptions(&self) -> u64 {
+        self.interruptions.load(Ordering::SeqCst) + self.moves()
+    }
+
+    pub(crate) fn begin_generation(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn count_interruption(&self) {
+        self.interruptions.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn moves(&self) -> u64 {
+        self.cluster.as_ref().map_or(0, |map| map.moves())
+    }
+}
+
+/// What one connection knows of the changes.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeGuard {
+    pub(crate) changes: Option<Arc<ServerChanges>>,
+    /// The only generation in which commands may be sent.
+    pub(crate) only_in: Option<Generation>,
+    /// Commands were not sent for that reason.
+    pub(crate) has_refused: bool,
+    last_seen: Generation,
+}
+
+impl ChangeGuard {
+    pub(super) fn note_socket(&mut self, is_replacement: bool) {
+        if let Some(changes) = &self.changes {
+            changes.begin_generation();
+            is_replacement.then(|| changes.count_interruption());
+            self.last_seen = changes.generation();
+        }
+    }
+
+    /// Whether another connection has begun a generation since the last call.
+    pub(super) fn is_behind(&mut self) -> bool {
+        let now = self.changes.as_ref().map_or(0, |changes| changes.generation());
+        std::mem::replace(&mut self.last_seen, now) != now
+    }
+
+    pub(super) fn refuses(&mut self) -> bool {
+        let is_over = |(changes, only_in): (&Arc<ServerChanges>, Generation)| changes.generation() != only_in;
+        self.has_refused = self.changes.as_ref().zip(self.only_in).is_some_and(is_over);
+        self.has_refused
+    }
+}
