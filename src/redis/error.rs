@@ -82,6 +82,12 @@ impl CallError {
     pub fn class(&self) -> ErrorClass {
         self.class
     }
+
+    /// Whether the server has refused a command because it has reached `maxmemory`.
+    #[cfg(feature = "runner")]
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.outcome() == Outcome::Refused && self.to_string().contains("OOM ")
+    }
 }
 
 /// The message and its causes in one line.

@@ -7,7 +7,6 @@ use super::handle::Client;
 use super::prepare::Preparer;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, ScheduleInfo, StoredSchedule, Task};
-use crate::runner::store::QueueStore;
 
 impl Client {
     /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name.
@@ -79,6 +78,6 @@ impl Client {
     }
 
     fn read_schedules(&self) -> Result<Vec<StoredSchedule>, Error> {
-        Ok(self.with_store(QueueStore::read_schedules)?.1)
+        self.with_store(|store, connection| store.read_schedules(connection, None))
     }
 }

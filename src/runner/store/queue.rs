@@ -3,12 +3,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use redis::cmd;
+
 use super::connection::pool::{Borrower, ConnectionPool};
 use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use crate::election::{self, Leader, RedisStore};
-use crate::redis::ServerChanges;
+use crate::redis::{CallError, Outcome, ServerChanges};
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
 use crate::runner::threads::StopSignal;
@@ -124,6 +126,21 @@ impl QueueStore {
     /// Closes all shared connections that are not in use.
     pub(crate) fn close_connections(&self) {
         self.pool.close_idle(Duration::ZERO, 0);
+    }
+
+    /// The time of the stream's server, in Unix ms.
+    pub(crate) fn server_millis(&self, connection: &mut BoundedConnection) -> Result<u64, CallError> {
+        let (seconds, micros): (u64, u64) = connection.query(&self.keys.stream, &cmd("TIME"))?;
+        Ok(seconds * 1000 + micros / 1000)
+    }
+
+    /// Fails if the stream's server is out of memory. It writes nothing.
+    pub(crate) fn check_memory(&self, connection: &mut BoundedConnection) -> Result<(), CallError> {
+        let key = self.keys.cancelled();
+        match connection.send(&key, cmd("ZADD").arg(&key).arg("XX").arg(0).arg("")) {
+            Err(error) if error.is_out_of_memory() || error.outcome() != Outcome::Refused => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Looks up the group's leader.

@@ -8,7 +8,7 @@ use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
 use super::returns::hand_back;
-use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry};
+use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Reassignment, ScheduledRetry};
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
@@ -63,6 +63,8 @@ pub(super) struct OperationContext<'a> {
     pub(super) connection: &'a mut BoundedConnection,
     /// A stop is waiting.
     pub(super) is_flushing: bool,
+    /// The last acknowledgement could not delete its entries, and has reported that.
+    pub(super) is_delete_failing: bool,
     pub(super) undeleted: Vec<Arc<str>>,
     pub(super) unreleased: Vec<UniqueLock>,
 }
@@ -119,6 +121,28 @@ impl OperationContext<'_> {
         Error::call(format!("acknowledge {} of the stream {stream:?}", counted(count, "task")), error)
     }
 
+    fn end_runs<'a>(
+        &mut self,
+        tasks: impl ExactSizeIterator<Item = &'a EndedTask>,
+        needs_memory: bool,
+    ) -> Result<(), Error> {
+        let count = tasks.len();
+        let requests = tasks.map(|task| EndRequest {
+            entry: task.entry.entry(),
+            consumer: &task.entry.batch.consumer,
+            ending: task.ending,
+            effects: &task.effects,
+            lock: task.lock.as_ref(),
+        });
+        let ended = self.queue.store.end_runs(self.connection, requests.collect(), needs_memory);
+        let ended = ended.map_err(|error| self.not_acknowledged(count, error))?;
+        if ended.needs_upkeep {
+            self.instance.note_records(self.queue);
+        }
+        self.unreleased.extend(ended.unreleased);
+        Ok(())
+    }
+
     fn not_deleted(&self, count: usize, error: CallError) -> Error {
         let stream = &self.queue.store.keys.stream;
         Error::call(format!("delete {} that ended from the stream {stream:?}", counted(count, "task")), error)
@@ -160,9 +184,13 @@ impl Operation for Acknowledgement {
         let acknowledged = store.acknowledge(context.connection, ids, locks, ended);
         let Acknowledged { deleted, mut unlocked } =
             acknowledged.map_err(|error| context.not_acknowledged(items.len(), error))?;
+        let failed_before =
+            std::mem::replace(&mut context.is_delete_failing, matches!(deleted, Some(Err(_))));
         if let Some(Err(error)) = deleted {
+            if !failed_before {
+                context.report(context.not_deleted(items.len(), error));
+            }
             context.undeleted.extend(items.iter().map(|item| Arc::clone(item.entry.id())));
-            context.report(context.not_deleted(items.len(), error));
         }
         let locks = items.iter_mut().filter_map(|item| item.lock.take());
         context.unreleased.extend(locks.filter(|_| !matches!(unlocked.next(), Some(Ok(())))));
@@ -186,21 +214,28 @@ impl Operation for EndedTask {
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        let requests = items.iter().map(|task| EndRequest {
-            entry: task.entry.entry(),
-            consumer: &task.entry.batch.consumer,
-            ending: task.ending,
-            effects: &task.effects,
-            lock: task.lock.as_ref(),
-        });
-        let ended = context.queue.store.end_runs(context.connection, requests.collect());
-        let ended = ended.map_err(|error| context.not_acknowledged(items.len(), error))?;
-        if ended.needs_upkeep {
-            context.instance.note_records(context.queue);
-        }
-        context.unreleased.extend(ended.unreleased);
-        done(items);
-        Ok(())
+        context.end_runs(items.iter(), false).map(|()| done(items))
+    }
+}
+
+/// The same. These have their own queue, so that on a full server they delay no task whose end frees memory.
+impl Operation for GrowingTask {
+    const MAX_WAITING: Option<usize> = None;
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        self.0.entry()
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.0.take_lock()
+    }
+
+    fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        EndedTask::per_call(context, waiting.map(|task| &task.0))
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        context.end_runs(items.iter().map(|task| &task.0), true).map(|()| done(items))
     }
 }
 

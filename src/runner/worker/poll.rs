@@ -7,7 +7,7 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::{BoundedConnection, PollRequest, Registry, Topic};
 
 /// How soon a promotion shortens the interval.
@@ -64,6 +64,10 @@ impl PollState {
         self.polled_at = Some(now);
         if with_schedules {
             self.schedules_at = Some(now);
+        }
+        if reply.is_full {
+            let what = "Redis is out of memory (OOM): dispatches fail, and schedules and the tasks whose end would add data wait; raise maxmemory, or free memory with `taskrunner queue purge`";
+            instance.callbacks.report(Error::new(ErrorKind::Transient, what));
         }
         reply.due.into_iter().for_each(|topic| instance.wake(topic));
         for (topic, version) in reply.versions {

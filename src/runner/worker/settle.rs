@@ -13,7 +13,9 @@ use super::operations::Operation;
 use super::operations::{BATCH, OperationContext, report_left_in_stream};
 use super::queue::QueueState;
 use super::retry_queue::{AnyRetryQueue, RetryQueue};
-use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry, Settlement};
+use super::settlement::{
+    Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Reassignment, ScheduledRetry, Settlement,
+};
 use super::upkeep::finish_at_stop;
 use crate::clock::Instant;
 use crate::runner::model::UniqueLock;
@@ -29,12 +31,13 @@ pub(crate) fn settle(
     settlements: &Receiver<Settlement>,
     connection: &mut BoundedConnection,
 ) {
-    let mut settler = Settler::default();
+    let mut settler = Settler { deletes_entries: queue.store.options.delete_on_ack, ..Settler::default() };
     let mut context = OperationContext {
         instance,
         queue,
         connection,
         is_flushing: false,
+        is_delete_failing: false,
         undeleted: Vec::new(),
         unreleased: Vec::new(),
     };
@@ -56,6 +59,7 @@ pub(crate) fn settle(
 struct Settler {
     acknowledgements: RetryQueue<Acknowledgement>,
     endings: RetryQueue<EndedTask>,
+    growing: RetryQueue<GrowingTask>,
     /// Acknowledged entries that could not be deleted.
     deletions: RetryQueue<Arc<str>>,
     locks: RetryQueue<UniqueLock>,
@@ -64,15 +68,24 @@ struct Settler {
     reassignments: RetryQueue<Reassignment>,
     /// Who waits until everything is settled.
     flushes: Vec<Sender<()>>,
+    deletes_entries: bool,
 }
 
 impl Settler {
     /// In the order in which they are sent.
-    fn queues(&mut self) -> [&mut dyn AnyRetryQueue; 7] {
+    fn queues(&mut self) -> [&mut dyn AnyRetryQueue; 8] {
         let Self {
-            acknowledgements, endings, deletions, locks, retries, dead_letters, reassignments, ..
+            acknowledgements,
+            endings,
+            growing,
+            deletions,
+            locks,
+            retries,
+            dead_letters,
+            reassignments,
+            ..
         } = self;
-        [acknowledgements, endings, deletions, locks, retries, dead_letters, reassignments]
+        [acknowledgements, endings, growing, deletions, locks, retries, dead_letters, reassignments]
     }
 
     /// Waits until there is something to do, and receives settlements. Returns false at the end.
@@ -107,6 +120,9 @@ impl Settler {
     fn enqueue(&mut self, settlement: Settlement) {
         match settlement {
             Settlement::Acknowledge(acknowledgement) => self.acknowledgements.push(acknowledgement),
+            Settlement::End(task) if task.is_growing(self.deletes_entries) => {
+                self.growing.push(GrowingTask(*task))
+            }
             Settlement::End(task) => self.endings.push(*task),
             Settlement::Retry(retry) => self.retries.push(*retry),
             Settlement::DeadLetter(task) => self.dead_letters.push(*task),

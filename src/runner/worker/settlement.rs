@@ -43,6 +43,22 @@ pub(crate) struct EndedTask {
     pub(crate) lock: Option<UniqueLock>,
 }
 
+/// An [`EndedTask`] whose result and follow-ups take more memory than its entry frees. A full server has to refuse it, or it
+/// could grow without bound.
+pub(crate) struct GrowingTask(pub(crate) EndedTask);
+
+impl EndedTask {
+    pub(super) fn is_growing(&self, deletes_entry: bool) -> bool {
+        /// So that a chain goes on although its steps differ a little.
+        const SLACK: usize = 256;
+        let (effects, entry) = (&self.effects, self.entry.entry());
+        match deletes_entry {
+            true => effects.follow_up_count() > 1 || effects.size() > entry.size() + SLACK,
+            false => effects.follow_up_count() > 0 || effects.size() > SLACK,
+        }
+    }
+}
+
 /// A failed task that waits for its next attempt.
 pub(crate) struct ScheduledRetry {
     pub(crate) entry: FetchedEntry,

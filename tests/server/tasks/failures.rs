@@ -458,7 +458,8 @@ fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
         Ok((1, true)) => Ok(()),
         found => Err(found),
     });
-    assert_eq!(bench.told(ErrorKind::Transient), [""; 0]);
+    let reports = bench.told(ErrorKind::Transient);
+    assert!(reports.iter().all(|text| text.starts_with("Redis is out of memory")), "{reports:?}");
     runner.stop(CAP).expect("it stops");
 }
 

@@ -12,6 +12,7 @@ mod durable;
 mod endings;
 mod failovers;
 mod failures;
+mod full;
 mod hosted;
 mod hostile;
 mod ids;

@@ -449,7 +449,8 @@ fn without_memory_failed_tasks_are_kept_and_tried_again_like_any() {
     let _runner = bench.builder().task(task, work).start();
     assert_eq!([(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2, 3]);
     bench.is_emptied();
-    assert_eq!(bench.told(ErrorKind::Transient), [""; 0]);
+    let reports = bench.told(ErrorKind::Transient);
+    assert!(reports.iter().all(|text| text.starts_with("Redis is out of memory")), "{reports:?}");
 }
 
 #[test]

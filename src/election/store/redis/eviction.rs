@@ -66,7 +66,9 @@ impl EvictionCheck {
 /// The `volatile` policies evict only keys with an expiry, which tasks do not have.
 fn endangered(policy: &str) -> &'static str {
     match policy.starts_with("volatile") {
-        true => "leases, which allows two leaders at once, and the locks of unique tasks",
+        true => {
+            "leases, which allows two leaders at once, the locks of unique tasks, and batches and results"
+        }
         false => "leases, which allows two leaders at once, and queued or delayed tasks, which are then lost",
     }
 }

@@ -54,8 +54,10 @@ fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_l
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     let mut timing = || {
-        let (_, schedules) =
-            leader.with(|term, connection| term.fenced.current_schedules(connection)).expect("an answer");
+        leader
+            .with(|term, connection| term.fenced.reconcile_schedules(connection, false))
+            .expect("an answer");
+        let schedules = leader.chores.store.read_schedules(&mut leader.connection, None).expect("an answer");
         assert!(!schedules[0].is_retired);
         schedules[0].timing.clone()
     };
@@ -130,7 +132,7 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     declare(&server, "every 10s", "plain", true);
     let done = server_ms(&server) - 20_000;
     server.command(&["HSET", SCHEDULES, "done:name", &done.to_string()]);
-    let (_, schedules) = leader.chores.store.read_schedules(&mut leader.connection).expect("an answer");
+    let schedules = leader.chores.store.read_schedules(&mut leader.connection, None).expect("an answer");
     for _ in 0..2 {
         // The same, with what was read before the first call.
         let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
@@ -154,10 +156,10 @@ fn during_a_deploy_the_schedule_of_the_instance_that_started_last_counts() {
     assert!(field_of_schedule(&server, "message").contains("newer"));
     declare(&server, "0 3 * * * UTC", "newer", true);
     assert_ne!(field_of_schedule(&server, "done"), "1000", "another timing begins now");
-    server.command(&["HSET", SCHEDULES, "declared:name", "1000"]);
+
     declare(&server, "every 10s", "old", false);
     assert_eq!(timing(), "0 3 * * * UTC", "an old instance that still runs has undone it");
-    assert_ne!(field_of_schedule(&server, "declared"), "1000");
+
     // But if Redis has lost the schedule, it is there again.
     server.command(&["DEL", SCHEDULES, DECLARATIONS]);
     declare(&server, "every 10s", "old", false);
@@ -171,7 +173,8 @@ fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day(
     let mut leader = Leader::new(&server).holds(&server);
     let now = server_ms(&server);
     let mut run = |leads_for| {
-        let mut scheduler = PeriodicScheduler { leads_since: Some(now - leads_for), ..Default::default() };
+        let mut scheduler = PeriodicScheduler::default();
+        scheduler.leads_since = Some(now - leads_for);
         leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
         (server.command(&["HLEN", SCHEDULES]).int() > 0, server.command(&["XLEN", STREAM]).int())
     };
@@ -226,4 +229,37 @@ fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_i
         server.command(&["DEL", "taskrunner:unique:unique:a"]);
         assert_eq!(run(), (2, vec![]));
     }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
+    let traffic = |count: usize| {
+        let (server, mut scheduler) = (Server::start(), PeriodicScheduler::default());
+        let mut leader = Leader::new(&server).holds(&server);
+        let schedules = Vec::from_iter((0..count).map(|number| DeclaredSchedule {
+            name: number.to_string(),
+            timing: "every 300d".into(),
+            missed: "all",
+            message: r#"{"task_name":"rare"}"#.into(),
+            warning: None,
+        }));
+        let mut look = |is_first| {
+            record(&server, "one", server_ms(&server));
+            leader
+                .chores
+                .store
+                .declare_schedules(&mut leader.connection, "one", &schedules, is_first)
+                .expect("an answer");
+            scheduler.reconciled_at = None;
+            leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
+        };
+        look(true);
+        look(false);
+        server.command(&["CONFIG", "RESETSTAT"]);
+        look(false);
+        // The only hash that is read whole is that of the instances, once by each.
+        ["hgetall", "hset", "hget", "hmget"].map(|command| server.admin().calls(command))
+    };
+    assert_eq!((traffic(200), traffic(1)[0]), (traffic(1), 2));
 }

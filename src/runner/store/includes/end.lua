@@ -57,7 +57,7 @@ end
 -- Ends a task. All fields of the table are optional.
 --   id                   nil for a follow-up that never got one
 --   outcome              'succeeded', 'dead', or by default 'cancelled'
---   detail, follow_ups   its result or error, and what it has added
+--   detail, follow_ups   its result or error; and the number of its follow-ups, then the parts that `workflow.follow` takes
 --   fields               its entry's fields and values, from which the next two and its lock are read
 --   tag, name            its workflow tag, and its name
 --   queue                for a delayed follow-up, its queue if that is another one

@@ -3,11 +3,11 @@
 -- KEYS: instances, the record for Go, retries, shared delayed tasks, capacity, schedules, own delayed tasks, registry,
 -- cancelled tasks, delayed tasks of workflows; then the stream, the retries, the pause key and the limits of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
--- follower), whether to check the schedules (1 or 0), the caller's monotonic time in ms, the queues to register,
+-- follower), whether to check the schedules (1 or 0),  the queues to register,
 -- the channel that announces new ones.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
 -- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry;
--- whether any limit is in use; a digest of the latest cancellation.
+-- whether any limit is in use; a digest of the latest cancellation; whether the server is out of memory.
 --#include "../../../lua/time.lua"
 --#include "register_queues.lua"
 --#include "instances.lua"
@@ -17,8 +17,11 @@ local instances, go_record, shared_retries, shared_delayed, capacity, schedules_
   unpack(KEYS, 1, 8)
 local cancelled, workflow_delayed = KEYS[9], KEYS[10]
 local id, where, workers, lasts, group, ahead = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
-local checks_schedules, monotonic, queues, channel = ARGV[7] == '1', ARGV[8], ARGV[9], ARGV[10]
+local checks_schedules, queues, channel = ARGV[7] == '1', ARGV[8], ARGV[9]
 
+-- Before the first write, after which a full server refuses nothing.
+local refusal = redis.pcall('ZADD', cancelled, 'XX', 0, '')
+local is_full = type(refusal) == 'table' and string.find(refusal.err, 'OOM ', 1, true) ~= nil
 record_for_go(go_record, id, lasts / 1000)
 record_instance(instances, id, where, workers, lasts)
 local now = server_millis()
@@ -31,18 +34,8 @@ local function digest(reply) return reply.err or redis.sha1hex(cjson.encode(repl
 
 local schedules = false
 if checks_schedules then
-  -- Only the schedules of live instances count, and not when they last declared them.
-  local all, live = redis.pcall('HGETALL', schedules_key), redis.call('HGETALL', instances)
-  for i = 1, #all, 2 do
-    if string.find(all[i], '^declared:') then all[i + 1] = '' end
-  end
-  for i = 1, #all > 0 and #live or 0, 2 do
-    local seen = tonumber(string.match(live[i + 1], '^%d+') or 0)
-    if math.abs(now - seen) <= tonumber(lasts) then all[#all + 1] = live[i] end
-  end
-  -- The leader sleeps by its own clock, so it has to look again if the server's jumps.
-  if #all > 0 then all[#all + 1] = math.floor((now - monotonic) / 10000) end
-  schedules = digest(all)
+  -- The leader's look is cheap, and finds out what has changed. Without any schedules it needs none.
+  schedules = redis.pcall('EXISTS', schedules_key) == 0 and '' or digits(now)
 end
 local may_reclaim, has_limits, paused, groups = false, false, {}, {}
 for i = 11, #KEYS, 4 do
@@ -66,4 +59,5 @@ return {
   is_registered and registry,
   has_limits,
   digest(redis.pcall('ZRANGE', cancelled, -1, -1, 'WITHSCORES')),
+  is_full,
 }

@@ -3,14 +3,12 @@
 //! It saves an idle instance from polling for each chore. On a cluster the keys are in several slots, so there each
 //! chore polls for itself.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use redis::Value;
 
 use super::instances::INSTANCE_LASTS;
 use super::{Registry, parse_registry_reply};
-use crate::clock::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::model::millis;
@@ -30,9 +28,6 @@ const CLUSTER_POLL: Duration = Duration::from_secs(10);
 /// How long a chore sleeps if a poll would wake it.
 const UNTIL_WOKEN: Duration = Duration::from_secs(60 * 60);
 
-/// The origin of the local time against which a poll detects jumps of the server's clock.
-static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-
 /// The instance that polls.
 pub(crate) struct PollRequest<'a> {
     pub(crate) id: &'a str,
@@ -44,7 +39,7 @@ pub(crate) struct PollRequest<'a> {
     /// See [`QueueStore::registration`].
     pub(crate) queues: &'a str,
     pub(crate) is_leader: bool,
-    /// Whether to check the schedules, which takes longer than the rest.
+    /// Whether to have the leader look at its schedules, if there are any.
     pub(crate) with_schedules: bool,
 }
 
@@ -59,6 +54,8 @@ pub(crate) struct PollReply {
     pub(crate) other_groups: Vec<Vec<String>>,
     /// `None` if it could not be read.
     pub(crate) registry: Option<Registry>,
+    /// A server of the queues is out of memory.
+    pub(crate) is_full: bool,
 }
 
 impl QueueStore {
@@ -90,11 +87,11 @@ impl QueueStore {
             let groups = served.iter().map_while(|Self { keys, .. }| {
                 connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
             });
-            return Ok(PollReply {
-                other_groups: groups.map(texts).collect(),
-                registry,
-                ..PollReply::default()
-            });
+            let other_groups = Vec::from_iter(groups.map(texts));
+            let is_full = served[..other_groups.len()]
+                .iter()
+                .any(|queue| queue.check_memory(connection).is_err_and(|error| error.is_out_of_memory()));
+            return Ok(PollReply { other_groups, registry, is_full, ..PollReply::default() });
         }
         let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
         let of_served = Vec::from_iter(served.iter().flat_map(|Self { keys, .. }| {
@@ -116,7 +113,7 @@ impl QueueStore {
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
         eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
-        eval.arg(millis(ORIGIN.elapsed())).arg(queues).arg(keys.registry_channel());
+        eval.arg(queues).arg(keys.registry_channel());
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
@@ -141,6 +138,7 @@ fn parse(reply: Value) -> Option<PollReply> {
         queues,
         limits,
         cancelled,
+        is_full,
     ] = array(reply)?;
     let due = [
         (Topic::EntriesReturned, pending),
@@ -158,6 +156,7 @@ fn parse(reply: Value) -> Option<PollReply> {
     ];
     Some(PollReply {
         registry: parse_registry_reply(queues),
+        is_full: int(&is_full) == Some(1),
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
         versions: versions
             .iter()

@@ -4,6 +4,7 @@
 -- Unix ms, and how many tasks that are due then to skip. The first call has no time.
 -- Returns how many it has made due, and where to go on if there are more.
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../includes/sets.lua"
@@ -11,6 +12,7 @@
 local retries, index = KEYS[1], KEYS[2]
 local name, channel, at, skipped = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 
+check_access(retries, 'ZREM')
 local now = digits(server_millis())
 -- Those that are due already come first.
 local rank = at == '' and redis.call('ZCOUNT', retries, '-inf', now)

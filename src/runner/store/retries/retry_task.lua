@@ -3,6 +3,7 @@
 -- ARGV: the task's id, the channel that notifies the leader, the cursor (empty at first).
 -- Returns 1 if it has found the task, 0 if there is none, or the cursor from which to search on.
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 --#include "../includes/sets.lua"
 
 local retries, index = KEYS[1], KEYS[2]
@@ -25,6 +26,7 @@ if not found then
     and (score or redis.call('ZCOUNT', index, reached, '+inf') ~= redis.call('ZCOUNT', retries, reached, '+inf'))
   if not found then return may_follow and cursor or 0 end
 end
+check_access(retries, 'ZREM')
 redis.call('ZADD', retries, 'LT', now, found)
 redis.pcall('ZADD', index, 'XX', 'LT', now, task_id)
 -- If the user may not publish, the leader finds the task at its next poll.

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use redis::cmd;
 use serde_json::json;
 
-use super::parse_schedules;
 use crate::clock::Instant;
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::{DeclaredSchedule, StoredSchedule, millis};
+use crate::runner::model::{DeclaredSchedule, millis};
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
-use crate::runner::store::reply::{malformed, pairs, text};
+use crate::runner::store::reply::{pairs, text};
 use crate::runner::store::{BoundedConnection, FencedStore, QueueStore, Script, script};
 
 const DECLARE_SCHEDULES: Script = script!("schedules/declare");
@@ -93,11 +92,13 @@ impl QueueStore {
 }
 
 impl FencedStore<'_> {
-    /// Like [`QueueStore::read_schedules`], after applying the declarations of the live instances.
-    pub(crate) fn current_schedules(
+    /// Applies the declarations of the live instances, if they have changed or `is_forced`. Returns when that was last done, in
+    /// Unix µs, unless the definitions can change without them.
+    pub(crate) fn reconcile_schedules(
         &self,
         connection: &mut BoundedConnection,
-    ) -> Result<(u64, Vec<StoredSchedule>), Error> {
+        is_forced: bool,
+    ) -> Result<Option<u64>, Error> {
         let (began, mut records) = (Instant::now(), None);
         if self.read_records_at.get() <= began {
             records = self.store.remote_records(connection);
@@ -107,8 +108,10 @@ impl FencedStore<'_> {
         }
         let failed =
             |error| Error::call(format!("read the schedules in {:?}", self.keys().schedules()), error);
-        let reply =
-            self.store.reconcile(connection, ["read", self.id.as_str(), ""], records).map_err(failed)?;
-        parse_schedules(reply).ok_or_else(|| failed(malformed()))
+        let reply = self
+            .store
+            .reconcile(connection, [if is_forced { "redo" } else { "check" }, self.id.as_str(), ""], records)
+            .map_err(failed)?;
+        Ok(text(&reply).and_then(|at| at.parse().ok()))
     }
 }

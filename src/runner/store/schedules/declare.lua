@@ -5,12 +5,16 @@
 -- It also ignores a schedule without that field, so its leader does not run a retired schedule, and its instances can
 -- revive one.
 --
+-- Going through all schedules takes long. So the field `applied:` notes for which instances that was last done, and it is
+-- skipped while they stay the same.
+--
 -- KEYS: schedules, declarations, and the instance records unless this is a cluster.
--- ARGV: 'start', 'renew', 'withdraw' or 'read'; instance id; its schedules as JSON {name: [timing, missed, message]};
+-- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its schedules as JSON {name: [timing, missed, message]};
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
--- Returns for 'read' the server's time in ms and all fields of the schedules.
+-- Returns when the declarations were last applied, in Unix µs; or nil if that has to be done every time.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
+--#include "../includes/lists.lua"
 
 local schedules, declarations, instances = unpack(KEYS, 1, 3)
 local action, caller, declared_json, channel, record_lasts, records_json = unpack(ARGV, 1, 6)
@@ -22,31 +26,43 @@ local RECENT = 75000
 -- How long a silent instance's declaration is kept, to count again as soon as its record is back.
 local KEPT = 600000
 
-local now = server_millis()
+local micros = server_micros()
+local now = math.floor(micros / 1000)
 local function is_within(limit, at) return math.abs(now - (tonumber(at) or 0)) <= limit end
 
--- Reads a hash with fields `kind:name` as hash[kind][name].
-local function load(key)
+-- A hash with fields `kind:name` as hash[kind][name].
+local function by_kind(all)
   local hash = setmetatable({}, {__index = function(hash, kind) hash[kind] = {} return hash[kind] end})
-  local all = redis.call('HGETALL', key)
   for i = 1, #all, 2 do
     local kind, name = string.match(all[i], '^(%a+):(.*)$')
     if kind then hash[kind][name] = all[i + 1] end
   end
   return hash
 end
-local stored, known = load(schedules), load(declarations)
-local has_written, has_changed = false, false
+local stored, known, has_changed = nil, nil, false
+local added, deleted = {[schedules] = {}, [declarations] = {}}, {[schedules] = {}, [declarations] = {}}
 
--- Sets a field, or deletes it if the value is nil. Returns whether it was different.
+-- Sets a field, or deletes it if the value is nil, at the next `save`. Returns whether it was different.
 local function put(hash, kind, name, value)
   if type(value) == 'number' then value = digits(value) end
   if hash[kind][name] == value then return false end
-  local key, field = hash == stored and schedules or declarations, kind .. ':' .. name
-  if not has_written then check_access(key, 'HDEL') end
-  if value then redis.call('HSET', key, field, value) else redis.call('HDEL', key, field) end
-  hash[kind][name], has_written = value, true
+  local key = hash == stored and schedules or declarations
+  if value then push_pair(added[key], kind .. ':' .. name, value) else table.insert(deleted[key], kind .. ':' .. name) end
+  hash[kind][name] = value
   return true
+end
+
+-- No field is set after it was deleted.
+local function save()
+  local has_written = false
+  for _, key in ipairs({schedules, declarations}) do
+    if not has_written and (added[key][1] or deleted[key][1]) then check_access(key, 'HDEL') has_written = true end
+    call_in_parts('HSET', key, added[key])
+    call_in_parts('HDEL', key, deleted[key])
+    added[key], deleted[key] = {}, {}
+  end
+  -- After a rollback, nothing else would delete it. The election reports a missing permission for this.
+  if has_written then redis.pcall('PEXPIRE', declarations, 86400000) end
 end
 
 local function decode(json)
@@ -54,21 +70,18 @@ local function decode(json)
   return is_valid and type(value) == 'table' and value or nil
 end
 
-local function parse_instance(id)
-  local since, seen, set = string.match(known.instance[id] or '', '^(%d+) (%d+) (%w+)$')
+local function parse_instance(value)
+  local since, seen, set = string.match(value or '', '^(%d+) (%d+) (%w+)$')
   return tonumber(since), seen, set
 end
 
-local function record_caller()
-  local since, _, set = parse_instance(caller)
+-- The caller's new field `instance`, and its set.
+local function renewed(value)
+  local since, _, set = parse_instance(value)
   -- A withdrawal is final, so that a renewal still in flight cannot undo it.
-  if action == 'withdraw' or set == 'stopped' then
-    set = 'stopped'
-  else
-    set = redis.sha1hex(declared_json)
-    put(known, 'set', set, declared_json)
-  end
-  put(known, 'instance', caller, string.format('%.0f %.0f %s', since or (action == 'start' and now or 0), now, set))
+  if action == 'withdraw' then set = 'stopped' end
+  if set ~= 'stopped' and (action == 'start' or not set) then set = redis.sha1hex(declared_json) end
+  return string.format('%.0f %.0f %s', since or (action == 'start' and now or 0), now, set), set
 end
 
 -- Returns the ids with a valid record (nil if unknown), and whether any of them may declare anonymously.
@@ -87,18 +100,36 @@ local function live_instances()
   return live, has_anonymous
 end
 
+local live, has_anonymous = live_instances()
+
+-- Whether an instance's declaration 'counts', is 'kept', or is to be forgotten.
+local function standing(id, value)
+  local _, seen, set = parse_instance(value)
+  if set and (live and live[id] or is_within(live and FRESH or RECENT, seen)) then return 'counts' end
+  return set and is_within(KEPT, seen) and 'kept' or nil
+end
+
+-- A digest of what the winners depend on, for these instances and the live ones.
+local function summarize(ids)
+  local all, parts = {}, {tostring(next(live) ~= nil)}
+  for _, id in ipairs(ids) do all[id] = true end
+  for id in pairs(live) do all[id] = true end
+  for id in pairs(all) do
+    local value = redis.call('HGET', declarations, 'instance:' .. id)
+    local since, _, set = parse_instance(value)
+    if set then parts[#parts + 1] = table.concat({id, digits(since), set, standing(id, value) or ''}, ' ') end
+  end
+  table.sort(parts)
+  return redis.sha1hex(table.concat(parts, '\n'))
+end
+
 -- Returns the winning declaration for each name, and forgets instances that are long gone.
-local function choose(live)
+local function choose()
   local is_used, started, winners = {}, {}, {}
-  for id in pairs(known.instance) do
-    local since, seen, set = parse_instance(id)
-    if set and (live and live[id] or is_within(live and FRESH or RECENT, seen)) then
-      is_used[set], started[set] = true, math.max(since, started[set] or 0)
-    elseif set and is_within(KEPT, seen) then
-      is_used[set] = true
-    else
-      put(known, 'instance', id, nil)
-    end
+  for id, value in pairs(known.instance) do
+    local found, since, _, set = standing(id, value), parse_instance(value)
+    if found then is_used[set] = true else put(known, 'instance', id, nil) end
+    if found == 'counts' then started[set] = math.max(since, started[set] or 0) end
   end
   for set, json in pairs(known.set) do
     if not is_used[set] then put(known, 'set', set, nil) end
@@ -148,33 +179,55 @@ local function activate(name, winner)
     has_changed = true
   end
   -- One ms early, so that an anonymous declaration in this same ms still shows.
-  if action ~= 'read' or not stored.declared[name] then put(stored, 'declared', name, now - 1) end
+  if action ~= 'check' or not stored.declared[name] then put(stored, 'declared', name, now - 1) end
 end
 
 local function retire(name)
   if stored.declared[name] then
-    put(stored, 'retired', name, stored.declared[name])
+    put(stored, 'retired', name, now)
     put(stored, 'declared', name, nil)
   end
 end
 
-if action ~= 'read' then record_caller() end
-local live, has_anonymous = live_instances()
+local applied = not has_anonymous and decode(redis.call('HGET', declarations, 'applied:'))
+local own = action == 'renew' and redis.call('HGET', declarations, 'instance:' .. caller)
+if applied and (action == 'check' or own) and summarize(applied.ids) == applied.summary
+  and (applied.sample == '' or redis.call('HGET', schedules, 'timing:' .. applied.sample)) then
+  if own then push_pair(added[declarations], 'instance:' .. caller, (renewed(own))) end
+  save()
+  return applied.at
+
+end
+
+stored, known = by_kind(redis.call('HGETALL', schedules)), by_kind(redis.call('HGETALL', declarations))
+local is_leader = action == 'check' or action == 'redo'
+if not is_leader then
+  local value, set = renewed(known.instance[caller])
+  if set ~= 'stopped' then put(known, 'set', set, declared_json) end
+  put(known, 'instance', caller, value)
+end
+local sample = ''
 -- When the whole group stops, its schedules stay as they are until the next instance starts.
 if not live or next(live) then
-  local winners, names = choose(live), {}
+  local winners, names = choose(), {}
   for _, source in ipairs({winners, stored.timing, known.written}) do
     for name in pairs(source) do names[name] = true end
   end
   for name in pairs(names) do
     local winner, anonymous = winners[name], anonymous_declaration(name)
     if has_anonymous and anonymous and (not winner or anonymous.since > winner.since) then winner = anonymous end
-    if winner then activate(name, winner) else retire(name) end
+    if winner then activate(name, winner) sample = name else retire(name) end
     put(known, 'written', name, stored.timing[name] and digest_of(name) .. ' ' .. (stored.declared[name] or ''))
   end
 end
--- After a rollback, nothing else would delete it. The election reports a missing permission for this.
-if has_written then redis.pcall('PEXPIRE', declarations, 86400000) end
-if action == 'read' then return {now, redis.call('HGETALL', schedules)} end
+save()
+local ids = {}
+for id in pairs(known.instance) do ids[#ids + 1] = id end
+-- The sample shows whether somebody has deleted the schedules. A queue without any gets no key.
+local note = not has_anonymous and (ids[1] or next(stored.timing))
+  and cjson.encode({summary = summarize(ids), ids = ids, sample = sample, at = digits(micros)})
+put(known, 'applied', '', note or nil)
+save()
 -- If the user may not publish, the leader finds the change at its next poll.
-if has_changed then redis.pcall('PUBLISH', channel, 'new') end
+if has_changed and not is_leader then redis.pcall('PUBLISH', channel, 'new') end
+return note and digits(micros) or false

@@ -2,22 +2,29 @@
 
 pub(super) mod declarations;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
-use super::reply::{array, int, malformed, pairs, text, unsigned};
+use super::reply::{int, malformed, pairs, text};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
 
 const RUN_SCHEDULE: Script = script!("schedules/run");
-const READ_SCHEDULES: Script = script!("schedules/read");
+
 const PAUSE_SCHEDULE: Script = script!("schedules/pause");
 const REMOVE_SCHEDULE: Script = script!("schedules/remove");
+
+/// The fields of a schedule are these, each with a colon and its name.
+const FIELDS: [&str; 9] =
+    ["timing", "missed", "message", "done", "declared", "retired", "revived", "last", "paused"];
+/// How many fields one command reads.
+const MAX_FIELDS: usize = 900;
 
 /// How to advance a schedule. Times are in Unix ms.
 pub(crate) struct ScheduleStep {
@@ -38,15 +45,63 @@ pub(crate) enum ScheduleRun {
 }
 
 impl QueueStore {
-    /// Reads the server's time in Unix ms, and the schedules by name.
+    /// Reads the schedules by name: all of them, or those with these names.
     pub(crate) fn read_schedules(
         &self,
         connection: &mut BoundedConnection,
-    ) -> Result<(u64, Vec<StoredSchedule>), Error> {
+        names: Option<&[&str]>,
+    ) -> Result<Vec<StoredSchedule>, Error> {
         let key = &self.keys.schedules();
-        let failed = |error| Error::call(format!("read the schedules in {key:?}"), error);
-        let reply = connection.send(key, &READ_SCHEDULES.eval(&[key])).map_err(failed)?;
-        parse_schedules(reply).ok_or_else(|| failed(malformed()))
+        let mut read = || {
+            let fields = match names {
+                Some(names) => self.read_fields(connection, names, &FIELDS)?,
+                None => {
+                    let all = pairs(connection.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?;
+                    // What somebody else has written here is no schedule.
+                    Vec::from_iter(all.iter().filter_map(|(field, value)| {
+                        Some((text(field)?.to_owned(), text(value)?.to_owned()))
+                    }))
+                }
+            };
+            Ok(parse_schedules(fields))
+        };
+        read().map_err(|error| Error::call(format!("read the schedules in {key:?}"), error))
+    }
+
+    /// Which of these schedules are paused.
+    pub(crate) fn paused_schedules(
+        &self,
+        connection: &mut BoundedConnection,
+        names: &[&str],
+    ) -> Result<HashSet<String>, Error> {
+        let found = self.read_fields(connection, names, &["paused"]);
+        let found = found.map_err(|error| {
+            Error::call(format!("read the schedules in {:?}", self.keys.schedules()), error)
+        })?;
+        Ok(found.into_iter().map(|(field, _)| field["paused:".len()..].to_owned()).collect())
+    }
+
+    /// Returns those of the fields that exist. One command has all fields of a schedule.
+    fn read_fields(
+        &self,
+        connection: &mut BoundedConnection,
+        names: &[&str],
+        kinds: &[&str],
+    ) -> Result<Vec<(String, String)>, CallError> {
+        let (key, mut found) = (&self.keys.schedules(), Vec::new());
+        for names in names.chunks(MAX_FIELDS / kinds.len()) {
+            let fields = Vec::from_iter(
+                names.iter().flat_map(|name| kinds.iter().map(move |kind| format!("{kind}:{name}"))),
+            );
+            let values: Vec<Value> = connection.query(key, cmd("HMGET").arg(key).arg(&fields))?;
+            found.extend(
+                fields
+                    .into_iter()
+                    .zip(values)
+                    .filter_map(|(field, value)| Some((field, text(&value)?.to_owned()))),
+            );
+        }
+        Ok(found)
     }
 
     /// Pauses or resumes a schedule. Returns whether it exists.
@@ -137,14 +192,11 @@ impl FencedStore<'_> {
     }
 }
 
-pub(super) fn parse_schedules(reply: Value) -> Option<(u64, Vec<StoredSchedule>)> {
-    let [now, fields] = array(reply)?;
+fn parse_schedules(fields: Vec<(String, String)>) -> Vec<StoredSchedule> {
     let mut schedules = BTreeMap::<String, BTreeMap<String, String>>::new();
-    for (field, value) in pairs(fields)? {
-        // What somebody else has written here is no schedule.
-        if let Some(((kind, name), value)) = text(&field).and_then(|it| it.split_once(':')).zip(text(&value))
-        {
-            schedules.entry(name.to_owned()).or_default().insert(kind.to_owned(), value.to_owned());
+    for (field, value) in fields {
+        if let Some((kind, name)) = field.split_once(':') {
+            schedules.entry(name.to_owned()).or_default().insert(kind.to_owned(), value);
         }
     }
     let schedules = schedules.into_iter().filter_map(|(name, mut fields)| {
@@ -164,5 +216,5 @@ pub(super) fn parse_schedules(reply: Value) -> Option<(u64, Vec<StoredSchedule>)
             last_id: fields.remove("last"),
         })
     });
-    Some((unsigned(&now)?, schedules.collect()))
+    schedules.collect()
 }

@@ -2,12 +2,15 @@
 -- KEYS: the lock of each unique task unless this is a cluster, and the queue's keys.
 -- ARGV: a MessagePack list with these values for each entry: its id, its consumer (false if the same as before), its number
 -- of deliveries, its task's id, the only lane of its permit (or false), and its effects (false for a mere success). Those
--- are its outcome, workflow tag, result or error, and any follow-ups. Then the name and the value of each lock.
+-- are its outcome, workflow tag, result or error, and any follow-ups. Then whether a full server has to
+-- refuse them (1 or 0), and the name and the value of each lock.
 -- Returns whether the queue needs upkeep.
 --#include "../includes/end.lua"
 
-local values, STEP, SUCCESS = cmsgpack.unpack(ARGV[1]), 6, {'succeeded'}
+local values, needs_memory = cmsgpack.unpack(ARGV[1]), ARGV[2] == '1'
+local STEP, SUCCESS = 6, {'succeeded'}
 
+if needs_memory then check_memory(queue_keys.cancelled) end
 local pending, consumer, has_cancelled = {}, nil, key_exists(queue_keys.cancelled)
 -- One table for all, which is faster.
 local task = {is_deleted = queue_options.deletes}
@@ -32,5 +35,5 @@ for i = 1, #values, STEP do
   end
 end
 -- Whoever has the entry now, since it may have been deleted.
-for i = 2, #ARGV, 2 do release_lock(ARGV[i], ARGV[i + 1]) end
+for i = 3, #ARGV, 2 do release_lock(ARGV[i], ARGV[i + 1]) end
 return commit_endings()

@@ -19,6 +19,9 @@ const MAX_TASKS: usize = 900;
 /// Of follow-ups and results in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;
 
+/// More are packed in parts, which the script unpacks one by one.
+const FOLLOW_UPS_PER_PART: usize = 250;
+
 /// A task that has ended on this instance.
 pub(crate) struct EndRequest<'a> {
     pub(crate) entry: &'a Entry,
@@ -42,10 +45,24 @@ impl EndRequest<'_> {
         values.list(3 + usize::from(follow_ups > 0)).text(ending.as_str());
         values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
         if follow_ups > 0 {
-            values.list(follow_ups);
-            effects.follow_ups.iter().for_each(|task| task.pack_follow_up(&store.name, values));
-            for (delay, draft) in &effects.delayed {
-                values.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
+            let parts = follow_ups.div_ceil(FOLLOW_UPS_PER_PART);
+            values.list(1 + parts).number(follow_ups as u32);
+            for from in (0..follow_ups).step_by(FOLLOW_UPS_PER_PART) {
+                let (range, mut part) = (from..follow_ups.min(from + FOLLOW_UPS_PER_PART), Packer::default());
+                let packer = if parts > 1 { &mut part } else { &mut *values };
+                packer.list(range.len());
+                for index in range {
+                    match effects.follow_ups.get(index) {
+                        Some(task) => task.pack_follow_up(&store.name, packer),
+                        None => {
+                            let (delay, draft) = &effects.delayed[index - effects.follow_ups.len()];
+                            packer.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
+                        }
+                    }
+                }
+                if parts > 1 {
+                    values.text(part.0);
+                }
             }
         }
     }
@@ -69,11 +86,12 @@ pub(crate) fn endings_per_call<'a>(effects: impl Iterator<Item = &'a Effects>) -
 }
 
 impl QueueStore {
-    /// Ends tasks. It is safe to repeat.
+    /// Ends tasks. It is safe to repeat. With `needs_memory`, a full server refuses it.
     pub(crate) fn end_runs(
         &self,
         connection: &mut BoundedConnection,
         mut tasks: Vec<EndRequest<'_>>,
+        needs_memory: bool,
     ) -> Result<RunsEnded, CallError> {
         let keys = &self.keys;
         let (mut locks, mut unreleased, mut is_failing) = (Vec::new(), Vec::new(), false);
@@ -104,7 +122,7 @@ impl QueueStore {
         let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
         let lock_keys = Vec::from_iter(lock_keys.iter().map(String::as_str));
         let mut eval = self.eval_ending_by(|keys| END_RUNS.eval(keys), &lock_keys, &BTreeMap::new());
-        eval.arg(values.0);
+        eval.arg(values.0).arg(needs_memory);
         locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
         Ok(RunsEnded { needs_upkeep: connection.send(&keys.stream, &eval)? == Value::Int(1), unreleased })
     }

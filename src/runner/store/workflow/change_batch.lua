@@ -12,6 +12,7 @@
 
 local action, id, detail, channel = unpack(ARGV, 1, 4)
 
+if action == 'open' then check_memory(queue_keys.cancelled) end
 check_endings()
 workflow.check()
 local batch = batches.load(id)

@@ -9,7 +9,7 @@
 --#include "../delayed/add.lua"
 
 -- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
-local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, delayed = {}, runs = {}, swept = {}, elsewhere = {}}
+local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, runs = {}, swept = {}, elsewhere = {}}
 
 -- Fails now if `workflow.commit` would.
 function workflow.check()
@@ -17,7 +17,7 @@ function workflow.check()
   check_access(records.hash, 'HDEL', 'HGET', 'HSET')
   check_access(records.expiries, 'ZREM', 'ZSCORE', 'ZRANGE')
   check_access(outbox.key, 'ZADD')
-  if workflow.delayed[1] then check_access(queue_keys.workflow_delayed, 'ZADD') end
+  if workflow.follow_ups[1] then check_access(queue_keys.workflow_delayed, 'ZADD') end
   check_access(queue_keys.stream, 'XDEL')
   local lasts = redis.call('PTTL', records.hash)
   if lasts ~= -1 then redis.call('PEXPIRE', records.hash, math.max(lasts, 1)) end
@@ -59,8 +59,7 @@ function workflow.parse(tag)
   return unpack(workflow.tags[tag], 1, 2)
 end
 
--- The workflows' part of `end_task`. Each follow-up has what `enqueue` takes, and if it has to go through the outbox, also
--- its queue and its lock. A delayed one has its delay in µs, and what `add_delayed` takes.
+-- The workflows' part of `end_task`.
 function workflow.ended(task)
   local id, outcome, tag = task.id, task.outcome or 'cancelled', task.tag or ''
   if workflow.has_records == nil then workflow.has_records = redis.call('EXISTS', records.hash) == 1 end
@@ -83,14 +82,30 @@ function workflow.ended(task)
     table.insert(workflow.results, {'result:' .. id, math.min(lasts, 365 * records.DAY), outcome .. ' ' .. (task.detail or '')})
   end
   if outcome ~= 'succeeded' or not task.follow_ups then return end
-  if counts then counts.added = (counts.added or 0) + #task.follow_ups end
-  for _, follow_up in ipairs(task.follow_ups) do workflow.follow(follow_up, tag) end
+  if counts then counts.added = (counts.added or 0) + task.follow_ups[1] end
+  for i = 2, #task.follow_ups do workflow.follow(task.follow_ups[i], tag) end
 end
 
-function workflow.follow(follow_up, tag)
+-- Adds a list of follow-ups, which may still be packed. Each has what `enqueue` takes, and if it has to go through the outbox,
+-- also its queue and its lock. A delayed one has its delay in µs, and what `add_delayed` takes.
+function workflow.follow(part, tag)
   workflow.is_used = true
-  if type(follow_up[1]) == 'string' then return table.insert(workflow.delayed, follow_up) end
-  table.insert(workflow.follow_ups, {packed = follow_up[1], queue = follow_up[2], lock = follow_up[3], tag = tag})
+  push_pair(workflow.follow_ups, part, tag)
+end
+
+-- Only one packed part is in memory at a time. Redis 6.2 hashes just a sample of a long string, and so compares each new one
+-- with all similar ones that it has.
+function workflow.each_follow_up(visit)
+  for i = 1, #workflow.follow_ups, 2 do
+    local part, tag = workflow.follow_ups[i], workflow.follow_ups[i + 1]
+    local is_packed = type(part) == 'string'
+    for _, follow_up in ipairs(is_packed and cmsgpack.unpack(part) or part) do visit(follow_up, tag) end
+    if is_packed and opened_limits then
+      opened_limits.commit()
+      opened_limits = open_limits(queue_keys.stream)
+    end
+    if is_packed then collectgarbage() end
+  end
 end
 
 -- Tells a cancelled batch that this queue has none of its members left.
@@ -100,19 +115,29 @@ function workflow.report_swept(batch)
 end
 
 function workflow.commit()
-  for _, task in ipairs(workflow.follow_ups) do
-    if not task.queue then enqueue(task.packed) end
-  end
-  -- Each a µs later than the one before, so that those with the same delay keep their order.
-  for i, task in ipairs(workflow.delayed) do add_delayed(queue_keys.workflow_delayed, records.micros + task[1] + i, task[2], task[3]) end
-  if workflow.delayed[1] then redis.pcall('PUBLISH', 'taskrunner:' .. queue_options.group .. ':workflow-delayed:wake', '') end
+  local delayed, uses_outbox = 0, false
+  workflow.each_follow_up(function(follow_up)
+    if type(follow_up[1]) == 'string' then
+      -- Each a µs later than the one before, so that those with the same delay keep their order.
+      delayed = delayed + 1
+      add_delayed(queue_keys.workflow_delayed, records.micros + follow_up[1] + delayed, follow_up[2], follow_up[3])
+    elseif follow_up[2] then
+      uses_outbox = true
+    else
+      enqueue(follow_up[1])
+    end
+  end)
+  if delayed > 0 then redis.pcall('PUBLISH', 'taskrunner:' .. queue_options.group .. ':workflow-delayed:wake', '') end
   -- The counts go first, or a batch could learn that a follow-up has ended before it knows that it exists.
   for id, counts in pairs(workflow.counts) do
     local is_swept = workflow.swept[id]
     if not batches.count(id, counts, is_swept and '') then outbox.add('count', id, counts, id, nil, is_swept) end
   end
-  for _, task in ipairs(workflow.follow_ups) do
-    if task.queue then outbox.add('task', task.queue, task.packed, workflow.batch_of(task.tag), task.lock) end
+  if uses_outbox then
+    workflow.each_follow_up(function(follow_up, tag)
+      local task, queue, lock = unpack(follow_up)
+      if queue and type(task) == 'table' then outbox.add('task', queue, task, workflow.batch_of(tag), lock) end
+    end)
   end
   for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
   for _, result in ipairs(workflow.results) do

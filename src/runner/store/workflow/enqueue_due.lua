@@ -9,7 +9,7 @@ local set = KEYS[1]
 for i = 1, #ARGV, 2 do
   if redis.call('ZSCORE', set, ARGV[i]) then
     local follow_up = cmsgpack.unpack(ARGV[i + 1])
-    workflow.follow(follow_up, workflow.tag_of(follow_up[1]))
+    workflow.follow({follow_up}, workflow.tag_of(follow_up[1]))
     remove_member(set, ARGV[i])
   end
 end

@@ -14,7 +14,7 @@ use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{UniqueLock, queue_of_batch};
+use crate::runner::model::{UniqueLock, millis, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::connection::on_one_server;
 use crate::runner::store::keys::unique_lock;
@@ -305,8 +305,9 @@ impl QueueStore {
         message: &OutboxMessage,
     ) -> Result<bool, CallError> {
         let key = self.keys.cancelled();
-        let (seconds, _): (u64, u64) = connection.query(&key, &cmd("TIME"))?;
-        let (from, to) = (seconds.saturating_sub(WAIT_FOR_LOCK.as_secs()) * 1000, message.number / 1000);
+
+        let (from, to) =
+            (self.server_millis(connection)?.saturating_sub(millis(WAIT_FOR_LOCK)), message.number / 1000);
         let ids: Vec<String> =
             connection.query(&key, cmd("ZRANGE").arg(&key).arg(from).arg(to).arg("BYSCORE"))?;
         Ok(ids.iter().any(|id| *id != message.batch))

@@ -101,14 +101,19 @@ fn a_missing_permission_is_reported_and_neither_loses_nor_repeats_a_follow_up() 
 }
 
 #[test]
-fn follow_ups_reach_their_queues_on_a_full_server_without_notifications_during_a_stop() -> TaskResult {
+fn a_follow_up_reaches_its_queue_on_a_full_server_without_notifications_during_a_stop() -> TaskResult {
     let shop = Shop::new();
     shop.server.command(&["ACL", "SETUSER", "tasks", "-publish"]);
-    let (runner, gate) = start_gated(shop.instance())?;
-    step().dispatch(&shop.client, "")?;
+    let gate = Gate::new();
+    let waits = gate.clone();
+    let runner = shop
+        .instance()
+        .task(step(), move |context: &Context, script| waits.pass().and_then(|()| act(context, script)))
+        .start()?;
+    step().dispatch(&shop.client, "other>ok")?;
     gate.hold(|| _ = shop.server.command(&["CONFIG", "SET", "maxmemory", "1"]));
     runner.stop(CAP)?;
-    assert_eq!(["shop:queue", "shop:other"].map(|stream| shop.count("XLEN", stream)), [1, 1]);
+    assert_eq!(["shop:queue", "shop:other"].map(|stream| shop.count("XLEN", stream)), [0, 1]);
     assert_eq!(shop.client.inspector().queue_names()?, ["other", "queue"]);
     Ok(())
 }

@@ -1,0 +1,351 @@
+//! The longest script that each operation of the task queue runs, by the server's `SLOWLOG`.
+//!
+//! `cargo bench --features cli --bench slowlog` prints a table of src/guide/performance.md. It fails if a script exceeds
+//! its limit, or takes much longer with ten times the backlog. `REDIS_SERVER` chooses the server. `-- --quick` has a tenth
+//! of each backlog, and any other argument selects the states that contain it.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
+
+#[path = "support/report.rs"]
+mod report;
+#[path = "../tests/support/server.rs"]
+mod server;
+
+use std::collections::BTreeMap;
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use report::{STAGE_LIMIT, number};
+use server::{Reply, Server};
+use taskrunner::runner::{
+    Builder, Client, Context, Retry, Schedule, Stats, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
+};
+
+const LIMIT_MS: f64 = 50.0;
+/// For the operations whose names start with `*`.
+const EXCEPTION_MS: f64 = 500.0;
+const HOUR: Duration = Duration::from_secs(3600);
+const STATES: [&str; 7] = ["waiting", "delayed", "limited", "failing", "unhandled", "dead", "outbox"];
+
+/// The number of a task, and its padding.
+type Payload = (usize, String);
+
+fn main() -> ExitCode {
+    let scale = if report::is_quick() { 10 } else { 1 };
+    let wanted =
+        |name: &str| env::args().skip(1).filter(|it| !it.starts_with("--")).all(|it| name.contains(&it));
+    report::setup(&Server::start());
+    let columns =
+        [(100_000, 0), (1_000_000, 0), (1000, 1_000_000)].map(|(count, size)| (count / scale, size));
+    let mut is_within = true;
+    report::header(&[
+        "slowest script (ms)",
+        &number(columns[0].0 as f64),
+        &number(columns[1].0 as f64),
+        &format!("{} of 1 MB", columns[2].0),
+    ]);
+    for state in STATES.into_iter().filter(|state| wanted(state)) {
+        is_within &= print(state, &columns.map(|(count, size)| Trial::new().backlog(state, count, size)));
+    }
+    let counts = [1000 / scale, 10_000 / scale];
+    println!();
+    report::header(&["slowest script (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
+    let many: [(&str, fn(Trial, usize) -> Slowest); 4] = [
+        ("schedules", Trial::schedules),
+        ("limit keys", Trial::limit_keys),
+        ("open batches", Trial::batches),
+        ("follow-ups", Trial::follow_ups),
+    ];
+    for (name, run) in many.into_iter().filter(|(name, _)| wanted(name)) {
+        is_within &= print(name, &counts.map(|count| run(Trial::new(), count)));
+    }
+    if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// By operation: the ms of its slowest script, and the end of that command.
+type Slowest = BTreeMap<&'static str, (f64, String)>;
+
+/// Prints a row for the ordinary operations, and one for each exception. Returns whether all are within their bounds.
+fn print(name: &str, columns: &[Slowest]) -> bool {
+    let slowest = |matches: &dyn Fn(&str) -> bool| {
+        Vec::from_iter(columns.iter().map(|column| {
+            column.iter().filter(|(it, _)| matches(it)).map(|(_, (ms, _))| *ms).fold(0.0, f64::max)
+        }))
+    };
+    let ordinary = slowest(&|it| !it.starts_with('*'));
+    report::row(name, ordinary.iter().map(|ms| number(*ms)));
+    for operation in columns[0].keys().filter(|it| it.starts_with('*')) {
+        report::row(
+            &format!("{name}: {}", &operation[1..]),
+            slowest(&|it| it == *operation).into_iter().map(number),
+        );
+    }
+    let mut is_within = true;
+    for (operation, (ms, command)) in columns.iter().flatten() {
+        // The slowest of ten times as many calls meets more noise.
+        let grows = *ms == columns[1][operation].0 && *ms > 2.0 * columns[0][operation].0 + LIMIT_MS / 2.0;
+        if *ms > EXCEPTION_MS || !operation.starts_with('*') && (*ms > LIMIT_MS || grows) {
+            eprintln!("out of bounds: {name}, {operation}: {ms} ms in {command}");
+            is_within = false;
+        }
+    }
+    is_within
+}
+
+struct Trial {
+    server: Server,
+    client: Client,
+    slowest: Slowest,
+}
+
+impl Trial {
+    fn new() -> Self {
+        let server = Server::with(&["--slowlog-log-slower-than", "500", "--slowlog-max-len", "100000"]);
+        let client =
+            Client::builder(server.url(), "bench").call_limit(STAGE_LIMIT).connect().expect("valid options");
+        Self { server, client, slowest: Slowest::new() }
+    }
+
+    /// Records the slowest script since the last call.
+    fn note(&mut self, operation: &'static str) {
+        let log = self.server.admin_within(STAGE_LIMIT).command(&["SLOWLOG", "GET", "100000"]);
+        let is_script = |entry: &&Reply| matches!(&entry.list()[3].list()[0], Reply::Text(name) if name.starts_with("EVAL"));
+        let worst = log.list().iter().filter(is_script).max_by_key(|entry| entry.list()[2].int());
+        let found = worst.map_or((0.0, String::new()), |entry| {
+            (entry.list()[2].int() as f64 / 1000.0, format!("{:?}", entry.list()[3]))
+        });
+        let known = self.slowest.entry(operation).or_default();
+        if found.0 >= known.0 {
+            *known = found;
+        }
+        self.server.command(&["SLOWLOG", "RESET"]);
+    }
+
+    /// Runs `taskrunner queue`. Exit status 1 is for an id that it does not find.
+    fn command(&mut self, operation: &'static str, line: &str) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+        command.arg("queue").args(line.split(' ')).args(["--group", "bench", "--redis", &self.server.url()]);
+        let output = command.output().expect("it starts");
+        assert!(
+            output.status.success() || output.status.code() == Some(1) && line.contains("1-1"),
+            "{line}: {output:?}"
+        );
+        self.note(operation);
+    }
+
+    fn instance(&self) -> Builder {
+        TaskRunner::builder(self.server.url(), "bench").call_limit(Duration::from_secs(20))
+    }
+
+    fn wait(&self, is_done: impl Fn(&Stats) -> bool) {
+        let began = Instant::now();
+        while !is_done(&self.client.stats().expect("the server answers")) {
+            assert!(began.elapsed() < STAGE_LIMIT, "stuck at {:?}", self.client.stats());
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn run_until(&mut self, operation: &'static str, instance: Builder, is_done: impl Fn(&Stats) -> bool) {
+        let runner = instance.start().expect("it starts");
+        self.wait(is_done);
+        runner.stop(STAGE_LIMIT).expect("it stops");
+        self.note(operation);
+    }
+
+    fn inspect(&mut self) {
+        for line in [
+            "stats",
+            "workers",
+            "failing",
+            "delayed",
+            "schedules",
+            "batches",
+            "dead list",
+            "show 1-1",
+            "pause",
+            "resume",
+        ] {
+            self.command("inspect", line);
+        }
+        TaskState::ALL.iter().for_each(|state| self.command("list", &format!("list --state {state}")));
+    }
+
+    fn fill(&mut self, state: &str, count: usize, size: usize) {
+        let (job, padding, all) = (Task::<Payload>::new("job"), "x".repeat(size), count as u64);
+        let payloads = (0..count).map(|number| (number, padding.clone()));
+        let client = self.client.clone();
+        let sent = match state {
+            "delayed" => job.prepare(&client).delay(HOUR).send_many(payloads),
+            "limited" => job.clone().concurrency(1).prepare(&client).send_many(payloads),
+            _ => job.prepare(&client).send_many(payloads),
+        };
+        sent.into_iter().for_each(|sent| _ = sent.expect("it is added"));
+        self.note("dispatch");
+        let fail = |retry: fn() -> Retry| self.instance().task(&job, move |_: &Context, _| Err(retry()));
+        match state {
+            "failing" => self.run_until("run", fail(|| Retry::after(HOUR, "down")), |it| it.failing == all),
+            "dead" => self.run_until(
+                "run",
+                fail(|| Retry::never("down"))
+                    .dead_letter_retention(taskrunner::runner::Retention::unlimited()),
+                |it| it.dead_letters == all,
+            ),
+            "unhandled" => self.run_until("run", self.instance(), |it| it.unhandled == all),
+            "outbox" => {
+                // A key of another type refuses them.
+                self.server.command(&["SET", "bench:next", ""]);
+                let follow = |context: &Context, payload: Payload| {
+                    context.then(Task::<Payload>::new("job").queue("next"), &payload)
+                };
+                self.run_until("run", self.instance().task(&job, follow), |it| it.outbox == all);
+                self.server.command(&["DEL", "bench:next"]);
+            }
+            _ => {}
+        }
+    }
+
+    fn backlog(mut self, state: &str, count: usize, size: usize) -> Slowest {
+        self.fill(state, count, size);
+        let listed = TaskState::ALL.iter().find(|it| it.as_str() == state);
+        let page = listed.map(|state| {
+            self.client.inspector().list("queue", &TaskQuery::new(*state).limit(1)).expect("a page")
+        });
+        self.note("list");
+        if state != "outbox" {
+            self.inspect();
+            self.command("list", &format!("list --state {state} --task missing"));
+            self.command("cancel", "cancel 1-1");
+            self.command("retry", "retry 1-1");
+        }
+        if let Some(task) = page.and_then(|mut page| page.tasks.pop()).filter(|_| state != "dead") {
+            self.command("inspect", &format!("show {}", task.id));
+            self.command("cancel", &format!("cancel {}", task.id));
+        }
+        // The leader searches the whole queue for the members of a cancelled batch.
+        let mut batch = self.client.batch(Task::<()>::new("last"), &()).expect("it opens");
+        batch.add_after(Task::<()>::new("member"), &(), HOUR).and(batch.seal()).expect("it is sealed");
+        self.client
+            .inspector()
+            .pause("queue")
+            .and(self.client.cancel_batch(batch.id()))
+            .expect("it is cancelled");
+        let (client, id) = (self.client.clone(), batch.id().to_owned());
+        let leader = self.instance().dead_letter_retention(taskrunner::runner::Retention::unlimited());
+        self.run_until("lead", leader, |it| {
+            it.outbox == 0 && client.batch_info(&id).expect("a reply").is_some_and(|it| it.is_finished)
+        });
+        match state {
+            "failing" => self.command("retry", "retry --all"),
+            "dead" => self.command("requeue", "dead requeue --all"),
+            "limited" => self.command("admit", "admit --all"),
+            _ => {}
+        }
+        // Half of them run, and the rest is purged.
+        self.command("inspect", "resume");
+        if !matches!(state, "delayed" | "outbox") {
+            let runner = self.instance().task("job", |_: &Context, _: Payload| TaskResult::Ok(()));
+            self.run_until("run", runner, |it| it.length + it.failing + it.limited < count as u64 / 2);
+        }
+        self.command("purge", if state == "outbox" { "purge --yes --queue next" } else { "purge --yes" });
+        self.slowest
+    }
+
+    fn schedules(mut self, count: usize) -> Slowest {
+        let task = Task::<usize>::new("tick");
+        let instance = || {
+            let instance = self.instance().task(&task, |_: &Context, _| TaskResult::Ok(()));
+            let rare = |number| Schedule::every(1000 * HOUR).name(format!("rare-{number}"));
+            let instance =
+                (1..count).fold(instance, |instance, number| instance.periodic(&task, &number, rare(number)));
+            instance.periodic(&task, &0, Schedule::every(Duration::from_secs(1)))
+        };
+        let (first, second) = (instance(), instance());
+        let runners = [first, second].map(|instance| instance.start().expect("it starts"));
+        let ticks = |count| runners.iter().map(|runner| runner.activity().done).sum::<u64>() >= count;
+        self.wait(|_| ticks(3));
+        self.note("*declare");
+        self.inspect();
+        for line in ["schedules pause rare-1", "schedules run rare-1", "schedules resume rare-1"] {
+            self.command("operate", line);
+        }
+        // Each instance declares again after a minute.
+        self.wait(|_| ticks(if report::is_quick() { 6 } else { 65 }));
+        self.note("tick");
+        drop(runners);
+        self.note("*declare");
+        self.slowest
+    }
+
+    fn limit_keys(mut self, count: usize) -> Slowest {
+        let task = Task::<usize>::new("job").concurrency_by(1, usize::to_string).rate_limit_by(
+            1,
+            Duration::from_secs(1),
+            usize::to_string,
+        );
+        task.dispatch_many(&self.client, (0..4 * count).map(|number| number % count))
+            .into_iter()
+            .for_each(|id| _ = id.expect("it is added"));
+        self.note("dispatch");
+        self.inspect();
+        let runner = self.instance().task(&task, |_: &Context, _| TaskResult::Ok(()));
+        self.run_until("run", runner, |it| it.limited <= count as u64);
+        self.command("purge", "purge --yes");
+        self.slowest
+    }
+
+    fn batches(mut self, count: usize) -> Slowest {
+        let (job, client) = (Task::<usize>::new("job"), self.client.clone());
+        let open = |number| {
+            let mut batch = client.batch(&job, &number).expect("it opens");
+            batch.add_many(&job, 0..2).and(batch.seal()).expect("it is sealed");
+            batch.id().to_owned()
+        };
+        let ids = Vec::from_iter((0..count).map(open));
+        self.note("dispatch");
+        self.inspect();
+        ids.iter().step_by(2).for_each(|id| _ = client.cancel_batch(id).expect("it is cancelled"));
+        self.note("cancel");
+        let runner = self.instance().task(&job, |_: &Context, _| TaskResult::Ok(()));
+        self.run_until("run", runner, |it| it.length == 0);
+        self.slowest
+    }
+
+    /// One task with this many similar follow-ups of 1.5 kB, and then a single large task.
+    fn follow_ups(mut self, count: usize) -> Slowest {
+        let next = Task::<Payload>::new("next");
+        let kinds = [
+            ("*plain", next.clone(), false),
+            ("*limited", next.clone().concurrency(1), false),
+            ("*for another queue", next.clone().queue("b"), false),
+            ("*delayed", next.clone(), true),
+        ];
+        for (operation, task, is_delayed) in kinds {
+            let fan_out = move |context: &Context, ()| {
+                (0..count).map(|number| (100_000 + number, "x".repeat(1450))).try_for_each(|payload| {
+                    match is_delayed {
+                        true => context.then_after(&task, &payload, HOUR),
+                        false => context.then(&task, &payload),
+                    }
+                })
+            };
+            let first = Task::<()>::new("first").retries(0).returning::<()>(HOUR);
+            let runner = self.instance().task_with_result(&first, fan_out).start().expect("it starts");
+            let ended =
+                first.dispatch(&self.client, &()).and_then(|id| first.wait(&self.client, &id, STAGE_LIMIT));
+            assert_eq!(ended.expect("a reply"), Some(taskrunner::runner::Completion::Succeeded(())));
+            self.wait(|it| it.outbox == 0);
+            drop(runner);
+            self.note(operation);
+            self.command("purge", "purge --yes");
+        }
+        let large = Task::<String>::new("large");
+        large.dispatch(&self.client, &"x".repeat(count * 1000)).expect("it is added");
+        self.run_until(
+            "*none, but a dead letter of as many kB",
+            self.instance().task(&large, |_: &Context, _| Err(Retry::never("down"))),
+            |it| it.dead_letters == 1,
+        );
+        self.slowest
+    }
+}

@@ -1,0 +1,148 @@
+//! A server that has reached `maxmemory`.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, unbounded};
+use taskrunner::runner::{
+    Builder, Cancellation, Client, Context, DeadLetterFilter, Error, Retry, Schedule, Stats, Task,
+    TaskResult, TaskRunner, TaskState,
+};
+
+use crate::support::{CAP, Server, eventually};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn set_limit(server: &Server, bytes: &str) {
+    assert_eq!(server.command(&["CONFIG", "SET", "maxmemory", bytes]).text(), "OK");
+}
+
+fn reporting(url: &str) -> (Builder, Receiver<String>) {
+    let (report, reports) = unbounded();
+    (
+        TaskRunner::builder(url, "shop")
+            .call_limit(CAP)
+            .on_error(move |error| _ = report.send(format!("{error:#}"))),
+        reports,
+    )
+}
+
+#[track_caller]
+fn expect_report(reports: &Receiver<String>, part: &str) {
+    eventually(CAP, || reports.try_iter().find(|report| report.contains(part)).ok_or(part));
+}
+
+#[track_caller]
+fn wait_for(client: &Client, is_done: impl Fn(&Stats) -> bool) {
+    eventually(CAP, || match client.stats() {
+        Ok(stats) if is_done(&stats) => Ok(()),
+        other => Err(other),
+    });
+}
+
+#[test]
+fn an_idle_instance_reports_it_on_a_server_and_on_a_cluster() -> TaskResult {
+    let [node] = super::hosted::nodes();
+    for (server, scheme) in [(Server::start(), "redis"), (node, "redis+cluster")] {
+        set_limit(&server, "1");
+        let (instance, reports) = reporting(&format!("{scheme}://{}", server.address()));
+        let _runner = instance.start()?;
+        expect_report(&reports, "Redis is out of memory");
+    }
+    Ok(())
+}
+
+#[test]
+fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResult {
+    let (server, large) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let (small, fan_out) = (Task::<()>::new("small").returning::<u32>(HOUR), Task::<()>::new("fan out"));
+    let ids = large.dispatch_many(&client, [(); 100]).into_iter().collect::<Result<Vec<_>, _>>()?;
+    let last = fan_out.dispatch(&client, &()).and(small.dispatch(&client, &()))?;
+    set_limit(&server, "10000000");
+    let (instance, reports) = reporting(&server.url());
+    let follow = |context: &Context, ()| (0..2).try_for_each(|_| context.then(Task::<()>::new("small"), &()));
+    let runner = instance
+        .task_with_result(&large, |_: &Context, ()| Ok::<_, Error>("x".repeat(500_000)))
+        .task_with_result(&small, |_: &Context, ()| Ok::<_, Error>(7))
+        .task(&fan_out, follow)
+        .start()?;
+    expect_report(&reports, "could not acknowledge");
+    assert!(small.wait(&client, &last, CAP)?.is_some());
+    let memory = server.command(&["INFO", "memory"]);
+    let used: u64 = memory
+        .text()
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"))
+        .ok_or("no figure")?
+        .parse()?;
+    assert!(used < 15_000_000, "{used}");
+    set_limit(&server, "0");
+    for id in ids {
+        assert!(large.wait(&client, &id, CAP)?.is_some());
+    }
+    wait_for(&client, |stats| stats.length == 0);
+    assert_eq!(runner.activity().done, 104);
+    Ok(())
+}
+
+#[test]
+fn no_schedule_adds_a_task_and_no_batch_opens_until_there_is_room() -> TaskResult {
+    let (server, tick) = (Server::start(), Task::<()>::new("tick"));
+    let client = Client::builder(server.url(), "shop").connect()?;
+    client.inspector().pause("queue")?;
+    set_limit(&server, "1");
+    let (instance, reports) = reporting(&server.url());
+    let _runner =
+        instance.declare(&tick).periodic(&tick, &(), Schedule::every(Duration::from_secs(1))).start()?;
+    expect_report(&reports, "could not run the schedule");
+    assert!(client.batch(&tick, &()).is_err_and(|error| format!("{error:#}").contains("OOM")));
+    assert_eq!(client.stats()?.length, 0);
+    set_limit(&server, "0");
+    wait_for(&client, |stats| stats.length > 0);
+    Ok(())
+}
+
+#[test]
+fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
+    let (server, job) = (Server::start(), Task::<bool>::new("job"));
+    let fail =
+        |_: &Context, retries| Err(if retries { Retry::after(HOUR, "down") } else { Retry::never("down") });
+    let runner = reporting(&server.url())
+        .0
+        .task(&job, fail)
+        .periodic(&job, &true, Schedule::every(1000 * HOUR))
+        .start()?;
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let failing = job.dispatch(&client, &true)?;
+    assert!(job.dispatch_many(&client, [true, false, false]).iter().all(Result::is_ok));
+    wait_for(&client, |stats| (stats.failing, stats.dead_letters) == (2, 2));
+    eventually(CAP, || client.schedules().ok().and_then(|mut all| all.pop()).ok_or("no schedule"));
+    runner.stop(CAP)?;
+    let (waiting, delayed) = (job.dispatch(&client, &true)?, job.dispatch_after(&client, &true, HOUR)?);
+    assert!(Task::<u8>::new("limited").concurrency(1).dispatch_many(&client, 0..3).iter().all(Result::is_ok));
+    let mut batch = client.batch(&job, &true)?;
+    batch.add(&job, &true).and(batch.seal())?;
+
+    set_limit(&server, "1");
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let (inspector, name) = (client.inspector(), client.schedules()?.remove(0).name);
+    assert!(inspector.pause("queue")? && inspector.resume("queue")?);
+    client.pause_schedule(&name)?;
+    assert!(client.schedules()?[0].paused);
+    client.resume_schedule(&name)?;
+    assert!(client.retry_task(&failing)?);
+    assert_eq!(client.retry_now(None)?, 1);
+    for id in [&failing, &waiting, delayed.id()] {
+        assert_eq!(client.cancel(id)?, Cancellation::Removed);
+    }
+    assert!(client.cancel_batch(batch.id())?);
+    let letter = client.dead_letters(&DeadLetterFilter::all(), 1)?.remove(0).id;
+    client.requeue(&DeadLetterFilter::ids([letter]))?;
+    assert_eq!(client.delete_dead_letters(&DeadLetterFilter::all())?, 1);
+    assert_eq!(inspector.admit_all("queue", drop)?, 2);
+    inspector.purge("queue", TaskState::QUEUED, drop)?;
+    let stats = client.stats()?;
+    assert_eq!((stats.failing, stats.limited, stats.dead_letters, stats.delayed), (0, 0, 0, 0));
+    assert!(stats.length <= 1, "only the batch's final task may be left");
+    Ok(())
+}
