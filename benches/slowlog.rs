@@ -1,4 +1,4 @@
-//! The longest script that each operation of the task queue runs, by the server's `SLOWLOG`.
+//! The longest script or command that each operation of the task queue runs, by the server's `SLOWLOG`.
 //!
 //! `cargo bench --features cli --bench slowlog` prints a table of src/guide/performance.md. It fails if a script exceeds
 //! its limit, or takes much longer with ten times the backlog. `REDIS_SERVER` chooses the server. `-- --quick` has a tenth
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use report::{STAGE_LIMIT, number};
-use server::{Reply, Server};
+use server::Server;
 use taskrunner::runner::{
     Builder, Client, Context, Retry, Schedule, Stats, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         [(100_000, 0), (1_000_000, 0), (1000, 1_000_000)].map(|(count, size)| (count / scale, size));
     let mut is_within = true;
     report::header(&[
-        "slowest script (ms)",
+        "slowest command (ms)",
         &number(columns[0].0 as f64),
         &number(columns[1].0 as f64),
         &format!("{} of 1 MB", columns[2].0),
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     }
     let counts = [1000 / scale, 10_000 / scale];
     println!();
-    report::header(&["slowest script (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
+    report::header(&["slowest command (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
     let many: [(&str, fn(Trial, usize) -> Slowest); 4] = [
         ("schedules", Trial::schedules),
         ("limit keys", Trial::limit_keys),
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// By operation: the ms of its slowest script, and the end of that command.
+/// By operation: the ms of its slowest command, and that command.
 type Slowest = BTreeMap<&'static str, (f64, String)>;
 
 /// Prints a row for the ordinary operations, and one for each exception. Returns whether all are within their bounds.
@@ -107,11 +107,10 @@ impl Trial {
         Self { server, client, slowest: Slowest::new() }
     }
 
-    /// Records the slowest script since the last call.
+    /// Records the slowest command since the last call.
     fn note(&mut self, operation: &'static str) {
         let log = self.server.admin_within(STAGE_LIMIT).command(&["SLOWLOG", "GET", "100000"]);
-        let is_script = |entry: &&Reply| matches!(&entry.list()[3].list()[0], Reply::Text(name) if name.starts_with("EVAL"));
-        let worst = log.list().iter().filter(is_script).max_by_key(|entry| entry.list()[2].int());
+        let worst = log.list().iter().max_by_key(|entry| entry.list()[2].int());
         let found = worst.map_or((0.0, String::new()), |entry| {
             (entry.list()[2].int() as f64 / 1000.0, format!("{:?}", entry.list()[3]))
         });
@@ -247,7 +246,10 @@ impl Trial {
             let runner = self.instance().task("job", |_: &Context, _: Payload| TaskResult::Ok(()));
             self.run_until("run", runner, |it| it.length + it.failing + it.limited < count as u64 / 2);
         }
-        self.command("purge", if state == "outbox" { "purge --yes --queue next" } else { "purge --yes" });
+        self.command(
+            "purge",
+            if state == "outbox" { "purge --yes --queue next" } else { "purge --yes --queue queue" },
+        );
         self.slowest
     }
 
@@ -290,7 +292,7 @@ impl Trial {
         self.inspect();
         let runner = self.instance().task(&task, |_: &Context, _| TaskResult::Ok(()));
         self.run_until("run", runner, |it| it.limited <= count as u64);
-        self.command("purge", "purge --yes");
+        self.command("purge", "purge --yes --queue queue");
         self.slowest
     }
 
@@ -337,7 +339,7 @@ impl Trial {
             self.wait(|it| it.outbox == 0);
             drop(runner);
             self.note(operation);
-            self.command("purge", "purge --yes");
+            self.command("purge", "purge --yes --queue queue");
         }
         let large = Task::<String>::new("large");
         large.dispatch(&self.client, &"x".repeat(count * 1000)).expect("it is added");

@@ -210,7 +210,7 @@ impl Operation for EndedTask {
     }
 
     fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
-        endings_per_call(waiting.map(|task| &task.effects))
+        endings_per_call(waiting.map(|task| (task.entry.entry(), &task.effects)))
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {

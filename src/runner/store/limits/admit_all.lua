@@ -6,7 +6,7 @@
 
 local stream = KEYS[1]
 
-local limits, tasks_left, bytes_left, cursor = open_limits(stream), 1000, 1048576, '+'
+local limits, tasks_left, bytes_left, cursor = open_limits(stream), 500, 1048576, '+'
 -- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
 local DECLARED_WITHIN_MS = 3000
 for _, limit in ipairs(limits.all_limits()) do

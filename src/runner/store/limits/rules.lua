@@ -13,7 +13,7 @@ local function open_limits(stream)
   local keys = limit_keys
   local self = limit_records(keys)
   local now, checks, admitted = self.now, self.checks, {}
-  local tasks_left, bytes_left = 1000, 1048576
+  local tasks_left, bytes_left = 500, 1048576
 
   local function count_admitted(lane, change)
     lane.admitted = math.max(lane.admitted + change, 0)

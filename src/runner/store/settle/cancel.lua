@@ -58,9 +58,17 @@ if not place then
   place, from = 'retries', '0'
 end
 if place == 'retries' then
-  local next, found = unpack(redis.call('ZSCAN', retries, from, 'MATCH', cmsgpack.pack(id) .. '*', 'COUNT', 1000))
-  if found[1] then return remove(failing_task(retries, retries_index, found[1])) end
-  if next ~= '0' then return 'retries ' .. next end
+  local prefix, members_left, bytes_left = cmsgpack.pack(id), 1000, 1048576
+  repeat
+    -- A few at a time, since the server copies all that it scans.
+    local found
+    from, found = unpack(redis.call('ZSCAN', retries, from, 'COUNT', 8))
+    for i = 1, #found, 2 do
+      if string.sub(found[i], 1, #prefix) == prefix then return remove(failing_task(retries, retries_index, found[i])) end
+    end
+    members_left, bytes_left = members_left - math.max(#found / 2, 1), bytes_left - size_of(found)
+  until from == '0' or members_left <= 0 or bytes_left <= 0
+  if from ~= '0' then return 'retries ' .. from end
   -- The new entry of a failed task comes after its first one.
   from = stream.start()
   if string.match(id, '^%d+%-%d+$') and is_before(from, id) then from = '(' .. id end

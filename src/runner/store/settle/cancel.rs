@@ -16,8 +16,9 @@ const CANCEL: Script = script!("settle/cancel");
 
 /// How long the id of a cancelled task or batch is kept for the instances, unless it ends sooner.
 const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// How many members one call of ZSCAN looks at.
+/// How many members and about how many bytes one call of ZSCAN looks at.
 const SCANNED_AT_ONCE: usize = 5000;
+const SCANNED_BYTES: usize = 4 << 20;
 
 impl QueueStore {
     pub(crate) fn cancel(&self, connection: &mut BoundedConnection, id: &str) -> Result<Cancellation, Error> {
@@ -97,10 +98,15 @@ pub(crate) fn scan_for(
     pattern: &str,
     enough: usize,
 ) -> Result<Vec<Vec<u8>>, CallError> {
+    // The server copies each member before it matches it, so a sample tells how many it can take.
+    let (_, sample): (String, Vec<Value>) =
+        connection.query(key, cmd("ZSCAN").arg(key).arg(0).arg("COUNT").arg(8))?;
+    let largest = sample.into_iter().filter_map(bytes).map(|member| member.len()).max().unwrap_or(0);
+    let count = (SCANNED_BYTES / largest.max(1)).clamp(1, SCANNED_AT_ONCE);
     let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
     loop {
         let mut scan = cmd("ZSCAN");
-        scan.arg(key).arg(&cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(SCANNED_AT_ONCE);
+        scan.arg(key).arg(&cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(count);
         let with_scores: Vec<Value>;
         (cursor, with_scores) = connection.query(key, &scan)?;
         found.extend(with_scores.into_iter().step_by(2).filter_map(bytes));

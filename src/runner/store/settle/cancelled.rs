@@ -79,7 +79,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         batches: &[&String],
     ) -> Result<(), Error> {
-        batches.chunks(1000).try_for_each(|batches| {
+        batches.chunks(200).try_for_each(|batches| {
             self.send_cancelled(connection, self.eval_ending(END_CANCELLED, &[]).arg("report").arg(batches))
                 .map(drop)
         })

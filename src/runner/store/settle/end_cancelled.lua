@@ -12,7 +12,7 @@
 local set, set_index = KEYS[1], KEYS[2]
 local place, cursor = ARGV[1], ARGV[2]
 
-local LIMIT, count, is_seen, seen = 1000, 0, {}, {}
+local LIMIT, count, is_seen, seen = 250, 0, {}, {}
 local function remove(task)
   end_task(task)
   count = count + 1

@@ -14,8 +14,9 @@ use crate::runner::store::pack::Packer;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const END_RUNS: Script = script!("settle/end_runs");
-/// Each can take three arguments, and some hosted servers refuse commands with a few thousand.
-const MAX_TASKS: usize = 900;
+/// In plain tasks or follow-ups; a task of another batch or with several limits takes four times as long. Each task can
+/// take three arguments, and some hosted servers refuse commands with a few thousand.
+const MAX_WORK: usize = 900;
 /// Of follow-ups and results in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;
 
@@ -75,14 +76,18 @@ pub(crate) struct RunsEnded {
     pub(crate) needs_upkeep: bool,
 }
 
-/// How many tasks with these effects fit into one call of [`QueueStore::end_runs`]: at least one.
-pub(crate) fn endings_per_call<'a>(effects: impl Iterator<Item = &'a Effects>) -> usize {
-    let mut bytes = 0;
-    let fits = |effects: &&Effects| {
+/// How many of these tasks fit into one call of [`QueueStore::end_runs`]: at least one.
+pub(crate) fn endings_per_call<'a>(tasks: impl Iterator<Item = (&'a Entry, &'a Effects)>) -> usize {
+    let (mut work, mut bytes, mut last_batch) = (0, 0, None);
+    let fits = |(entry, effects): &(&'a Entry, &'a Effects)| {
+        let batch = entry.tag().batch;
+        let is_slow = std::mem::replace(&mut last_batch, batch) != batch
+            || entry.permit().is_some() && entry.only_lane().is_none();
+        work += if is_slow { 4 } else { 1 } + effects.follow_up_count();
         bytes += effects.size();
-        bytes <= MAX_BYTES
+        work <= MAX_WORK && bytes <= MAX_BYTES
     };
-    effects.take(MAX_TASKS).take_while(fits).count().max(1)
+    tasks.take_while(fits).count().max(1)
 }
 
 impl QueueStore {

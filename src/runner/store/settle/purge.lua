@@ -11,7 +11,7 @@
 local set, set_index = KEYS[1], KEYS[2]
 local state, cursor, keeps = ARGV[1], ARGV[2], ARGV[3] == '1'
 
-local LIMIT, count = 1000, 0
+local LIMIT, count = 250, 0
 local function remove(task)
   end_task(task)
   count = count + 1

@@ -326,6 +326,8 @@ impl QueueStore {
             && messages.iter().any(|message| message.is_task() && !message.batch.is_empty())
         {
             cancelled = connection.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
+            let batches = HashSet::<&String>::from_iter(messages.iter().map(|message| &message.batch));
+            cancelled.retain(|id| batches.contains(id));
         }
         let mut eval = self.eval_ending(DELIVER, &[]);
         eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
