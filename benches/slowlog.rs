@@ -19,7 +19,8 @@ use std::{env, thread};
 use report::{STAGE_LIMIT, number};
 use server::Server;
 use taskrunner::runner::{
-    Builder, Client, Context, Retry, Schedule, Stats, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
+    Builder, Client, Completion, Context, Retention, Retry, Schedule, Stats, Task, TaskQuery, TaskResult,
+    TaskRunner, TaskState,
 };
 
 const LIMIT_MS: f64 = 50.0;
@@ -51,8 +52,8 @@ fn main() -> ExitCode {
     let counts = [1000 / scale, 10_000 / scale];
     println!();
     report::header(&["slowest command (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
-    let many: [(&str, fn(Trial, usize) -> Slowest); 4] = [
-        ("schedules", Trial::schedules),
+    let many = [
+        ("schedules", Trial::schedules as fn(Trial, usize) -> Slowest),
         ("limit keys", Trial::limit_keys),
         ("open batches", Trial::batches),
         ("follow-ups", Trial::follow_ups),
@@ -186,8 +187,7 @@ impl Trial {
             "failing" => self.run_until("run", fail(|| Retry::after(HOUR, "down")), |it| it.failing == all),
             "dead" => self.run_until(
                 "run",
-                fail(|| Retry::never("down"))
-                    .dead_letter_retention(taskrunner::runner::Retention::unlimited()),
+                fail(|| Retry::never("down")).dead_letter_retention(Retention::unlimited()),
                 |it| it.dead_letters == all,
             ),
             "unhandled" => self.run_until("run", self.instance(), |it| it.unhandled == all),
@@ -230,7 +230,7 @@ impl Trial {
             .and(self.client.cancel_batch(batch.id()))
             .expect("it is cancelled");
         let (client, id) = (self.client.clone(), batch.id().to_owned());
-        let leader = self.instance().dead_letter_retention(taskrunner::runner::Retention::unlimited());
+        let leader = self.instance().dead_letter_retention(Retention::unlimited());
         self.run_until("lead", leader, |it| {
             it.outbox == 0 && client.batch_info(&id).expect("a reply").is_some_and(|it| it.is_finished)
         });
@@ -255,15 +255,16 @@ impl Trial {
 
     fn schedules(mut self, count: usize) -> Slowest {
         let task = Task::<usize>::new("tick");
-        let instance = || {
-            let instance = self.instance().task(&task, |_: &Context, _| TaskResult::Ok(()));
-            let rare = |number| Schedule::every(1000 * HOUR).name(format!("rare-{number}"));
+        let url = self.server.url();
+        let instance = |shift: usize| {
             let instance =
-                (1..count).fold(instance, |instance, number| instance.periodic(&task, &number, rare(number)));
-            instance.periodic(&task, &0, Schedule::every(Duration::from_secs(1)))
+                TaskRunner::builder(&url, "bench").task(&task, |_: &Context, _| TaskResult::Ok(()));
+            let rare = |number| Schedule::every(1000 * HOUR).name(format!("rare-{number}"));
+            let instance = (1..count)
+                .fold(instance, |instance, number| instance.periodic(&task, &(number + shift), rare(number)));
+            instance.periodic(&task, &shift, Schedule::every(Duration::from_secs(1)))
         };
-        let (first, second) = (instance(), instance());
-        let runners = [first, second].map(|instance| instance.start().expect("it starts"));
+        let runners = [0, 0].map(|shift| instance(shift).start().expect("it starts"));
         let ticks = |count| runners.iter().map(|runner| runner.activity().done).sum::<u64>() >= count;
         self.wait(|_| ticks(3));
         self.note("*declare");
@@ -274,7 +275,10 @@ impl Trial {
         // Each instance declares again after a minute.
         self.wait(|_| ticks(if report::is_quick() { 6 } else { 65 }));
         self.note("tick");
-        drop(runners);
+        // A deploy changes every payload.
+        let changed = instance(1).start().expect("it starts");
+        self.wait(|_| self.client.schedules().expect("a reply").iter().all(|it| it.payload != "0"));
+        drop((runners, changed));
         self.note("*declare");
         self.slowest
     }
@@ -335,7 +339,7 @@ impl Trial {
             let runner = self.instance().task_with_result(&first, fan_out).start().expect("it starts");
             let ended =
                 first.dispatch(&self.client, &()).and_then(|id| first.wait(&self.client, &id, STAGE_LIMIT));
-            assert_eq!(ended.expect("a reply"), Some(taskrunner::runner::Completion::Succeeded(())));
+            assert_eq!(ended.expect("a reply"), Some(Completion::Succeeded(())));
             self.wait(|it| it.outbox == 0);
             drop(runner);
             self.note(operation);

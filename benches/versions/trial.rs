@@ -106,7 +106,7 @@ fn bulk(client: &Client, tasks: u64, padding: usize) -> f64 {
     let (task, text) = (Task::new("nop"), "x".repeat(padding));
     let payloads = (0..tasks).map(|number| (&*text, 1_000_000 + number, &*text));
     rate(tasks, || {
-        assert!(Task::<(&str, u64, &str)>::dispatch_many(&task, client, payloads).iter().all(Result::is_ok))
+        assert!(Task::<(&str, u64, &str)>::dispatch_many(&task, client, payloads).iter().all(Result::is_ok));
     })
 }
 

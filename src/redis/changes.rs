@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::cluster::ClusterMap;
+use super::cluster::{ClusterMap, slot};
 use super::endpoint::{Endpoint, Topology};
 
 /// A period in which some connections have reached the same servers.
@@ -31,13 +31,14 @@ impl ServerChanges {
         Arc::new(Self { generation: AtomicU64::new(0), interruptions: AtomicU64::new(0), cluster })
     }
 
-    pub(crate) fn generation(&self) -> Generation {
-        self.generation.load(Ordering::SeqCst) + self.moves()
+    /// The generation in which commands about this key are sent.
+    pub(crate) fn generation(&self, key: &str) -> Generation {
+        self.generation.load(Ordering::SeqCst) + self.moves(key)
     }
 
-    /// How often a socket was replaced, a slot has moved or a reply was lost. Additional sockets do not count.
-    pub(crate) fn interruptions(&self) -> u64 {
-        self.interruptions.load(Ordering::SeqCst) + self.moves()
+    /// How often a socket was replaced, the key's slot has moved or a reply was lost. Additional sockets do not count.
+    pub(crate) fn interruptions(&self, key: &str) -> u64 {
+        self.interruptions.load(Ordering::SeqCst) + self.moves(key)
     }
 
     pub(crate) fn begin_generation(&self) {
@@ -48,8 +49,8 @@ impl ServerChanges {
         self.interruptions.fetch_add(1, Ordering::SeqCst);
     }
 
-    fn moves(&self) -> u64 {
-        self.cluster.as_ref().map_or(0, |map| map.moves())
+    fn moves(&self, key: &str) -> u64 {
+        self.cluster.as_ref().map_or(0, |map| map.moves(slot(key.as_bytes())))
     }
 }
 
@@ -57,8 +58,8 @@ impl ServerChanges {
 #[derive(Debug, Default)]
 pub(crate) struct ChangeGuard {
     pub(crate) changes: Option<Arc<ServerChanges>>,
-    /// The only generation in which commands may be sent.
-    pub(crate) only_in: Option<Generation>,
+    /// The only generation of this key in which commands may be sent.
+    pub(crate) only_in: Option<(Arc<str>, Generation)>,
     /// Commands were not sent for that reason.
     pub(crate) has_refused: bool,
     last_seen: Generation,
@@ -69,19 +70,20 @@ impl ChangeGuard {
         if let Some(changes) = &self.changes {
             changes.begin_generation();
             is_replacement.then(|| changes.count_interruption());
-            self.last_seen = changes.generation();
+            self.last_seen = changes.generation.load(Ordering::SeqCst);
         }
     }
 
     /// Whether another connection has begun a generation since the last call.
     pub(super) fn is_behind(&mut self) -> bool {
-        let now = self.changes.as_ref().map_or(0, |changes| changes.generation());
+        let now = self.changes.as_ref().map_or(0, |changes| changes.generation.load(Ordering::SeqCst));
         std::mem::replace(&mut self.last_seen, now) != now
     }
 
     pub(super) fn refuses(&mut self) -> bool {
-        let is_over = |(changes, only_in): (&Arc<ServerChanges>, Generation)| changes.generation() != only_in;
-        self.has_refused = self.changes.as_ref().zip(self.only_in).is_some_and(is_over);
+        let pinned = self.changes.as_ref().zip(self.only_in.as_ref());
+        self.has_refused =
+            pinned.is_some_and(|(changes, (key, generation))| changes.generation(key) != *generation);
         self.has_refused
     }
 }

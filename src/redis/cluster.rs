@@ -1,7 +1,7 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+
 use std::sync::{Mutex, MutexGuard};
 
 use redis::ServerError;
@@ -23,25 +23,25 @@ pub(super) struct ClusterMap {
     /// Those that the user named; at least one.
     pub(super) seeds: Vec<Address>,
     learned: Mutex<Learned>,
-    /// How often a slot has left the node that was known to have it.
-    moves: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Learned {
     /// The nodes of the slots that were asked for.
     slots: HashMap<u16, Address>,
+    /// How often each slot has left the node that was known to have it.
+    moves: HashMap<u16, u64>,
     /// Nodes that redirects have named, the newest last.
     named: VecDeque<Address>,
 }
 
 impl ClusterMap {
     pub(super) fn new(seeds: Vec<Address>) -> Self {
-        Self { seeds, learned: Mutex::default(), moves: AtomicU64::new(0) }
+        Self { seeds, learned: Mutex::default() }
     }
 
-    pub(super) fn moves(&self) -> u64 {
-        self.moves.load(Ordering::SeqCst)
+    pub(super) fn moves(&self, slot: u16) -> u64 {
+        self.learned().moves.get(&slot).copied().unwrap_or(0)
     }
 
     /// All known nodes. Each can say which one has a slot.
@@ -58,7 +58,9 @@ impl ClusterMap {
         let mut learned = self.learned();
         let before = learned.slots.insert(slot, node.clone());
         let is_new = before.as_ref() != Some(node);
-        self.moves.fetch_add((is_new && before.is_some()).into(), Ordering::SeqCst);
+        if is_new && before.is_some() {
+            *learned.moves.entry(slot).or_default() += 1;
+        }
         if !self.seeds.contains(node) && !learned.named.contains(node) {
             learned.named.push_back(node.clone());
             if learned.named.len() > MAX_NAMED {
@@ -74,9 +76,8 @@ impl ClusterMap {
 
     /// Forgets which slots a node has, for it may have lost them.
     pub(super) fn forget_slots(&self, node: &Address) {
-        let slots = &mut self.learned().slots;
-        let count = slots.extract_if(|_, other| other == node).count();
-        self.moves.fetch_add(count as u64, Ordering::SeqCst);
+        let Learned { slots, moves, .. } = &mut *self.learned();
+        slots.extract_if(|_, other| other == node).for_each(|(slot, _)| *moves.entry(slot).or_default() += 1);
     }
 
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.

@@ -38,7 +38,7 @@ pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
 /// What the leader remembers about the schedules during its term.
 #[derive(Debug, Default)]
 pub(super) struct PeriodicScheduler {
-    /// The server's time at the leader's first look, in Unix ms. What was due before it was missed.
+    /// The server's time in Unix ms at the leader's first look, or when the server was last full. What was due before it was missed.
     pub(super) leads_since: Option<u64>,
     /// When the declarations were last checked.
     pub(super) reconciled_at: Option<Instant>,
@@ -145,7 +145,7 @@ impl PeriodicScheduler {
         now: u64,
     ) -> Result<Vec<StoredSchedule>, Error> {
         let store = term.store();
-        let as_of = self.applied_at.map(|at| (at, store.changes().interruptions()));
+        let as_of = self.applied_at.map(|at| (at, store.interruptions()));
         if as_of.is_none() || as_of != self.read_as_of {
             let all = store.read_schedules(connection, None)?;
             self.timetable = all.iter().map(|schedule| (schedule.name.clone(), 0)).collect();
@@ -190,9 +190,12 @@ impl PeriodicScheduler {
         if done_until != schedule.done_until {
             if !due.is_empty() {
                 // The leader's scripts would add them to a full server too.
-                term.store()
-                    .check_memory(connection)
-                    .map_err(|error| Error::call(format!("run the schedule {name:?}"), error))?;
+                if let Err(error) = term.store().check_memory(connection) {
+                    if error.is_out_of_memory() {
+                        self.leads_since = Some(now);
+                    }
+                    return Err(Error::call(format!("run the schedule {name:?}"), error).into());
+                }
             }
             let was_missed = due.first().is_some_and(|due| *due <= missed_until);
             let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;

@@ -260,7 +260,7 @@ impl FetchedEntry {
         &self.entry().id
     }
 
-    /// Whether another server has delivered it. Then the present one must hear nothing of it.
+    /// Whether another server has delivered it. Then it must not be acknowledged or changed on the present one.
     pub(crate) fn is_foreign(&self) -> bool {
         self.batch.entries[self.index].is_foreign.load(Ordering::Acquire)
     }
@@ -393,6 +393,16 @@ impl FetchedBatches {
         if !entries.is_empty() {
             locked(&self.returned).entry(Arc::clone(consumer)).or_default().extend(entries);
         }
+    }
+
+    /// The ids of a consumer's entries that wait or run here, or are about to be handed back.
+    pub(crate) fn ids_of(&self, consumer: &str) -> Vec<Arc<str>> {
+        let mut ids = Vec::new();
+        for batch in self.all().iter().filter(|batch| *batch.consumer == *consumer) {
+            ids.extend(batch.held().map(|index| Arc::clone(&batch.entry(index).id)));
+        }
+        ids.extend(locked(&self.returned).get(consumer).into_iter().flatten().map(|(id, _)| Arc::clone(id)));
+        ids
     }
 
     /// Takes the entries of one consumer that have to be handed back.

@@ -10,7 +10,7 @@ use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use crate::election::{self, Leader, RedisStore};
-use crate::redis::{CallError, Outcome, ServerChanges};
+use crate::redis::{CallError, Generation, Outcome, ServerChanges};
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
 use crate::runner::threads::StopSignal;
@@ -116,6 +116,16 @@ impl QueueStore {
     /// Counts when this queue's connections may have reached another server.
     pub(crate) fn changes(&self) -> &ServerChanges {
         &self.pool.changes
+    }
+
+    /// See [`ServerChanges::generation`].
+    pub(crate) fn generation(&self) -> Generation {
+        self.pool.changes.generation(&self.keys.stream)
+    }
+
+    /// See [`ServerChanges::interruptions`].
+    pub(crate) fn interruptions(&self) -> u64 {
+        self.pool.changes.interruptions(&self.keys.stream)
     }
 
     /// Closes the connections that a burst of calls has left behind.

@@ -39,7 +39,7 @@ pub(super) fn confirm(
                     Holding::Lost => batch.set_lost(index),
                     Holding::Foreign => batch.set_foreign(index),
                     Holding::Deleted if batch.set_deleted(index) => {
-                        instance.report_deleted(queue, &batch.entry(index).id)
+                        instance.report_deleted(queue, &batch.entry(index).id);
                     }
                     Holding::Held | Holding::Deleted => {}
                 }

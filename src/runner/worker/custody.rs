@@ -16,10 +16,11 @@ use crate::panics::locked;
 use crate::redis::CallError;
 use crate::runner::store::BoundedConnection;
 
-/// When a recovery is repeated. The first can take an entry for held whose end the old primary has just acknowledged.
+/// When a recovery is repeated. The first one misses an entry if the old primary's reply to its acknowledgement is still
+/// being processed.
 const RECOVER_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// One queue's part of this.
+/// What an instance knows about its entries of one queue, besides the batches that it holds.
 pub(crate) struct Custody {
     /// A lock with a timeout. Without it, a heartbeat or a claim could confirm an entry that a recovery is about to hand back.
     turn: (Sender<()>, Receiver<()>),
@@ -90,7 +91,7 @@ impl Custody {
         let waited = self.turn.0.send_timeout((), connection.remaining());
         waited
             .map(|()| Turn(&self.turn.1))
-            .map_err(|_| CallError::not_sent("the server has not answered an earlier heartbeat"))
+            .map_err(|_| CallError::not_sent("an earlier heartbeat or claim is still waiting for the server"))
     }
 }
 

@@ -12,7 +12,6 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use super::reclaim::Reclaimer;
 use super::returns::recover;
-
 use super::throughput::Throughput;
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
@@ -212,7 +211,7 @@ impl<'a> Fetcher<'a> {
         block: Option<Duration>,
     ) -> Result<Vec<(Vec<Entry>, Confirmation)>, CallError> {
         let Self { instance, consumer, connection, .. } = self;
-        let interruptions = instance.store.changes().interruptions();
+        let interruptions = queues[0].store.interruptions();
         queues.iter().try_for_each(|queue| recover(instance, queue, connection))?;
         // So that a stop does not have to wait for this call.
         if instance.stopping.is_set() {
@@ -221,7 +220,7 @@ impl<'a> Fetcher<'a> {
         let stores = Vec::from_iter(queues.iter().map(|queue| &*queue.store));
         on_one_server(connection, &stores[0].keys.stream, |connection, generation| {
             // What this instance holds is checked first, since a new primary may deliver the same ids.
-            if instance.store.changes().interruptions() != interruptions {
+            if queues[0].store.interruptions() != interruptions {
                 return Ok(Vec::new());
             }
             let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));

@@ -11,7 +11,6 @@ use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::{Error, counted};
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-
 use crate::runner::store::{BoundedConnection, Topic, on_one_server};
 
 /// The longest time between two looks for entries that need a heartbeat.

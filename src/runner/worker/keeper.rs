@@ -130,7 +130,8 @@ impl KeeperState<'_> {
         if instance.schedules.is_empty() {
             return Ok(Instant::NEVER);
         }
-        let (now, interruptions) = (Instant::now(), instance.store.changes().interruptions());
+        let (now, interruptions) =
+            (Instant::now(), instance.schedules.iter().map(|(store, _)| store.interruptions()).sum());
         // After a failover or a restart, the server may lack them.
         if declared.is_none_or(|(at, before)| at + DECLARE_EVERY <= now || before != interruptions) {
             all_of(&instance.schedules, |(store, schedules)| {

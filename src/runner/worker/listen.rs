@@ -16,7 +16,7 @@ pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
         match notification {
             Notification::Subscribed => Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)),
             Notification::Message(channel, _) => {
-                Topic::of_channel(channel).into_iter().for_each(|topic| instance.wake(topic))
+                Topic::of_channel(channel).into_iter().for_each(|topic| instance.wake(topic));
             }
             Notification::Failed(error) => {
                 let action = "listen for new delayed tasks, schedules, the capacity and cancelled tasks";

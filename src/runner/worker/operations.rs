@@ -13,7 +13,7 @@ use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
-use crate::runner::model::{UniqueLock, belongs_to_other_group};
+use crate::runner::model::{Ending, NextInstance, UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
@@ -35,7 +35,7 @@ pub(super) trait Operation: Sized {
         None
     }
 
-    /// The lock of a task that has ended. It is released even if the server has to hear nothing else.
+    /// The lock of a task that has ended. It is released even if the operation is dropped after a failover.
     fn take_lock(&mut self) -> Option<UniqueLock> {
         None
     }
@@ -123,10 +123,9 @@ impl OperationContext<'_> {
 
     fn end_runs<'a>(
         &mut self,
-        tasks: impl ExactSizeIterator<Item = &'a EndedTask>,
+        tasks: impl Iterator<Item = &'a EndedTask>,
         needs_memory: bool,
-    ) -> Result<(), Error> {
-        let count = tasks.len();
+    ) -> Result<(), CallError> {
         let requests = tasks.map(|task| EndRequest {
             entry: task.entry.entry(),
             consumer: &task.entry.batch.consumer,
@@ -134,8 +133,7 @@ impl OperationContext<'_> {
             effects: &task.effects,
             lock: task.lock.as_ref(),
         });
-        let ended = self.queue.store.end_runs(self.connection, requests.collect(), needs_memory);
-        let ended = ended.map_err(|error| self.not_acknowledged(count, error))?;
+        let ended = self.queue.store.end_runs(self.connection, requests.collect(), needs_memory)?;
         if ended.needs_upkeep {
             self.instance.note_records(self.queue);
         }
@@ -153,6 +151,7 @@ impl OperationContext<'_> {
         if error.kind() != ErrorKind::Permanent || is_denied(&error) && !self.is_flushing {
             return Err(error);
         }
+        items.iter().filter_map(T::entry).for_each(|fetched| self.queue.leave_pending(fetched.id()));
         done(items);
         self.report(error);
         Ok(())
@@ -214,11 +213,12 @@ impl Operation for EndedTask {
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        context.end_runs(items.iter(), false).map(|()| done(items))
+        let ended = context.end_runs(items.iter(), false);
+        ended.map_err(|error| context.not_acknowledged(items.len(), error)).map(|()| done(items))
     }
 }
 
-/// The same. These have their own queue, so that on a full server they delay no task whose end frees memory.
+/// Ends the tracked tasks that a full server refuses. They have their own queue, so that they delay no other.
 impl Operation for GrowingTask {
     const MAX_WAITING: Option<usize> = None;
 
@@ -235,7 +235,34 @@ impl Operation for GrowingTask {
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        context.end_runs(items.iter().map(|task| &task.0), true).map(|()| done(items))
+        if items.iter().any(|task| task.0.entry.cancelled_at().is_some()) {
+            // Nothing follows from these.
+            let mut cancelled =
+                Vec::from_iter(items.extract_if(.., |task| task.0.entry.cancelled_at().is_some()));
+            cancelled.iter_mut().for_each(|task| task.0.ending = Ending::Cancelled);
+            let ended =
+                context.end_runs(cancelled.iter().map(|task| &task.0), false).map(|()| done(&mut cancelled));
+            items.append(&mut cancelled);
+            return ended.map_err(|error| context.not_acknowledged(items.len(), error));
+        }
+        match context.end_runs(items.iter().map(|task| &task.0), true) {
+            Ok(()) => done(items),
+            // A stop must not cost them an attempt.
+            Err(error) if error.is_out_of_memory() && context.instance.stopping.is_set() => {
+                let mut returned =
+                    Vec::from_iter(items.iter().map(|task| Reassignment {
+                        entry: task.0.entry.clone(),
+                        to: NextInstance::AnyAtOnce,
+                    }));
+                while !returned.is_empty() {
+                    Reassignment::send(&mut returned, context)?;
+                }
+                context.report(context.not_acknowledged(items.len(), error).and(", so they will run again"));
+                items.clear();
+            }
+            Err(error) => return Err(context.not_acknowledged(items.len(), error)),
+        }
+        Ok(())
     }
 }
 
@@ -333,7 +360,7 @@ impl Operation for GivenUpTask {
         let (instance, queue, Self { entry, letter }) = (context.instance, context.queue, &mut items[0]);
         match queue.store.move_dead_letter(context.connection, entry.entry(), &entry.batch.consumer, letter) {
             Ok(moved_to) => {
-                moved_to.iter().for_each(|id| instance.report_dead_letter(queue, id, &letter.error))
+                moved_to.iter().for_each(|id| instance.report_dead_letter(queue, id, &letter.error));
             }
             Err(error) => return context.give_up_if_permanent(items, error),
         }

@@ -95,7 +95,7 @@ impl QueueState {
     /// Whether a task of this batch may start without asking the server.
     pub(super) fn is_confirmed(&self, batch: &EntryBatch) -> bool {
         let Confirmation { generation, deadline } = batch.confirmation();
-        generation == self.store.changes().generation() && Instant::now() < deadline
+        generation == self.store.generation() && Instant::now() < deadline
     }
 
     /// Lets an entry wait for the reclaim delay, even after an interruption.

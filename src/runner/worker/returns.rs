@@ -1,8 +1,6 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 
-use std::sync::Arc;
-
 use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
@@ -45,12 +43,12 @@ pub(super) fn recover(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<(), CallError> {
-    let (custody, changes) = (&queue.custody, queue.store.changes());
-    if !custody.needs_recovery(changes.interruptions()) {
+    let (custody, store) = (&queue.custody, &queue.store);
+    if !custody.needs_recovery(store.interruptions()) {
         return Ok(());
     }
     let interruptions = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
-        let (interruptions, all) = (changes.interruptions(), queue.fetched.all());
+        let (interruptions, all) = (store.interruptions(), queue.fetched.all());
         let all = Vec::from_iter(all.iter().map(|batch| &**batch));
         confirm(instance, queue, (connection, generation), &all, |batch| {
             batch.confirmation().generation != generation
@@ -80,10 +78,7 @@ fn return_unheld(
 ) -> Result<(), CallError> {
     let known = || {
         let mut ids = queue.custody.spared();
-        for batch in queue.fetched.all().iter().filter(|batch| *batch.consumer == *consumer) {
-            ids.extend(batch.held().map(|index| Arc::clone(&batch.entry(index).id)));
-        }
-
+        ids.extend(queue.fetched.ids_of(consumer));
         ids
     };
     let (before, mut unheld) =
@@ -128,7 +123,8 @@ pub(crate) fn return_running(
 ) -> Result<(), Error> {
     let mut running = queue.fetched.running();
     running.retain(|fetched| {
-        fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
+        !fetched.batch.is_lost(fetched.index)
+            && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
     });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
         let (consumer, entries) =

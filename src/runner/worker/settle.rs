@@ -121,7 +121,7 @@ impl Settler {
         match settlement {
             Settlement::Acknowledge(acknowledgement) => self.acknowledgements.push(acknowledgement),
             Settlement::End(task) if task.is_growing(self.deletes_entries) => {
-                self.growing.push(GrowingTask(*task))
+                self.growing.push(GrowingTask(*task));
             }
             Settlement::End(task) => self.endings.push(*task),
             Settlement::Retry(retry) => self.retries.push(*retry),

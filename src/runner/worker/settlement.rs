@@ -53,7 +53,10 @@ impl EndedTask {
         const SLACK: usize = 256;
         let (effects, entry) = (&self.effects, self.entry.entry());
         match deletes_entry {
-            true => effects.follow_up_count() > 1 || effects.size() > entry.size() + SLACK,
+            true => {
+                effects.follow_up_count() + usize::from(effects.result_ms > 0) > 1
+                    || effects.size() > entry.size() + SLACK
+            }
             false => effects.follow_up_count() > 0 || effects.size() > SLACK,
         }
     }

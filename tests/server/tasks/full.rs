@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{
-    Builder, Cancellation, Client, Context, DeadLetterFilter, Error, Retry, Schedule, Stats, Task,
-    TaskResult, TaskRunner, TaskState,
+    Builder, Cancellation, Client, Completion, Context, DeadLetterFilter, Error, Retry, Schedule, Stats,
+    Task, TaskResult, TaskRunner, TaskState,
 };
 
 use crate::support::{CAP, Server, eventually};
@@ -35,7 +35,7 @@ fn expect_report(reports: &Receiver<String>, part: &str) {
 fn wait_for(client: &Client, is_done: impl Fn(&Stats) -> bool) {
     eventually(CAP, || match client.stats() {
         Ok(stats) if is_done(&stats) => Ok(()),
-        other => Err(other),
+        other => Err(format!("{other:?}")),
     });
 }
 
@@ -144,5 +144,26 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
     let stats = client.stats()?;
     assert_eq!((stats.failing, stats.limited, stats.dead_letters, stats.delayed), (0, 0, 0, 0));
     assert!(stats.length <= 1, "only the batch's final task may be left");
+    Ok(())
+}
+
+#[test]
+fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<()>::new("chain").returning::<u32>(HOUR));
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let [cancelled, kept] = [task.dispatch(&client, &())?, task.dispatch(&client, &())?];
+    set_limit(&server, "1");
+    // Each step would leave a result behind.
+    let run = |context: &Context, ()| context.then(Task::<()>::new("next"), &()).map(|()| context.attempt());
+    let (instance, reports) = reporting(&server.url());
+    let runner = instance.task_with_result(&task, run).start()?;
+    expect_report(&reports, "could not acknowledge 2 tasks");
+    assert_eq!(client.cancel(&cancelled)?, Cancellation::Requested);
+    assert_eq!(task.wait(&client, &cancelled, CAP)?, Some(Completion::Cancelled));
+    runner.stop(CAP)?;
+    expect_report(&reports, "so they will run again");
+    set_limit(&server, "0");
+    let _runner = reporting(&server.url()).0.task_with_result(&task, run).start()?;
+    assert_eq!(task.wait(&client, &kept, CAP)?, Some(Completion::Succeeded(1)));
     Ok(())
 }

@@ -65,7 +65,7 @@ impl Shared {
             .task(
                 "next",
                 self.handler(|runs, (batch, member)| {
-                    _ = runs.members.entry(batch).or_default().insert(member)
+                    _ = runs.members.entry(batch).or_default().insert(member);
                 }),
             )
             .task("last", self.handler(last))
@@ -138,7 +138,7 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
                         .dispatch(&client, &number)
                         .and_then(|id| echo().wait(&client, &id, Duration::from_secs(1)));
                     answers.lock().expect("no panic").push((number, answer.ok().flatten()));
-                })
+                });
             });
         }
         scope.spawn(|| {

@@ -139,7 +139,7 @@ impl Batch {
                 .map(|task| Ok(task?.id().to_owned()))
                 .collect(),
             None => dispatcher.now_with(payloads, |task| {
-                self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone()))
+                self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone()));
             }),
         };
         self.members += added.iter().flatten().count() as u64;
@@ -184,7 +184,7 @@ impl Drop for Batch {
         let members = (self.stage != BatchStage::Uncounted).then_some(self.members);
         match self.client.change_batch(id, BatchChange::Abandon(members)) {
             Ok(_) if self.stage == BatchStage::Sealing => {
-                log::warn!("batch {id} is cancelled, unless its seal arrived")
+                log::warn!("batch {id} is cancelled, unless its seal arrived");
             }
             Ok(_) => log::warn!("batch {id} was dropped without seal(), so it is cancelled"),
             Err(error) => return log::warn!("{error}; its members may run without their final task"),

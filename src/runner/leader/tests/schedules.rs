@@ -263,3 +263,36 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
     };
     assert_eq!((traffic(200), traffic(1)[0]), (traffic(1), 2));
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_schedule_that_release_9215a0f_has_retired_meanwhile_is_revived() {
+    let server = Server::start();
+    declare(&server, "every 10s", "plain", true);
+    server.command(&["HDEL", SCHEDULES, "declared:name"]);
+    server.command(&["HSET", SCHEDULES, "retired:name", "1000"]);
+    server.command(&["PEXPIRE", DECLARATIONS, "86400000"]);
+    declare(&server, "every 10s", "plain", false);
+    assert_eq!(server.command(&["HEXISTS", SCHEDULES, "retired:name"]).int(), 0);
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads() {
+    let (server, odd) = (Server::start(), r#"}"],"\"#);
+    let Leader { chores, mut connection, .. } = Leader::new(&server);
+    let schedules = Vec::from_iter((1000..2000).map(|number| DeclaredSchedule {
+        name: format!("{number}{odd}"),
+        timing: "every 300d".into(),
+        missed: "all",
+        message: serde_json::json!({"task_name": "rare", "payload": [odd, number]}).to_string(),
+        warning: None,
+    }));
+    for declared in [&schedules[..], &schedules[600..]] {
+        chores.store.declare_schedules(&mut connection, "one", declared, true).expect("an answer");
+        record(&server, "one", server_ms(&server));
+        let stored = chores.store.read_schedules(&mut connection, None).expect("an answer");
+        let active = stored.iter().filter(|it| !it.is_retired).map(|it| (&it.name, &it.message));
+        assert!(active.eq(declared.iter().map(|it| (&it.name, &it.message))));
+    }
+}

@@ -61,6 +61,7 @@ pub(crate) struct BoundedConnection {
 struct Pinned {
     /// On a cluster, the slot that it concerns.
     slot: Option<u16>,
+    key: Arc<str>,
     generation: Generation,
     has_refused: bool,
 }
@@ -75,9 +76,14 @@ pub(crate) fn on_one_server<C: AsMut<BoundedConnection>, T, E>(
     let mut tries = 0;
     loop {
         let connection = holder.as_mut();
-        let (generation, is_cluster) = (connection.pool.changes.generation(), connection.pool.is_cluster());
-        connection.pinned =
-            Some(Pinned { slot: is_cluster.then(|| slot(key.as_bytes())), generation, has_refused: false });
+        let (generation, is_cluster) =
+            (connection.pool.changes.generation(key), connection.pool.is_cluster());
+        connection.pinned = Some(Pinned {
+            slot: is_cluster.then(|| slot(key.as_bytes())),
+            key: key.into(),
+            generation,
+            has_refused: false,
+        });
         let result = body(holder, generation);
         let has_refused = holder.as_mut().pinned.take().is_some_and(|pinned| pinned.has_refused);
         tries += 1;
@@ -276,7 +282,8 @@ impl BoundedConnection {
             let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
             let pinned =
                 self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
-            loan.connection.guard.only_in = pinned.as_ref().map(|pinned| pinned.generation);
+            loan.connection.guard.only_in =
+                pinned.as_ref().map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
             let replies = send(&mut loan.connection, &deadline);
             pinned.into_iter().for_each(|pinned| pinned.has_refused |= loan.connection.guard.has_refused);
             loan.keep(&self.stop);

@@ -9,10 +9,19 @@ local function newest_id(key)
   return entry and entry[1] or '0-0'
 end
 
+-- Whether a backward range from this bound leaves out that id and all later ones.
+local function is_past(bound, id)
+  local ms, number = string.match(bound, '(%d+)%-?(%d*)')
+  return bound == '(' .. id or ms and is_before(ms .. '-' .. (number ~= '' and number or '18446744073709551615'), id)
+end
+
 -- Visits at most `limit` entries or 1 MiB. Returns the last id visited, and whether there may be more.
 local function walk_stream(command, key, from, to, limit, visit)
   local count, bytes_left, last = 1, 1048576, nil
+  local oldest = command == 'XREVRANGE' and redis.call('XRANGE', key, '-', '+', 'COUNT', 1)[1]
   while limit > 0 and bytes_left > 0 do
+    -- Redis goes through the whole stream for a backward range that begins before its first entry.
+    if oldest and is_past(from, oldest[1]) then return last, false end
     local entries, bytes = redis.call(command, key, from, to, 'COUNT', math.min(count, limit)), 0
     if #entries == 0 then return last, false end
     for _, entry in ipairs(entries) do

@@ -3,7 +3,7 @@
 -- KEYS: instances, the record for Go, retries, shared delayed tasks, capacity, schedules, own delayed tasks, registry,
 -- cancelled tasks, delayed tasks of workflows; then the stream, the retries, the pause key and the limits of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
--- follower), whether to check the schedules (1 or 0),  the queues to register,
+-- follower), whether to check the schedules (1 or 0), the queues to register,
 -- the channel that announces new ones.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
 -- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry;

@@ -5,8 +5,8 @@
 -- It also ignores a schedule without that field, so its leader does not run a retired schedule, and its instances can
 -- revive one.
 --
--- Going through all schedules takes long. So the field `applied:` notes for which instances that was last done, and it is
--- skipped while they stay the same.
+-- Going through all schedules takes long. So the field `applied:` notes for which sets that was last done, and it is skipped
+-- while they stay the same.
 --
 -- KEYS: schedules, declarations, and the instance records unless this is a cluster.
 -- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its schedules as JSON {name: [timing, missed, message]};
@@ -25,6 +25,14 @@ local FRESH = 5000
 local RECENT = 75000
 -- How long a silent instance's declaration is kept, to count again as soon as its record is back.
 local KEPT = 600000
+
+-- Older releases remove a schedule whose field `declared` is a day old.
+local RESTAMP_AFTER = 43200000
+-- How many schedules, or bytes of them, are in memory at a time. Redis 6.2 hashes just a sample of a long string, and so
+-- compares each new one with all similar ones that it has.
+local PART, PART_BYTES = 250, 30000
+-- For how long the declarations outlast a write. Release 9215a0f sets less, which shows that it has written last.
+local LASTS, LASTS_IN_9215A0F = 90000000, 86400000
 
 local micros = server_micros()
 local now = math.floor(micros / 1000)
@@ -62,7 +70,7 @@ local function save()
     added[key], deleted[key] = {}, {}
   end
   -- After a rollback, nothing else would delete it. The election reports a missing permission for this.
-  if has_written then redis.pcall('PEXPIRE', declarations, 86400000) end
+  if has_written then redis.pcall('PEXPIRE', declarations, LASTS) end
 end
 
 local function decode(json)
@@ -123,9 +131,9 @@ local function summarize(ids)
   return redis.sha1hex(table.concat(parts, '\n'))
 end
 
--- Returns the winning declaration for each name, and forgets instances that are long gone.
-local function choose()
-  local is_used, started, winners = {}, {}, {}
+-- Returns the sets that count, the winning one first, and forgets instances that are long gone.
+local function rank_sets()
+  local is_used, started, sets = {}, {}, {}
   for id, value in pairs(known.instance) do
     local found, since, _, set = standing(id, value), parse_instance(value)
     if found then is_used[set] = true else put(known, 'instance', id, nil) end
@@ -133,15 +141,10 @@ local function choose()
   end
   for set, json in pairs(known.set) do
     if not is_used[set] then put(known, 'set', set, nil) end
-    local since = started[set]
-    for name, definition in pairs(since and decode(json) or {}) do
-      local best = winners[name]
-      if not best or since > best.since or (since == best.since and set > best.set) then
-        winners[name] = {definition = definition, since = since, set = set}
-      end
-    end
+    if started[set] then sets[#sets + 1] = {since = started[set], set = set, json = json} end
   end
-  return winners
+  table.sort(sets, function(one, other) return one.since > other.since or one.since == other.since and one.set > other.set end)
+  return sets
 end
 
 local function definition_of(name)
@@ -165,6 +168,7 @@ local function anonymous_declaration(name)
   put(known, 'anonymous', name, nil)
 end
 
+local restamps, stamp_now = action == 'redo' or has_anonymous and action ~= 'check', digits(now - 1)
 local function activate(name, winner)
   local timing, missed, message = unpack(winner.definition)
   -- With another timing it starts afresh. Otherwise it keeps the occurrences that it has missed.
@@ -179,7 +183,7 @@ local function activate(name, winner)
     has_changed = true
   end
   -- One ms early, so that an anonymous declaration in this same ms still shows.
-  if action ~= 'check' or not stored.declared[name] then put(stored, 'declared', name, now - 1) end
+  if restamps or not is_within(RESTAMP_AFTER, stored.declared[name]) then put(stored, 'declared', name, stamp_now) end
 end
 
 local function retire(name)
@@ -189,45 +193,100 @@ local function retire(name)
   end
 end
 
-local applied = not has_anonymous and decode(redis.call('HGET', declarations, 'applied:'))
+local function read_stored(names)
+  stored = by_kind({})
+  for _, kind in ipairs({'timing', 'missed', 'message', 'done', 'declared', 'retired'}) do
+    local fields, values = {}, stored[kind]
+    for i = 1, #names do fields[i] = kind .. ':' .. names[i] end
+    for i, value in ipairs(redis.call('HMGET', schedules, unpack(fields))) do values[names[i]] = value or nil end
+  end
+end
+
+-- Gives each of these schedules its definition, or retires it if it has none.
+local function apply(names, definitions, since)
+  if not names[1] then return end
+  read_stored(names)
+  for _, name in ipairs(names) do
+    local winner, anonymous = definitions[name] and {definition = definitions[name], since = since}, anonymous_declaration(name)
+    if has_anonymous and anonymous and (not winner or anonymous.since > winner.since) then winner = anonymous end
+    local writes = #added[schedules]
+    if winner then activate(name, winner) else retire(name) end
+    local is_unchanged = #added[schedules] == writes and not anonymous and stored.timing[name] and known.written[name]
+      and string.sub(known.written[name], 42) == (stored.declared[name] or '')
+    if not is_unchanged then
+      put(known, 'written', name, stored.timing[name] and digest_of(name) .. ' ' .. (stored.declared[name] or ''))
+    end
+  end
+  save()
+end
+
+-- Returns the name of a schedule that is declared, if there is one.
+local function apply_all(sets)
+  local is_done, others = {}, {}
+  -- Only release 4f39bc6 adds schedules that `written` lacks.
+  if has_anonymous or action == 'redo' or not next(known.written) then others = by_kind(redis.call('HGETALL', schedules)).timing end
+  for name in pairs(known.written) do others[name] = true end
+  for _, set in ipairs(sets) do
+    local from = 2
+    while from do
+      -- Quotes within a string are escaped, so this is the end of a message and the start of the next name.
+      local to = string.find(set.json, '}"],"', from + PART_BYTES, true)
+      local definitions, names = decode('{' .. string.sub(set.json, from, to and to + 2 or -2) .. '}') or {}, {}
+      for name in pairs(definitions) do
+        if not is_done[name] then is_done[name], others[name], names[#names + 1] = true, nil, name end
+      end
+      apply(names, definitions, set.since)
+      from = to and to + 4
+      if from then collectgarbage() end
+    end
+  end
+  local names = {}
+  for name in pairs(others) do
+    names[#names + 1] = name
+    if #names == PART then
+      apply(names, {})
+      names = {}
+      collectgarbage()
+    end
+  end
+  apply(names, {})
+  return next(is_done)
+end
+
+local is_ours = (tonumber(redis.pcall('PTTL', declarations)) or 0) > LASTS_IN_9215A0F
+local applied = is_ours and not has_anonymous and decode(redis.call('HGET', declarations, 'applied:'))
 local own = action == 'renew' and redis.call('HGET', declarations, 'instance:' .. caller)
-if applied and (action == 'check' or own) and summarize(applied.ids) == applied.summary
-  and (applied.sample == '' or redis.call('HGET', schedules, 'timing:' .. applied.sample)) then
+-- The sample shows whether somebody has deleted the schedules.
+applied = applied and action ~= 'redo' and (applied.sample == '' or redis.call('HGET', schedules, 'timing:' .. applied.sample)) and applied
+if applied and (action == 'check' or own) and summarize(applied.ids) == applied.summary then
   if own then push_pair(added[declarations], 'instance:' .. caller, (renewed(own))) end
   save()
   return applied.at
 
 end
 
-stored, known = by_kind(redis.call('HGETALL', schedules)), by_kind(redis.call('HGETALL', declarations))
+known = by_kind(redis.call('HGETALL', declarations))
 local is_leader = action == 'check' or action == 'redo'
 if not is_leader then
   local value, set = renewed(known.instance[caller])
   if set ~= 'stopped' then put(known, 'set', set, declared_json) end
   put(known, 'instance', caller, value)
 end
-local sample = ''
+applied = applied or {sample = '', at = digits(micros)}
 -- When the whole group stops, its schedules stay as they are until the next instance starts.
 if not live or next(live) then
-  local winners, names = choose(), {}
-  for _, source in ipairs({winners, stored.timing, known.written}) do
-    for name in pairs(source) do names[name] = true end
-  end
-  for name in pairs(names) do
-    local winner, anonymous = winners[name], anonymous_declaration(name)
-    if has_anonymous and anonymous and (not winner or anonymous.since > winner.since) then winner = anonymous end
-    if winner then activate(name, winner) sample = name else retire(name) end
-    put(known, 'written', name, stored.timing[name] and digest_of(name) .. ' ' .. (stored.declared[name] or ''))
-  end
+  local sets, ranking = rank_sets(), ''
+  for _, set in ipairs(sets) do ranking = ranking .. set.set end
+  if ranking ~= applied.ranking then applied = {ranking = ranking, sample = apply_all(sets) or '', at = digits(micros)} end
 end
 save()
-local ids = {}
-for id in pairs(known.instance) do ids[#ids + 1] = id end
--- The sample shows whether somebody has deleted the schedules. A queue without any gets no key.
-local note = not has_anonymous and (ids[1] or next(stored.timing))
-  and cjson.encode({summary = summarize(ids), ids = ids, sample = sample, at = digits(micros)})
-put(known, 'applied', '', note or nil)
+applied.ids = {}
+for id in pairs(known.instance) do table.insert(applied.ids, id) end
+-- A queue without schedules gets no key.
+local is_noted = not has_anonymous and (applied.ids[1] or next(known.written))
+applied.summary = is_noted and summarize(applied.ids)
+put(known, 'applied', '', is_noted and cjson.encode(applied) or nil)
 save()
 -- If the user may not publish, the leader finds the change at its next poll.
 if has_changed and not is_leader then redis.pcall('PUBLISH', channel, 'new') end
-return note and digits(micros) or false
+return is_noted and applied.at or false

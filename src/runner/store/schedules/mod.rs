@@ -16,7 +16,6 @@ use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
 
 const RUN_SCHEDULE: Script = script!("schedules/run");
-
 const PAUSE_SCHEDULE: Script = script!("schedules/pause");
 const REMOVE_SCHEDULE: Script = script!("schedules/remove");
 

@@ -40,7 +40,7 @@ pub(crate) struct Forwarder {
     previous_end: u64,
     /// It has given up its lease, and must not take it again.
     has_left: bool,
-    /// That of the pass.
+    /// The generation of the connections in which the pass began.
     generation: Generation,
 }
 

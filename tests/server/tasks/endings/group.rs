@@ -170,7 +170,8 @@ fn start(
     for name in ["follow-up", "final"] {
         let runs = runs.clone();
         builder = builder.task(Task::<u8>::new(name), move |_: &Context, features| {
-            Ok::<_, String>(runs.add(features, name))
+            runs.add(features, name);
+            Ok::<_, String>(())
         });
     }
     for &features in &case.features {

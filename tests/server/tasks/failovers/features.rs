@@ -106,9 +106,10 @@ fn follow_ups_and_a_final_task_run_again_and_each_member_is_counted_once() -> Ta
     let (failover, (record, starts, gate), (end, ends)) = (Failover::new(), recorder(), unbounded());
     let run = move |context: &Context, number| {
         record(context, number)?;
-        Ok::<_, Box<dyn std::error::Error + Send + Sync>>(if number == 0 {
-            context.then(job().queue("b"), &1)?
-        })
+        if number == 0 {
+            context.then(job().queue("b"), &1)?;
+        }
+        TaskResult::Ok(())
     };
     let last = move |context: &Context, ()| end.send(context.finished_batch().map(|batch| batch.succeeded));
     let _runner = failover.instance().add_queue("b").task(job(), run).task("last", last).start()?;

@@ -47,7 +47,7 @@ fn a_purge_reports_each_step_and_ends_while_tasks_keep_arriving() {
                 _ => shop.dispatch_at(SystemTime::now() + 2 * HOUR, 1),
             });
         });
-        assert_eq!((deleted.expect("a purge"), steps), (1500, vec![1000, 1500]));
+        assert_eq!((deleted.expect("a purge"), steps), (1500, vec![250, 500, 750, 1000, 1250, 1500]));
         assert_eq!(shop.ids(TaskQuery::new(state)), added);
     }
     assert_eq!(shop.keys("*index*"), [""; 0]);

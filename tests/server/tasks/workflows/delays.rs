@@ -108,15 +108,15 @@ fn one_that_never_runs_has_its_result_in_its_own_queue_even_if_only_its_workers_
             .then_some(())
             .ok_or("not registered")
     });
-    let cancels: [&dyn Fn(&str) -> Result<(), Error>; 2] = [&|id| shop.client.cancel(id).map(drop), &|_| {
-        shop.client.inspector().purge("queue", &[TaskState::Delayed], drop).map(drop)
-    }];
-    for cancel in cancels {
+    for purges in [false, true] {
         Task::<()>::new("first").dispatch(&shop.client, &())?;
         shop.has("queue", TaskState::Delayed, &["null"]);
         let id =
             shop.client.inspector().list("queue", &TaskQuery::new(TaskState::Delayed))?.tasks.remove(0).id;
-        cancel(&id)?;
+        match purges {
+            true => _ = shop.client.inspector().purge("queue", &[TaskState::Delayed], drop)?,
+            false => _ = shop.client.cancel(&id)?,
+        }
         assert_eq!(late.wait(&shop.client, &id, CAP)?, Some(Completion::Cancelled));
     }
     let mut batch = shop.client.batch(last(), &0)?;
