@@ -24,7 +24,7 @@ fn they_wait_for_this_build_and_are_then_counted() -> TaskResult {
         let builder = builder.task(&first, move |context: &Context, ()| context.then_after(&next, &(), HOUR));
         builder.task(&unique, |_: &Context, ()| Ok::<_, Error>(())).start()
     };
-    let mut batch = client.batch(Task::<()>::new("end").queue("unserved"), &())?;
+    let mut batch = client.batch(Task::<()>::new("end"), &())?;
     batch.add(&first, &())?;
     batch.add_after(&unique, &(), HOUR)?;
     batch.seal()?;
