@@ -94,6 +94,9 @@ pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, Str
     if let Some((_, needed)) = rights.iter().find(|(phrase, _)| lacks_right && lower.contains(phrase)) {
         text.push_str(&format!(" ({needed})"));
     }
+    if code == "OOM" || details.contains("OOM command") {
+        text.push_str(" (Redis is full; raise maxmemory or free memory)");
+    }
     if code == "CROSSSLOT" {
         text.push_str(" (this server is sharded; use RedisStore::cluster or a redis-cluster:// URL)");
     }

@@ -168,7 +168,7 @@ impl Context {
             return cancelled("the task was cancelled");
         }
         if self.entry.batch.is_lost(self.entry.index) {
-            return cancelled("another instance has taken the task over");
+            return cancelled("this instance no longer holds the task");
         }
         if self.run().deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Error::new(ErrorKind::Overrun, "the task's timeout has ended"));

@@ -174,7 +174,7 @@ impl<'a> Fetcher<'a> {
         if retry.next() > Instant::now() {
             return false;
         }
-        queue.prepare(self.shared).map_err(|error| self.failed(index, error)).is_ok() && !queue.is_paused()
+        queue.prepare(self.shared).map_err(|error| self.failed(index, error)).is_ok() && queue.takes_entries()
     }
 
     /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.

@@ -185,7 +185,7 @@ impl Instance {
         if queue.store.create_group(connection)? {
             if had_group {
                 let what = format!(
-                    "the group {group:?} of the stream {stream:?} was deleted, and was created again: all entries of the \
+                    "the group {group:?} of the stream {stream:?} was deleted or lost in a restart, and was created again: all entries left in the \
                          stream are delivered again, including those that run or, in a queue that keeps them, are done, and \
                          their attempts are counted from 1; do not delete the group of a queue in use",
                 );

@@ -13,7 +13,7 @@ use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind, counted};
-use crate::runner::model::{Ending, NextInstance, UniqueLock, belongs_to_other_group};
+use crate::runner::model::{NextInstance, UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
@@ -220,7 +220,8 @@ impl Operation for EndedTask {
 
 /// Ends the tracked tasks that a full server refuses. They have their own queue, so that they delay no other.
 impl Operation for GrowingTask {
-    const MAX_WAITING: Option<usize> = None;
+    /// The settler stops the fetchers instead, since dropping one would cost it an attempt.
+    const MAX_WAITING: Option<usize> = Some(usize::MAX);
 
     fn entry(&self) -> Option<&FetchedEntry> {
         self.0.entry()
@@ -235,16 +236,6 @@ impl Operation for GrowingTask {
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        if items.iter().any(|task| task.0.entry.cancelled_at().is_some()) {
-            // Nothing follows from these.
-            let mut cancelled =
-                Vec::from_iter(items.extract_if(.., |task| task.0.entry.cancelled_at().is_some()));
-            cancelled.iter_mut().for_each(|task| task.0.ending = Ending::Cancelled);
-            let ended =
-                context.end_runs(cancelled.iter().map(|task| &task.0), false).map(|()| done(&mut cancelled));
-            items.append(&mut cancelled);
-            return ended.map_err(|error| context.not_acknowledged(items.len(), error));
-        }
         match context.end_runs(items.iter().map(|task| &task.0), true) {
             Ok(()) => done(items),
             // A stop must not cost them an attempt.

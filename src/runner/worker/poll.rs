@@ -67,7 +67,8 @@ impl PollState {
         }
         if reply.is_full {
             let what = "Redis is out of memory (OOM): dispatches fail, and schedules and the tasks whose end would add data wait; raise maxmemory, or free memory with `taskrunner queue purge`";
-            instance.callbacks.report(Error::new(ErrorKind::Transient, what));
+            // Under its own name, so that the errors that it causes do not keep it from the log.
+            instance.callbacks.report_of(Some(&"maxmemory".into()), Error::new(ErrorKind::Transient, what));
         }
         reply.due.into_iter().for_each(|topic| instance.wake(topic));
         for (topic, version) in reply.versions {

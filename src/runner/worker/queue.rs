@@ -55,6 +55,8 @@ pub(crate) struct QueueState {
     pub(crate) has_group: AtomicBool,
     /// False at the start and after an error, until a fetcher has checked. Nothing is fetched meanwhile.
     pub(crate) can_acknowledge: AtomicBool,
+    /// Too many tasks cannot end because the server is full. Nothing is fetched or reclaimed meanwhile.
+    pub(super) waits_for_memory: AtomicBool,
 }
 
 impl QueueState {
@@ -84,6 +86,7 @@ impl QueueState {
             pause: AtomicU8::new(PAUSE_UNKNOWN),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),
+            waits_for_memory: AtomicBool::new(false),
         }
     }
 
@@ -105,6 +108,11 @@ impl QueueState {
 
     pub(crate) fn is_paused(&self) -> bool {
         self.pause.load(Ordering::Relaxed) == u8::from(true)
+    }
+
+    /// Whether entries may be fetched and reclaimed.
+    pub(super) fn takes_entries(&self) -> bool {
+        !self.is_paused() && !self.waits_for_memory.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_paused(&self, is_paused: bool) {

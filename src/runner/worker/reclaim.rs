@@ -35,7 +35,7 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
     let mut looked_at = Instant::now();
     while !instance.stopping.is_set() {
         let now = Instant::now();
-        let has_returned = queue.has_returned.load(Ordering::Relaxed) && !queue.is_paused();
+        let has_returned = queue.has_returned.load(Ordering::Relaxed) && queue.takes_entries();
         if timer.next() <= now
             || instance.pool.is_stalled_for(queue.index, STALL)
             || has_returned && reclaimer.idle_workers() > 0
@@ -178,7 +178,7 @@ impl<'a> Reclaimer<'a> {
         }
         returned?;
         queue.prepare(connection)?;
-        if queue.is_paused() {
+        if !queue.takes_entries() {
             return Ok(LONGEST_PAUSE);
         }
         let (idle, has_returned) = (self.idle_workers(), queue.has_returned.load(Ordering::Relaxed));

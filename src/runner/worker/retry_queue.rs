@@ -57,6 +57,11 @@ impl<T: Operation> RetryQueue<T> {
         }
     }
 
+    /// The items, if the last call has failed.
+    pub(super) fn refused(&mut self) -> Option<&mut VecDeque<T>> {
+        self.paused_until.map(|_| &mut self.items)
+    }
+
     /// Drops all items. Returns how many were dropped since the last report.
     pub(super) fn clear(&mut self) -> usize {
         self.items.drain(..).count() + std::mem::take(&mut self.dropped)

@@ -18,11 +18,15 @@ use super::settlement::{
 };
 use super::upkeep::finish_at_stop;
 use crate::clock::Instant;
-use crate::runner::model::UniqueLock;
+use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
 pub(crate) const MAX_UNRECEIVED: usize = 2 * BATCH;
+
+/// How many tasks may wait for a full server, and with how many bytes of results and follow-ups, before no more are fetched.
+const MAX_GROWING: usize = BATCH;
+const MAX_GROWING_BYTES: usize = 16 << 20;
 
 /// Informs the server of how runs have ended, until `exiting` is set.
 pub(crate) fn settle(
@@ -50,6 +54,7 @@ pub(crate) fn settle(
             context.unreleased.drain(..).for_each(|lock| settler.locks.push(lock));
         }
         queue.unsettled.store(settler.unsettled(), Ordering::Relaxed);
+        queue.waits_for_memory.store(settler.check_growing(), Ordering::Relaxed);
         settler.confirm_flushes(&mut context);
     }
 }
@@ -133,6 +138,23 @@ impl Settler {
                 self.queues().into_iter().for_each(|queue| queue.retry_now(Instant::now()));
             }
         }
+    }
+
+    /// While the server refuses growing tasks, ends the cancelled ones. Returns whether too many others are left.
+    fn check_growing(&mut self) -> bool {
+        let Some(waiting) = self.growing.refused() else { return false };
+        for GrowingTask(task) in std::mem::take(waiting) {
+            match task.entry.cancelled_at() {
+                Some(_) => self.endings.push(EndedTask {
+                    ending: Ending::Cancelled,
+                    effects: Effects::of_failure(task.effects.result_ms, String::new()),
+                    ..task
+                }),
+                None => waiting.push_back(GrowingTask(task)),
+            }
+        }
+        waiting.len() >= MAX_GROWING
+            || waiting.iter().map(|task| task.0.effects.size()).sum::<usize>() >= MAX_GROWING_BYTES
     }
 
     /// Replies to flushes if everything is settled. Only a stop flushes, so it does not wait for deletions and locks

@@ -56,7 +56,7 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
     let (server, large) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
     let client = Client::builder(server.url(), "shop").connect()?;
     let (small, fan_out) = (Task::<()>::new("small").returning::<u32>(HOUR), Task::<()>::new("fan out"));
-    let ids = large.dispatch_many(&client, [(); 100]).into_iter().collect::<Result<Vec<_>, _>>()?;
+    let ids = large.dispatch_many(&client, [(); 40]).into_iter().collect::<Result<Vec<_>, _>>()?;
     let last = fan_out.dispatch(&client, &()).and(small.dispatch(&client, &()))?;
     set_limit(&server, "10000000");
     let (instance, reports) = reporting(&server.url());
@@ -75,13 +75,13 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
         .find_map(|line| line.strip_prefix("used_memory:"))
         .ok_or("no figure")?
         .parse()?;
-    assert!(used < 15_000_000, "{used}");
+    assert!(used < 13_000_000, "{used}");
     set_limit(&server, "0");
     for id in ids {
         assert!(large.wait(&client, &id, CAP)?.is_some());
     }
     wait_for(&client, |stats| stats.length == 0);
-    assert_eq!(runner.activity().done, 104);
+    assert_eq!(runner.activity().done, 44);
     Ok(())
 }
 
@@ -165,5 +165,23 @@ fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt(
     set_limit(&server, "0");
     let _runner = reporting(&server.url()).0.task_with_result(&task, run).start()?;
     assert_eq!(task.wait(&client, &kept, CAP)?, Some(Completion::Succeeded(1)));
+    Ok(())
+}
+
+#[test]
+fn an_instance_stops_fetching_while_too_much_waits_and_any_of_that_can_be_cancelled() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let ids = task.dispatch_many(&client, [(); 200]).into_iter().collect::<Result<Vec<_>, _>>()?;
+    set_limit(&server, "1");
+    let run = |context: &Context, ()| context.sleep(Duration::from_millis(5)).map(|()| "x".repeat(1_000_000));
+    let runner = reporting(&server.url()).0.workers(1).batch(1).task_with_result(&task, run).start()?;
+    eventually(CAP, || (runner.activity().done >= 17).then_some(()).ok_or(()));
+    // Each takes a round of the backoff, in which the worker could have run many more.
+    for id in [&ids[16], &ids[8]] {
+        assert_eq!(client.cancel(id)?, Cancellation::Requested);
+        assert_eq!(task.wait(&client, id, CAP)?, Some(Completion::Cancelled));
+    }
+    assert!(runner.activity().done < 40, "{:?}", runner.activity());
     Ok(())
 }

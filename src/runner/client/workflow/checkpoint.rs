@@ -82,6 +82,6 @@ impl Context {
             return Ok(());
         }
         fetched.batch.set_lost(self.entry.index);
-        Err(Error::new(ErrorKind::Cancelled, "another instance has taken the task over"))
+        Err(Error::new(ErrorKind::Cancelled, "this instance no longer holds the task"))
     }
 }
