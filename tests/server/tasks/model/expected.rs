@@ -217,7 +217,7 @@ impl Model {
             Operation::Dispatch(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Waiting)),
             Operation::Delay(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Delayed)),
             Operation::MakeDue(task) if self.is_locked(&self.tasks[task].job) => {
-                self.tasks[task].state = State::Ended
+                self.tasks[task].state = State::Ended;
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
             Operation::Finish(task, verdict) => self.tasks[task].finish(verdict),
