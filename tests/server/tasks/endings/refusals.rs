@@ -62,7 +62,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     let scripts = lua_files(ASSEMBLED.as_ref())
         .into_iter()
         .map(|path| fs::read_to_string(&path).map(|text| (path, text)).expect("a script"));
-    let scripts = scripts.filter(|(_, text)| text.contains("function end_task"));
+    let scripts = scripts.filter(|(_, text)| ends_tasks(text.as_bytes()));
     let scripts = Vec::from_iter(
         scripts.map(|(path, text)| (path.file_stem().expect("a name").display().to_string(), text)),
     );
@@ -84,10 +84,12 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
             let trials = Arc::downgrade(&trials);
             thread::spawn(move || {
                 forward(client, TcpStream::connect(target)?, |command| {
-                    trials
-                        .upgrade()
-                        .iter()
-                        .for_each(|trials| trials.lock().expect("no panic with it").try_script(command));
+                    // Trials can take seconds, for which the commands of the election must not wait.
+                    if let Some(trials) =
+                        trials.upgrade().filter(|_| command.get(1).is_some_and(|it| ends_tasks(it)))
+                    {
+                        trials.lock().expect("no panic with it").try_script(command);
+                    }
                 })
             });
         }
@@ -106,6 +108,10 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     }
     assert!(faults.is_empty(), "{faults:#?}");
     assert_eq!(BTreeSet::from_iter(tried.into_iter().map(|(name, _)| name)), names);
+}
+
+fn ends_tasks(script: &[u8]) -> bool {
+    String::from_utf8_lossy(script).contains("function end_task")
 }
 
 struct Trials {

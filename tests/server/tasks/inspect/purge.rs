@@ -38,7 +38,7 @@ fn a_purge_reports_each_step_and_ends_while_tasks_keep_arriving() {
     shop.dispatch("job", "wait", 1500);
     shop.dispatch_at(SystemTime::now() + HOUR, 1500);
     assert_eq!(shop.state("1-1"), None, "this leaves a mark in the index");
-    for state in [Waiting, Delayed] {
+    for (state, expected) in [(Waiting, vec![250, 500, 750, 1000, 1250, 1500]), (Delayed, vec![1000, 1500])] {
         let (mut steps, mut added) = (Vec::new(), Vec::new());
         let deleted = shop.inspector.purge("queue", &[state], |deleted| {
             steps.push(deleted);
@@ -47,7 +47,7 @@ fn a_purge_reports_each_step_and_ends_while_tasks_keep_arriving() {
                 _ => shop.dispatch_at(SystemTime::now() + 2 * HOUR, 1),
             });
         });
-        assert_eq!((deleted.expect("a purge"), steps), (1500, vec![250, 500, 750, 1000, 1250, 1500]));
+        assert_eq!((deleted.expect("a purge"), steps), (1500, expected));
         assert_eq!(shop.ids(TaskQuery::new(state)), added);
     }
     assert_eq!(shop.keys("*index*"), [""; 0]);
