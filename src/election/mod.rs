@@ -52,7 +52,7 @@ pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
 #[cfg(feature = "runner")]
-pub(crate) use record::GroupKeyList;
+pub(crate) use record::{GroupKeyList, has_shards};
 pub use record::{
     GroupStatus, History, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermRecord, group_status, groups,
     history,

@@ -220,7 +220,7 @@ impl Builder {
         self
     }
 
-    /// This instance's name in consumers and records. Each instance of a group needs its own. At most 256 bytes,
+    /// This instance's name in consumers and records, and its [name in the election](crate::election::Builder::name). Each instance of a group needs its own. At most 256 bytes,
     /// without control characters.
     ///
     /// Defaults to the machine's name and a part of the instance's id.

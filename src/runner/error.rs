@@ -121,14 +121,6 @@ fn kind_of(error: &election::Error) -> ErrorKind {
     }
 }
 
-/// A number with its noun, in the plural unless the number is 1.
-pub(crate) fn counted(count: impl TryInto<u64>, noun: &str) -> String {
-    match count.try_into().unwrap_or(u64::MAX) {
-        1 => format!("1 {noun}"),
-        count => format!("{count} {noun}s"),
-    }
-}
-
 impl From<election::Error> for Error {
     fn from(error: election::Error) -> Self {
         Self::with(kind_of(&error), "the election of the task runner's leader failed", error)
@@ -174,10 +166,5 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::Permanent);
         assert_eq!(error.to_string().matches("empty").count(), 1, "{error}");
         assert!(error.source().is_some_and(|source| source.is::<election::Error>()));
-    }
-
-    #[test]
-    fn one_of_something_is_not_many() {
-        assert_eq!([0_u32, 1, 2].map(|count| counted(count, "task")), ["0 tasks", "1 task", "2 tasks"]);
     }
 }

@@ -43,12 +43,13 @@
 //! The guide starts at [Tasks](crate::guide::tasks). See also the [task lifecycle](crate::guide::lifecycle), the
 //! [options](crate::guide::options) and the [limits](crate::guide::limits).
 
-// The layers, from the bottom: `model`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`, then the
-// builder and the runner. Errors and thread utilities are below them all.
+// The layers, from the bottom: `model`, `diagnosis`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`, then the
+// builder and the runner. Errors, text and thread utilities are below them all.
 mod backoff;
 mod builder;
 mod client;
 mod deprecated;
+mod diagnosis;
 mod error;
 mod leader;
 mod model;
@@ -56,6 +57,7 @@ mod settings;
 mod shared;
 mod store;
 mod task_runner;
+mod text;
 mod threads;
 mod worker;
 
@@ -66,12 +68,14 @@ pub use client::{
 };
 #[doc(hidden)]
 pub use deprecated::*;
+pub use diagnosis::{GroupSnapshot, Problem, ProblemKind, QueueSnapshot, Severity, Snapshot};
 pub use error::{Error, ErrorKind};
 pub use model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeadLetter, DeadLetterCause, DeadLetterFilter,
     DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo,
     LimitInfo, Load, Measurement, Missed, Progress, QueueHistory, QueueInfo, Requeued, Retention, Retry,
-    Schedule, ScheduleInfo, Stats, Task, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState, TaskTiming,
+    Schedule, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
+    TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};

@@ -13,9 +13,10 @@ use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
 const LAYERS: [&str; 3] = ["redis", "election", "runner"];
 
 /// The layers of `runner`, from the lowest to the highest. Only in the first and the last may modules use each other.
-const RUNNER_LAYERS: [&[&str]; 8] = [
-    &["backoff", "error", "threads"],
+const RUNNER_LAYERS: [&[&str]; 9] = [
+    &["backoff", "error", "text", "threads"],
     &["model"],
+    &["diagnosis"],
     &["settings"],
     &["store"],
     &["shared"],
@@ -141,6 +142,8 @@ impl Modules {
             if let Item::Mod(child) = item
                 && child.content.is_none()
                 && !is_for_tests(&child.attrs)
+                // The command line includes a file of the library, which is checked there.
+                && !child.attrs.iter().any(|attribute| attribute.path().is_ident("path"))
             {
                 let name = child.ident.to_string();
                 let directory = directory.join(&name);

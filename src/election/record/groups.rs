@@ -1,11 +1,9 @@
 //! Reads the records of one group or of all groups.
 
-use std::collections::BTreeMap;
-
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
 use crate::election::error::Error;
 use crate::election::key::Group;
-use crate::election::store::record::RawRecord;
+use crate::election::store::record::{LeaseScan, RawRecord};
 use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records};
 use crate::log;
 
@@ -48,7 +46,11 @@ pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Hi
 /// Why the store did not answer.
 pub fn groups(store: &(impl IntoLeaseStore + ?Sized)) -> Result<Vec<GroupStatus>, Error> {
     let store = &*store.as_store()?;
-    let mut groups = GroupKeyList::scan(store)?.0.read(store)?;
+    let keys = GroupKeyList::scan(store)?.0;
+    if let Some((_, error)) = keys.0.missed.first() {
+        return Err(Error::listing(error.clone()));
+    }
+    let mut groups = keys.read(store)?;
     groups.retain(|GroupStatus { lease, error, .. }| {
         if let Some(error) = error {
             log::warn!("skipped the group with key {}: {error}", lease.key);
@@ -60,27 +62,27 @@ pub fn groups(store: &(impl IntoLeaseStore + ?Sized)) -> Result<Vec<GroupStatus>
 
 /// The lease key of each group in a store, and whether the group has shards.
 #[derive(Clone, Debug)]
-pub(crate) struct GroupKeyList(BTreeMap<String, bool>);
+pub(crate) struct GroupKeyList(LeaseScan);
 
 impl GroupKeyList {
     /// Also returns how many requests it took: about one for every 1,000 keys.
     pub(crate) fn scan(store: &impl LeaseStore) -> Result<(Self, u32), Error> {
-        let mut steps = 0;
-        let leases =
-            lend_records(store).map_err(Error::session)?.leases(&mut steps).map_err(Error::listing)?;
-        Ok((Self(leases), steps))
+        let scan = lend_records(store).map_err(Error::session)?.leases().map_err(Error::listing)?;
+        let steps = scan.steps;
+        Ok((Self(scan), steps))
     }
 
+    /// Reading an empty list sends nothing, which would hide an outage. And a node that was missed may be back soon.
     #[cfg(feature = "runner")]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(crate) fn is_worth_keeping(&self) -> bool {
+        !self.0.leases.is_empty() && self.0.missed.is_empty()
     }
 
     /// Reads the groups that still exist, including those whose keys are unreadable.
     pub(crate) fn read(&self, store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-        let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0);
+        let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0.leases);
         let leases: Vec<_> = has_shards.keys().cloned().collect();
-        let mut groups = Vec::new();
+        let mut groups = Vec::from_iter(self.0.missed.iter().map(|(slots, error)| unreadable(slots, error)));
         for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
             let record = record.and_then(|mut record| {
                 if has_shards[lease]
@@ -96,15 +98,7 @@ impl GroupKeyList {
             });
             match record {
                 Ok(record) => groups.push(record.status(lease, None)),
-                Err(error) if is_about_key(&error) => {
-                    let empty =
-                        RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
-                    groups.push(GroupStatus {
-                        exists: true,
-                        error: Some(error.to_string()),
-                        ..empty.status(lease, None)
-                    });
-                }
+                Err(error) if is_about_key(&error) => groups.push(unreadable(lease, &error)),
                 Err(error) => return Err(Error::listing(error)),
             }
         }
@@ -112,6 +106,18 @@ impl GroupKeyList {
         groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
         Ok(groups)
     }
+}
+
+/// Whether a sharded group has this name. False if that cannot be read.
+#[cfg(feature = "runner")]
+pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
+    let read = || lend_records(store).ok()?.sharded_name(Group::new(group).ok()?.lease()).ok()?;
+    read().is_some()
+}
+
+fn unreadable(key: &str, error: &CallError) -> GroupStatus {
+    let empty = RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
+    GroupStatus { exists: true, error: Some(error.to_string()), ..empty.status(key, None) }
 }
 
 fn is_about_key(error: &CallError) -> bool {

@@ -10,7 +10,7 @@ mod standby;
 
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
 #[cfg(feature = "runner")]
-pub(crate) use groups::GroupKeyList;
+pub(crate) use groups::{GroupKeyList, has_shards};
 pub use groups::{group_status, groups, history};
 pub use run_log::RunLog;
 pub use snapshot::{GroupStatus, History};

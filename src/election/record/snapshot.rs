@@ -74,6 +74,14 @@ impl GroupStatus {
         standby_metrics(self.label(), &self.standbys)
     }
 
+    /// The status of the sharded group with the same name.
+    #[cfg(feature = "runner")]
+    pub(crate) fn as_sharded(&self) -> Self {
+        let mut record = RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
+        record.mark_sharded(self.label().to_owned());
+        Self { now: self.now, ..record.status(&self.lease.key, None) }
+    }
+
     fn label(&self) -> &str {
         self.name.as_ref().unwrap_or(&self.lease.key)
     }

@@ -43,8 +43,18 @@ pub trait RecordSession: Send {
     /// The group's name, if it has shards and a live member.
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
 
-    /// The lease key of each group, and whether the group has shards. Adds the number of scan requests to `steps`.
-    fn leases(&mut self, steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError>;
+    fn leases(&mut self) -> Result<LeaseScan, CallError>;
+}
+
+/// The groups that a scan has found.
+#[derive(Clone, Debug, Default)]
+pub struct LeaseScan {
+    /// The lease key of each group, and whether the group has shards.
+    pub(crate) leases: BTreeMap<String, bool>,
+    /// The slots of each cluster node that could not be scanned, in words, and why.
+    pub(crate) missed: Vec<(String, CallError)>,
+    /// How many requests it took: about one for every 1,000 keys.
+    pub(crate) steps: u32,
 }
 
 /// A lease and fields of its term key, read atomically.

@@ -310,7 +310,7 @@ impl sealed::Open for RedisStore {
 }
 
 #[derive(Debug)]
-struct RedisSession {
+pub(super) struct RedisSession {
     connection: Connection,
     strict_state: StrictState,
     eviction: EvictionCheck,

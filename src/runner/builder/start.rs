@@ -90,6 +90,11 @@ impl Builder {
         let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting));
 
         let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
+        let elector = match &settings.host {
+            // These names are reserved for parked leases.
+            Some(host) if host.split('/').next() != Some("hold") => elector.name(host),
+            _ => elector,
+        };
         let elector = match self.election {
             Some(options) => options(elector),
             None => elector,

@@ -29,7 +29,7 @@ use crate::runner::store::{BoundedConnection, InspectedQueue};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Inspector {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Client {
@@ -180,6 +180,20 @@ impl Inspector {
     /// that has the limits runs, and for 3 s after that.
     pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
         self.with_queue(queue, |queue, connection| queue.store.admit_all(connection, &mut progress))
+    }
+
+    /// Moves a queue's [stranded tasks](crate::guide::problems#stranded-tasks) to where Go instances and older releases can
+    /// see them, and returns how many. No delayed task runs early.
+    ///
+    /// It always enqueues the delayed tasks that are due, and forwards the outbox. If no instance of `9215a0f` or later
+    /// is alive, it also does what [`admit_all`](Self::admit_all) does, gives the main queue's later delayed tasks to
+    /// the leader that is left, and without any Rust instance retries the failing tasks at once.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`admit_all`](Self::admit_all); call it again for the remaining tasks.
+    pub fn hand_over(&self, queue: &str) -> Result<u64, Error> {
+        self.with_queue(queue, InspectedQueue::hand_over)
     }
 
     fn with_queue<T>(

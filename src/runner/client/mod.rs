@@ -14,9 +14,11 @@ mod monitor;
 mod payload;
 mod prepare;
 mod schedules;
+mod snapshot;
 mod test_context;
 mod test_queue;
 mod testing;
+mod unheld;
 mod workflow;
 
 pub use context::Context;

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::handle::Client;
+use super::unheld::UnheldShards;
 use crate::clock::Instant;
 use crate::election::{self, GroupKeyList, GroupKind, GroupStatus, RedisStore};
 use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Stats;
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::ServerConnections;
+use crate::runner::store::{BoundedConnection, QueueStore, Registry, ServerConnections};
 
 /// A scan that took more requests than this is not repeated at once.
 const QUICK_SCAN_STEPS: u32 = 20;
@@ -44,13 +45,18 @@ pub struct Monitor {
     server: ServerConnections,
     /// The result of the last slow scan, and when to scan again.
     scanned: Arc<Mutex<Option<(GroupKeyList, Instant)>>>,
+    pub(super) unheld: Arc<Mutex<UnheldShards>>,
 }
 
 impl Monitor {
     /// A monitor for this server or cluster. It connects on first use.
     #[must_use]
     pub fn new(store: RedisStore) -> Self {
-        Self { server: ServerConnections::new(store.keeping_sessions()), scanned: Arc::default() }
+        Self {
+            server: ServerConnections::new(store.keeping_sessions()),
+            scanned: Arc::default(),
+            unheld: Arc::default(),
+        }
     }
 
     /// The store to pass to [`election::history`], [`election::inspect_shards`] and the like, so that they reuse the
@@ -62,7 +68,7 @@ impl Monitor {
 
     /// Like [`election::groups`], for frequent calls. Every status is current, but in a database of more than about
     /// 20,000 keys, a new group can take up to five minutes to appear. Groups that cannot be read are included, with
-    /// their [`error`](GroupStatus::error).
+    /// their [`error`](GroupStatus::error). So is each cluster node that does not answer, with its slots for a key.
     ///
     /// # Errors
     ///
@@ -83,8 +89,7 @@ impl Monitor {
         let (keys, steps) = GroupKeyList::scan(self.store())?;
         let took = began.elapsed();
         let expires = Instant::now() + (took * SCAN_PAUSE_FACTOR).min(LONGEST_SCAN_PAUSE);
-        // Reading an empty list sends nothing, so keeping one would hide an outage.
-        *last_scan() = (steps > QUICK_SCAN_STEPS && !keys.is_empty()).then(|| (keys.clone(), expires));
+        *last_scan() = (steps > QUICK_SCAN_STEPS && keys.is_worth_keeping()).then(|| (keys.clone(), expires));
         Ok(keys)
     }
 
@@ -105,29 +110,31 @@ impl Monitor {
     ///
     /// Those of [`Client::stats`], if the list of queues cannot be read.
     pub fn queues(&self, group: &GroupStatus) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
+        self.read_queues(group, |queue, connection, registry| {
+            queue.read_stats(connection, registry, group.lease.leader.clone())
+        })
+    }
+
+    pub(super) fn read_queues<T>(
+        &self,
+        group: &GroupStatus,
+        read: impl Fn(&QueueStore, &mut BoundedConnection, &Registry) -> Result<T, Error>,
+    ) -> Result<BTreeMap<String, Result<T, Error>>, Error> {
         let Some(name) = group.name.as_ref().filter(|_| group.kind != Some(GroupKind::Shards)) else {
             return Ok(BTreeMap::new());
         };
-        match self.read_queues(name, group) {
+        let read_all = |store: &QueueStore, connection: &mut BoundedConnection| {
+            connection.set_deadline(Instant::now() + QUEUES_LIMIT);
+            let registry = store.read_registry(connection)?;
+            let read = |queue| read(&store.sibling(&queue)?, connection, &registry);
+            Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
+        };
+        match self.client(name).and_then(|client| client.with_store(read_all)) {
             // A plain election needs neither a name that suits a queue nor the permissions for one.
             Err(error) if error.kind() == ErrorKind::Permanent && group.kind != Some(GroupKind::Queue) => {
                 Ok(BTreeMap::new())
             }
             queues => queues,
         }
-    }
-
-    fn read_queues(
-        &self,
-        name: &str,
-        group: &GroupStatus,
-    ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        self.client(name)?.with_store(|store, connection| {
-            connection.set_deadline(Instant::now() + QUEUES_LIMIT);
-            let registry = store.read_registry(connection)?;
-            let read =
-                |queue| store.sibling(&queue)?.read_stats(connection, &registry, group.lease.leader.clone());
-            Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
-        })
     }
 }

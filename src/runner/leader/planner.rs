@@ -2,15 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
-
-use sha1::{Digest, Sha1};
 
 use super::closures::PendingResults;
 use super::term::{Chores, LeaderTerm};
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TasksByName, UniqueLock};
-use crate::runner::store::{BoundedConnection, DelayedSet, MoveTarget, PlannedMove, QueueStore};
+use crate::runner::model::{AnyTask, DelayedMessage, TasksByName};
+use crate::runner::store::{
+    BoundedConnection, DelayedSet, MoveTarget, PlannedMove, QueueStore, entry_fields, plan_task,
+};
 
 /// Plans moves, and keeps track of the one batch that is waiting for closures.
 #[derive(Default)]
@@ -115,11 +114,7 @@ impl Router {
         let (mut retry, mut headers, mut other_queue) = (String::new(), String::new(), None);
         let is_workflow = self.set == DelayedSet::Workflow;
         let target = DelayedMessage::parse(&entry).and_then(|delayed| {
-            // Spaces separate the parts of the field, and another producer's id can be any text.
-            retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
-            if !delayed.headers.is_empty() {
-                headers = serde_json::json!(delayed.headers).to_string();
-            }
+            (retry, headers) = entry_fields(&delayed);
             let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
             other_queue = self.other_queue(queue).map_err(|error| error.to_string())?;
             let stream = other_queue.as_ref().map_or(&self.own.1, |queue| &queue.keys.stream);
@@ -141,36 +136,4 @@ impl Router {
         }
         Ok(self.others.get(name).cloned())
     }
-}
-
-fn plan_task(
-    stream: &str,
-    tasks: &TasksByName<AnyTask>,
-    delayed: &DelayedMessage<'_>,
-    entry: &[u8],
-    is_workflow: bool,
-) -> Result<MoveTarget, Error> {
-    // A task that is not declared here has the default options, and the lock that its entry names.
-    let undeclared;
-    let stored = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
-    let (task, lock) = match (tasks.get(&*delayed.task), stored) {
-        // A batch has to count it, so this must not depend on a closure that can fail.
-        (Some(task), lock) if is_workflow && task.is_unique() == lock.is_some() => (task, lock),
-        (Some(task), lock) if !is_workflow && (task.is_unique() || lock.is_none()) => {
-            (task, task.lock(delayed.payload)?)
-        }
-        (_, lock) => {
-            let task = Task::<()>::new(&*delayed.task);
-            undeclared = AnyTask::from(if let Some((_, lasts)) = lock { task.unique(lasts) } else { task });
-            if lock.is_some() {
-                undeclared.check()?;
-            }
-            (&undeclared, lock)
-        }
-    };
-    // The value is made from the entry, so that every later attempt recognises the lock.
-    let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
-    let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
-    let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
-    Ok(MoveTarget::Stream { message: task.message(named, delayed.payload).to_json(), lock })
 }

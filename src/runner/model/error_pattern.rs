@@ -1,5 +1,7 @@
 //! Reduces an error to what it has in common with other errors of the same cause.
 
+use crate::runner::text::cause;
+
 /// How many characters a long pattern keeps at each end. The root cause usually comes last.
 const KEPT_CHARS: usize = 120;
 /// After these words, a short number tells causes apart.
@@ -9,7 +11,7 @@ const BEFORE_CODE: [&str; 6] = ["http", "status", "code", "error", "returned", "
 pub(crate) fn error_pattern(error: &str) -> String {
     let is_in_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '@' | '-' | '_' | '.' | '+');
     let (mut pattern, mut previous) = (String::with_capacity(error.len()), "");
-    for piece in without_attempt(error).split_inclusive(|c| !is_in_word(c)) {
+    for piece in cause(error).split_inclusive(|c| !is_in_word(c)) {
         let word = piece.trim_end_matches(|c| !is_in_word(c) || c == '.');
         let varies = word.bytes().any(|byte| byte.is_ascii_digit() || byte == b'@')
             && !(word.len() <= 3 && BEFORE_CODE.iter().any(|before| before.eq_ignore_ascii_case(previous)));
@@ -26,12 +28,6 @@ pub(crate) fn error_pattern(error: &str) -> String {
         }
     }
     shortened(pattern.trim())
-}
-
-/// Removes the runner's own introduction, as in `task "mail" (1-0 in queue "queue", attempt 2) failed: `.
-fn without_attempt(error: &str) -> &str {
-    let rest = || Some(error.strip_prefix("task \"")?.split_once(", attempt ")?.1.split_once(") ")?.1);
-    rest().map_or(error, |rest| rest.strip_prefix("failed: ").unwrap_or(rest))
 }
 
 fn shortened(text: &str) -> String {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use serde::{Deserialize, Serialize};
+
 /// How many of the latest samples show a trend.
 const TREND_SAMPLES: usize = 6;
 /// A smaller increase in depth is noise.
@@ -25,6 +27,45 @@ pub struct QueueHistory {
     pub step: Duration,
     /// One point for each step of the span, oldest first. The last step is still in progress.
     pub points: Vec<HistoryPoint>,
+    /// The tasks that have run in the last hour, whatever the span, sorted by name.
+    pub tasks: Vec<TaskHistory>,
+}
+
+/// The recent runs of the tasks with one name. They are counted in steps of ten minutes, so an hour has 50 to 60.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskHistory {
+    /// The task's name.
+    pub task: String,
+    /// The runs that succeeded.
+    pub succeeded: u64,
+    /// The runs that failed, panicked or timed out, whether or not they were retried.
+    pub failed: u64,
+    /// The average time of a run.
+    pub average: Duration,
+    /// The time of the longest run.
+    pub longest: Duration,
+}
+
+/// A run that is in progress, as its instance reports it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct RunReport {
+    pub(crate) id: String,
+    pub(crate) task: String,
+    pub(crate) age_ms: u64,
+    pub(crate) has_timeout: bool,
+    /// It ignores its timeout or cancellation, or has no timeout and has outlasted `hung_after`.
+    pub(crate) is_hung: bool,
+}
+
+/// A [`RunReport`] that was read back.
+#[derive(Clone, Debug)]
+pub(crate) struct LongRun {
+    pub(crate) report: RunReport,
+    pub(crate) host: String,
+    pub(crate) started: SystemTime,
+    /// The last runs of its task, however long ago, if one of them has succeeded.
+    pub(crate) usual: Option<TaskHistory>,
 }
 
 /// One step of a [`QueueHistory`]. `None` means that nothing was recorded, which is not the same as zero.
@@ -90,8 +131,11 @@ mod tests {
                 failed: None,
                 depth: depth.parse().ok(),
             };
-            let history =
-                QueueHistory { step: Duration::ZERO, points: depths.split(' ').map(point).collect() };
+            let history = QueueHistory {
+                step: Duration::ZERO,
+                points: depths.split(' ').map(point).collect(),
+                tasks: Vec::new(),
+            };
             assert_eq!(history.growing_since().and_then(|point| point.depth), expected, "{depths}");
         }
     }

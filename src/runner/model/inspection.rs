@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::SystemTime;
 
+use super::error_pattern::error_pattern;
 use super::limit::LimitInfo;
 use super::stats::Stats;
 use super::workflow::Progress;
@@ -104,6 +105,9 @@ pub struct TaskInfo {
     pub due: Option<SystemTime>,
     /// The [host](InstanceInfo::host) that has fetched a running task.
     pub host: Option<String>,
+    /// When a running task began. It is known once the run has lasted a few seconds, and never for Go instances and
+    /// older releases.
+    pub started: Option<SystemTime>,
     /// A dead letter's [own id](super::DeadLetter::id).
     pub dead_letter_id: Option<String>,
     /// The limit that holds a limited task back.
@@ -118,6 +122,14 @@ pub struct TaskInfo {
     pub progress: Option<Progress>,
     /// Its [checkpoint](crate::runner::Context::save_checkpoint) as JSON. Lists omit it.
     pub checkpoint: Option<String>,
+}
+
+impl TaskInfo {
+    /// Its error as a [pattern](super::DeadLetterCause::pattern), which tasks with the same cause share.
+    #[must_use]
+    pub fn error_pattern(&self) -> Option<String> {
+        self.error.as_deref().map(error_pattern)
+    }
 }
 
 /// The result of [`Inspector::task_within`](crate::runner::Inspector::task_within).

@@ -23,7 +23,7 @@ mod time;
 mod turns;
 mod workflow;
 
-pub use history::{HistoryPoint, HistorySpan, QueueHistory};
+pub use history::{HistoryPoint, HistorySpan, QueueHistory, TaskHistory};
 pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
 pub use limit::LimitInfo;
@@ -40,6 +40,7 @@ pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use error_pattern::error_pattern;
+pub(crate) use history::{LongRun, RunReport};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, belongs_to_other_group,
@@ -53,6 +54,6 @@ pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
-pub(crate) use time::{due_time, millis};
+pub(crate) use time::{due_time, from_unix_ms, millis};
 pub(crate) use turns::Turns;
 pub(crate) use workflow::{Effects, SavedRun, Tag, batch_id, queue_of_batch};

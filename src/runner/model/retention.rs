@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
+use crate::runner::text::counted;
 
 /// Limits on a queue's dead letters, for
 /// [`Builder::dead_letter_retention`](crate::runner::Builder::dead_letter_retention).

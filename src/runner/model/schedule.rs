@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::message::TaskMessage;
 use super::task::AnyTask;
-use super::time::millis;
+use super::time::{from_unix_ms, millis};
 use crate::runner::error::{Error, ErrorKind};
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -308,10 +308,6 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 fn unix_ms(time: SystemTime) -> u64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-fn from_unix_ms(ms: u64) -> Option<SystemTime> {
-    UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
 
 /// A schedule as it is in Redis.

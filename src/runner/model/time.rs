@@ -7,6 +7,10 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+pub(crate) fn from_unix_ms(ms: u64) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_millis(ms))
+}
+
 /// When a delayed task with this score is due. `None` if no clock can show that time.
 pub(crate) fn due_time(score: f64) -> Option<SystemTime> {
     let since = Duration::try_from_secs_f64(score.max(0.0)).ok()?;

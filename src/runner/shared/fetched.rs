@@ -90,9 +90,10 @@ impl TaskRun {
         self.has_ended.store(true, Ordering::Release);
     }
 
-    /// Whether the task was reported for ignoring its timeout or its cancellation.
-    pub(crate) fn is_overdue(&self) -> bool {
+    /// Whether the task ignores its timeout or its cancellation, or has no timeout and has outlasted `hung_after`.
+    pub(crate) fn is_hung(&self, hung_after: Duration) -> bool {
         self.is_reported.load(Ordering::Relaxed)
+            || self.timeout.is_none() && self.began.elapsed() > hung_after
     }
 
     /// Returns whether this is the first call.

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use crate::redis::slot;
 use crate::runner::error::Error;
+use crate::runner::text::{queue_options, shell_option};
 
 /// What the key of a unique lock has in front of its name.
 pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";
@@ -219,12 +220,10 @@ impl QueueKeys {
 
     /// The command line that does something with the dead letters, for people.
     pub(crate) fn dead_letter_command(&self, command: &str) -> String {
-        let line = format!("taskrunner queue dead {command} --group {}", quoted(&self.group));
-        match self.stream.rsplit_once(':') {
-            Some((prefix, queue)) if self.stream != format!("{}:queue", self.group) => {
-                format!("{line} --prefix {} --queue {}", quoted(prefix), quoted(queue))
-            }
-            _ => line,
+        let line = format!("taskrunner queue dead {command} {}", shell_option("group", &self.group));
+        match self.stream == format!("{}:queue", self.group) {
+            true => line,
+            false => format!("{line} {}", queue_options(&self.stream)),
         }
     }
 
@@ -285,15 +284,6 @@ impl QueueKeys {
     /// The channel that announces the leader's decisions about the capacity.
     pub(super) fn capacity_channel(&self) -> String {
         format!("{}:wake", self.capacity)
-    }
-}
-
-/// An argument for a shell, in quotes if it needs them.
-pub(super) fn quoted(argument: &str) -> Cow<'_, str> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte);
-    match argument.bytes().all(is_plain) {
-        true => argument.into(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")).into(),
     }
 }
 

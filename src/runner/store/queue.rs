@@ -153,6 +153,10 @@ impl QueueStore {
         }
     }
 
+    pub(crate) fn redis(&self) -> &RedisStore {
+        &self.redis
+    }
+
     /// Looks up the group's leader.
     pub(crate) fn leader(&self) -> Result<Option<Leader>, Error> {
         Ok(election::inspect(&self.redis, &self.keys.group).map_err(Error::looked_up)?.leader)

@@ -38,7 +38,7 @@ impl TaskRunner {
         for (queue, fetched) in self.instance.running() {
             let Some(run) = fetched.run() else { continue };
             let age = run.began.elapsed();
-            if run.is_overdue() || run.timeout.is_none() && age > limit {
+            if run.is_hung(limit) {
                 hung.count += 1;
                 hung.example.get_or_insert_with(|| {
                     format!("{} for {} s", fetched.describe(&run.task, &queue.store.name), age.as_secs())

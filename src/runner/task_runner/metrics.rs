@@ -1,5 +1,6 @@
 //! A task runner's Prometheus page.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,8 +11,9 @@ use prometheus_client::encoding::DescriptorEncoder;
 use super::TaskRunner;
 use super::page::{PageWriter, render};
 use crate::clock::Instant;
-use crate::runner::model::Stats;
-use crate::runner::store::QueueStore;
+use crate::runner::diagnosis::{QueueSnapshot, STUCK_AFTER, of_queue};
+use crate::runner::error::Error;
+use crate::runner::store::note_if_idle;
 use crate::runner::worker::instance::Instance;
 
 /// How many queues that only other processes name get series. Any producer can add a queue.
@@ -26,14 +28,15 @@ impl TaskRunner {
     /// the log and [`on_error`](crate::runner::Builder::on_error).
     #[must_use]
     pub fn metrics(&self) -> String {
-        let (queues, stats) = self.read_queues();
-        let scrape =
-            Scrape { instance: Arc::clone(&self.instance), queues, stats, hung: self.hung_workers().count };
+        let scrape = Scrape {
+            instance: Arc::clone(&self.instance),
+            queues: self.read_queues(),
+            hung: self.hung_workers().count,
+        };
         self.instance.elector.metrics() + &render(&self.instance.store.keys.group, scrape)
     }
 
-    /// The queues to report, and the stats of those that can be read.
-    fn read_queues(&self) -> (Vec<Arc<QueueStore>>, Vec<Stats>) {
+    fn read_queues(&self) -> BTreeMap<String, Result<QueueSnapshot, Error>> {
         let Instance { store, monitored, settings, exiting, .. } = &*self.instance;
         let deadline = Instant::now() + settings.call_limit * 2;
         let connect = || {
@@ -43,32 +46,41 @@ impl TaskRunner {
             connection.set_deadline(deadline);
             connection
         };
-        let (mut queues, report) = (monitored.clone(), |error| self.instance.report_unless(exiting, error));
-        let Ok(registry) = store.read_registry(&mut connect()).map_err(report) else {
-            return (queues, Vec::new());
+        let mut queues = monitored.clone();
+        let report = |error: &Error| self.instance.report_unless(exiting, error.clone());
+        let read = match store.read_registry(&mut connect()).inspect_err(report) {
+            Ok(registry) => {
+                let registered = registry.queues().filter_map(|queue| store.sibling(&queue).ok());
+                let others =
+                    registered.filter(|queue| monitored.iter().all(|known| known.name != queue.name));
+                queues.extend(others.take(MAX_OTHER_QUEUES).map(Arc::new));
+                self.instance.call_each(&queues, &|queue| {
+                    queue.read_snapshot(&mut connect(), &registry, None).inspect_err(report)
+                })
+            }
+            Err(error) => vec![Err(error); queues.len()],
         };
-        let registered = registry.queues().filter_map(|queue| store.sibling(&queue).ok());
-        let others = registered.filter(|queue| monitored.iter().all(|known| known.name != queue.name));
-        queues.extend(others.take(MAX_OTHER_QUEUES).map(Arc::new));
-        let stats = self.instance.call_each(&queues, &|queue| {
-            queue.read_stats(&mut connect(), &registry, None).map_err(report).ok()
-        });
-        (queues, stats.into_iter().flatten().collect())
+        let mut queues = queues.iter().map(|queue| queue.name.to_string()).zip(read).collect();
+        note_if_idle(&mut queues);
+        queues
     }
 }
 
 /// The sources of one page.
 struct Scrape {
     instance: Arc<Instance>,
-    queues: Vec<Arc<QueueStore>>,
-    stats: Vec<Stats>,
+    queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
     hung: usize,
 }
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = PageWriter(encoder);
-        page.queues(self.queues.iter().map(|queue| &*queue.name), &self.stats)?;
+        let (group, leader) = (&self.instance.store.keys.group, self.instance.elector.status().leader);
+        let diagnose =
+            |(name, read): (&String, _)| of_queue((group, leader.as_ref()), (name, read), STUCK_AFTER, false);
+        page.problems(&Vec::from_iter(self.queues.iter().flat_map(diagnose)))?;
+        page.queues(&self.queues)?;
         self.write_workers(&mut page)?;
         self.write_tasks(&mut page)
     }
@@ -114,6 +126,6 @@ impl Scrape {
 
 impl fmt::Debug for Scrape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scrape").field("stats", &self.stats).finish_non_exhaustive()
+        f.debug_struct("Scrape").field("queues", &self.queues).finish_non_exhaustive()
     }
 }

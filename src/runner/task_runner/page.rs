@@ -1,5 +1,6 @@
 //! Writes metrics in the Prometheus text format.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::collector::Collector;
@@ -7,6 +8,8 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
+use crate::runner::diagnosis::{Problem, QueueSnapshot};
+use crate::runner::error::Error;
 use crate::runner::model::{Stats, TaskState};
 use crate::runner::worker::metrics::AtomicHistogram;
 
@@ -26,15 +29,26 @@ type Labels<'a, const N: usize> = [(&'a str, &'a str); N];
 pub(super) struct PageWriter<'a>(pub(super) DescriptorEncoder<'a>);
 
 impl PageWriter<'_> {
-    /// Writes the gauges of these queues. Those without stats could not be read.
-    pub(super) fn queues<'a>(
-        &mut self,
-        names: impl Iterator<Item = &'a str>,
-        stats: &[Stats],
-    ) -> fmt::Result {
-        let is_up = |name: &str| stats.iter().any(|stats| stats.queue == name);
-        let up = names.map(|queue| ([("queue", queue)], is_up(queue).into()));
+    /// Writes one series for each kind of problem that there is, and one that is always 0.
+    pub(super) fn problems(&mut self, problems: &[Problem]) -> fmt::Result {
+        let mut counts = BTreeMap::from([([("queue", ""), ("kind", ""), ("severity", "")], 0.0)]);
+        for Problem { queue, kind, severity, .. } in problems {
+            let queue = queue.as_deref().unwrap_or_default();
+            let labels = [("queue", queue), ("kind", kind.as_str()), ("severity", severity.as_str())];
+            *counts.entry(labels).or_default() += 1.0;
+        }
+        self.gauges("taskrunner_problems", "Problems that need attention.", counts.into_iter())
+    }
+
+    pub(super) fn queues(&mut self, queues: &BTreeMap<String, Result<QueueSnapshot, Error>>) -> fmt::Result {
+        let up = queues.iter().map(|(name, read)| ([("queue", &**name)], read.is_ok().into()));
         self.gauges("taskrunner_queue_up", "Whether the queue could be read from Redis: 1 or 0.", up)?;
+        let limited_waits = queues.values().flatten().map(|queue| {
+            ([("queue", &*queue.stats.queue)], queue.longest_limited_wait.unwrap_or_default().as_secs_f64())
+        });
+        let help = "Age of the oldest task that a limit holds back.";
+        self.gauges("taskrunner_queue_longest_limited_wait_seconds", help, limited_waits)?;
+        let stats = Vec::from_iter(queues.values().flatten().map(|queue| &queue.stats));
         let depths = stats.iter().flat_map(|stats| {
             let states = [
                 (TaskState::Waiting, stats.waiting),

@@ -1,21 +1,15 @@
 //! The Prometheus page of all groups on a server.
 
-use std::error::Error;
 use std::fmt;
-use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::page::{PageWriter, render};
-use crate::clock::Instant;
-use crate::election::{self, GroupKind, GroupStatus, inspect_shards, join_metrics};
+use crate::election::{self, GroupKind, join_metrics};
 use crate::log;
 use crate::runner::client::Monitor;
-use crate::runner::model::Stats;
-
-/// No further group is read after this long, so that the page is ready before Prometheus's default timeout of 10 s.
-const SCRAPE_LIMIT: Duration = Duration::from_secs(5);
+use crate::runner::diagnosis::{GroupSnapshot, Problem};
 
 impl Monitor {
     /// The metrics of all groups, in the Prometheus text format. The guide
@@ -28,92 +22,74 @@ impl Monitor {
     ///
     /// Those of [`groups`](Self::groups).
     pub fn metrics(&self) -> Result<String, election::Error> {
-        let (groups, deadline) = (self.groups()?, Instant::now() + SCRAPE_LIMIT);
-        let page = |group: &GroupStatus| {
-            let name = group.name.as_ref().unwrap_or(&group.lease.key);
-            let mut scrape = GroupScrape {
-                kind: group.kind,
-                has_leader: (group.error.is_none() && group.kind != Some(GroupKind::Shards))
-                    .then_some(group.lease.leader.is_some()),
-                ..GroupScrape::default()
-            };
-            match scrape.read(self, name, group, deadline) {
-                Ok(()) => scrape.is_up = true,
-                Err(error) => log::warn!("the metrics of group {name:?} are incomplete: {error}"),
+        let snapshot = self.snapshot()?;
+        let mut problems = snapshot.problems();
+        let mut take =
+            |name: Option<&str>| Vec::from_iter(problems.extract_if(.., |it| it.group.as_deref() == name));
+        let (mut pages, mut previous) = (vec![render("", ProblemScrape(take(None)))], String::new());
+        for group in snapshot.groups {
+            let (name, status) = (group.name().to_owned(), &group.status);
+            let failed_queue =
+                || group.queues.values().find_map(|queue| Some(queue.as_ref().err()?.to_string()));
+            let error = group.error.clone().or_else(failed_queue);
+            if let Some(error) = &error {
+                log::warn!("the metrics of group {name:?} are incomplete: {error}");
             }
-            let is_job = group.kind == Some(GroupKind::Job);
-            let recorded = if is_job { group.metrics() } else { group.standby_metrics() };
-            recorded + &render(name, scrape)
-        };
-        Ok(join_metrics(groups.iter().map(page)))
+            pages.push(if status.kind == Some(GroupKind::Job) {
+                status.metrics()
+            } else {
+                status.standby_metrics()
+            });
+            // An election and a sharded group can have the same name.
+            if name != previous {
+                pages.push(render(&name, ProblemScrape(take(Some(&name)))));
+            }
+            pages.push(render(&name, GroupScrape { group, is_up: error.is_none() }));
+            previous = name;
+        }
+        Ok(join_metrics(pages))
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
+struct ProblemScrape(Vec<Problem>);
+
+impl Collector for ProblemScrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        PageWriter(encoder).problems(&self.0)
+    }
+}
+
+#[derive(Debug)]
 struct GroupScrape {
-    kind: Option<GroupKind>,
+    group: GroupSnapshot,
     is_up: bool,
-    has_leader: Option<bool>,
-    /// How many are held, and how many are not.
-    shards: Option<[usize; 2]>,
-    queues: Vec<String>,
-    stats: Vec<Stats>,
-}
-
-impl GroupScrape {
-    fn read(
-        &mut self,
-        monitor: &Monitor,
-        name: &str,
-        group: &GroupStatus,
-        deadline: Instant,
-    ) -> Result<(), Box<dyn Error>> {
-        if let Some(error) = &group.error {
-            return Err(error.as_str().into());
-        }
-        if Instant::now() >= deadline {
-            return Err(format!("the groups before it took more than {SCRAPE_LIMIT:?}").into());
-        }
-        if self.kind == Some(GroupKind::Shards) {
-            let shards = inspect_shards(monitor.store(), name)?.shards;
-            let fetched = shards.iter().filter(|shard| shard.leader.is_some()).count();
-            self.shards = Some([fetched, shards.len() - fetched]);
-        }
-        let mut result = Ok(());
-        for (queue, stats) in monitor.queues(group)? {
-            self.queues.push(queue);
-            result = result.and(stats.map(|stats| self.stats.push(stats)));
-        }
-        Ok(result?)
-    }
 }
 
 impl Collector for GroupScrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = PageWriter(encoder);
+        let (mut page, GroupSnapshot { status, shards, queues, .. }) = (PageWriter(encoder), &self.group);
         let flag = |value: bool| {
-            [([("kind", self.kind.map_or("unknown", GroupKind::as_str))], f64::from(value))].into_iter()
+            [([("kind", status.kind.map_or("unknown", GroupKind::as_str))], f64::from(value))].into_iter()
         };
         page.gauges(
             "taskrunner_group_up",
             "Whether the whole group could be read: 1 or 0.",
             flag(self.is_up),
         )?;
-        if let Some(has_leader) = self.has_leader {
+        if status.error.is_none() && status.kind != Some(GroupKind::Shards) {
             page.gauges(
                 "taskrunner_group_has_leader",
                 "Whether an instance holds the lease: 1 or 0.",
-                flag(has_leader),
+                flag(status.lease.leader.is_some()),
             )?;
         }
-        if let Some([fetched, unheld]) = self.shards {
-            let series = [([("state", "held")], fetched as f64), ([("state", "unheld")], unheld as f64)];
+        if let Some(found) = shards {
+            let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
+            let series = [("held", held), ("unheld", found.shards.len() - held)];
+            let series = series.map(|(state, count)| ([("state", state)], count as f64));
             page.gauges("taskrunner_group_shards", "Shards by state.", series.into_iter())?;
         }
-        if self.queues.is_empty() {
-            Ok(())
-        } else {
-            page.queues(self.queues.iter().map(String::as_str), &self.stats)
-        }
+        if queues.is_empty() { Ok(()) } else { page.queues(queues) }
     }
 }

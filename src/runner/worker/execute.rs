@@ -15,7 +15,7 @@ use crate::clock::Instant;
 use crate::log;
 use crate::panics::caught;
 use crate::runner::client::Context;
-use crate::runner::error::{Error, ErrorKind, counted};
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     AnyTask, Effects, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance,
     TaskMessage, TextError, Transition, UniqueLock, belongs_to_other_group, default_backoff, millis,
@@ -24,6 +24,7 @@ use crate::runner::model::{
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 use crate::runner::store::{PendingDeadLetter, fits_script};
+use crate::runner::text::counted;
 
 /// Sets the number of worker threads.
 pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), Error> {

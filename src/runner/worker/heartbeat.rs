@@ -9,9 +9,10 @@ use super::queue::QueueState;
 use super::returns::recover;
 use crate::clock::Instant;
 use crate::log;
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::store::{BoundedConnection, Topic, on_one_server};
+use crate::runner::text::counted;
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);

@@ -1,28 +1,53 @@
-//! Adds this instance's runs to the history of each queue.
+//! Adds this instance's runs to the history of each queue, and reports those that take long.
 
+use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::instance::Instance;
-use super::queue::all_of;
+use super::queue::{QueueState, all_of};
 use crate::runner::error::Error;
-use crate::runner::store::BoundedConnection;
+use crate::runner::model::{RunReport, millis};
+use crate::runner::store::{BoundedConnection, RunCounts};
 
 pub(super) const RECORD_RUNS_EVERY: Duration = Duration::from_secs(3);
+/// A shorter run is not reported while it is in progress.
+const LONG_RUN: Duration = Duration::from_secs(1);
+/// How many runs in progress are reported for each queue, the oldest first.
+const MAX_REPORTED: usize = 200;
 
 /// Sends one command for each queue that has had runs since the last call. A failed command is not repeated, because
 /// its runs could be counted twice, or in the wrong minute.
 pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
-    let mut totals = vec![[0; 4]; instance.queues.len()];
-    for (queue, metrics) in instance.handlers.values().flat_map(|handler| handler.metrics.iter()) {
-        totals[queue].iter_mut().zip(metrics.totals()).for_each(|(sum, amount)| *sum += amount);
+    let mut ended: Vec<Vec<(&str, RunCounts)>> = vec![Vec::new(); instance.queues.len()];
+    for (name, handler) in &instance.handlers {
+        for (queue, metrics) in handler.metrics.iter() {
+            ended[queue].extend(metrics.take_unsent().map(|counts| (&**name, counts)));
+        }
     }
     all_of(&instance.queues, |queue| {
-        let mut unsent = totals[queue.index];
-        for (amount, sent) in unsent.iter_mut().zip(&instance.counters.queues[queue.index].in_history) {
-            // A stop can call this while the keeper does.
-            *amount = amount.saturating_sub(sent.fetch_max(*amount, Ordering::Relaxed));
+        let (ended, running) = (&ended[queue.index], long_runs(instance, queue));
+        let had_running =
+            instance.counters.queues[queue.index].has_long_runs.swap(!running.is_empty(), Ordering::Relaxed);
+        match ended.is_empty() && running.is_empty() && !had_running {
+            true => Ok(()),
+            false => queue.store.record_runs(connection, ended, (&instance.host, &running)),
         }
-        if unsent == [0; 4] { Ok(()) } else { queue.store.record_runs(connection, unsent) }
     })
+}
+
+fn long_runs(instance: &Instance, queue: &QueueState) -> Vec<RunReport> {
+    let mut runs = Vec::from_iter(queue.fetched.running().into_iter().filter_map(|fetched| {
+        let run = fetched.run().filter(|run| run.began.elapsed() >= LONG_RUN)?;
+        Some(RunReport {
+            id: fetched.entry().task_id().to_owned(),
+            task: run.task.to_string(),
+            age_ms: millis(run.began.elapsed()),
+            has_timeout: run.timeout.is_some(),
+            is_hung: run.is_hung(instance.settings.hung_after),
+        })
+    }));
+    runs.sort_by_key(|run| Reverse(run.age_ms));
+    runs.truncate(MAX_REPORTED);
+    runs
 }

@@ -1,8 +1,10 @@
 //! What the workers count. Recording a run takes a few atomic additions, with no lock or label lookup.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use crate::runner::store::RunCounts;
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +32,8 @@ pub(crate) struct QueueCounters {
     /// Deliveries of unknown tasks, invalid messages and unreadable payloads.
     pub(crate) rejected: AtomicU64,
     pub(crate) dead_letters: AtomicU64,
-    /// How much of the tasks' [totals](TaskMetrics::totals) has been sent to the queue's history.
-    pub(super) in_history: [AtomicU64; 4],
+    /// Whether the last report to the queue's history had runs in progress.
+    pub(super) has_long_runs: AtomicBool,
 }
 
 /// One task's metrics, by the index of the queue. Most tasks only ever run from one, so each is created on first use.
@@ -63,12 +65,21 @@ pub(crate) struct TaskMetrics {
     outcomes: [AtomicU64; OUTCOMES.len()],
     pub(crate) wait: AtomicHistogram,
     pub(crate) duration: AtomicHistogram,
+    /// How much of the first four [`RunCounts`] has been sent to the queue's history.
+    sent: [AtomicU64; 4],
+    /// The longest run since then, in µs.
+    longest: AtomicU64,
 }
 
 impl TaskMetrics {
     pub(crate) fn record(&self, outcome: TaskOutcome, waited: Duration, took: Duration) {
         self.wait.observe(waited);
         self.duration.observe(took);
+        let micros = took.as_micros().try_into().unwrap_or(u64::MAX);
+        // A write for every run would make the workers contend.
+        if micros > self.longest.load(Ordering::Relaxed) {
+            self.longest.fetch_max(micros, Ordering::Relaxed);
+        }
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -76,10 +87,20 @@ impl TaskMetrics {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
-    /// The number of successes, of failures and of all runs, and their total time in µs.
-    pub(super) fn totals(&self) -> [u64; 4] {
+    /// The runs since the last call, if there were any.
+    pub(super) fn take_unsent(&self) -> Option<RunCounts> {
         let runs = self.outcomes().map(|(_, count)| count).sum();
-        [self.succeeded(), self.failed(), runs, self.duration.sum_micros.load(Ordering::Relaxed)]
+        let mut counts =
+            [self.succeeded(), self.failed(), runs, self.duration.sum_micros.load(Ordering::Relaxed), 0];
+        for (count, sent) in counts.iter_mut().zip(&self.sent) {
+            // A stop can call this while the keeper does.
+            *count = count.saturating_sub(sent.fetch_max(*count, Ordering::Relaxed));
+        }
+        if counts == [0; 5] {
+            return None;
+        }
+        counts[4] = self.longest.swap(0, Ordering::Relaxed);
+        Some(counts)
     }
 
     /// The runs that failed, panicked or timed out.

@@ -12,13 +12,14 @@ use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Re
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
-use crate::runner::error::{Error, ErrorKind, counted};
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{NextInstance, UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
     retries_per_call,
 };
+use crate::runner::text::counted;
 
 /// How many settlements one call carries.
 pub(super) const BATCH: usize = 1000;

@@ -14,12 +14,13 @@ use super::returns::return_withdrawn;
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
-use crate::runner::error::{Error, ErrorKind, counted};
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Entry, RetryLimits};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group, on_one_server,
 };
+use crate::runner::text::counted;
 
 /// The longest time between two looks, in case a notification is lost.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);

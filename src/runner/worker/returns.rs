@@ -7,9 +7,10 @@ use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, Outcome};
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
+use crate::runner::text::counted;
 
 /// Hands a consumer's entries back, and reports those that were deleted meanwhile.
 pub(super) fn hand_back(

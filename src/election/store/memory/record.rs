@@ -1,10 +1,10 @@
 //! Records in the embedded store, in the same format as on a server.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use super::{MemoryConnection, MemoryState, MemoryStore};
 use crate::election::key::Group;
-use crate::election::store::record::{RawRecord, RecordSession, UNUSED, ring_field};
+use crate::election::store::record::{LeaseScan, RawRecord, RecordSession, UNUSED, ring_field};
 use crate::election::store::standbys::{new_entry, update_slots};
 use crate::election::store::{Action, Answer, LeaseOperation};
 use crate::redis::CallError;
@@ -93,10 +93,11 @@ impl RecordSession for MemoryRecordSession {
         self.with_state(|state| sharded(state).find(|it| it.lease() == lease).map(|it| it.name().to_owned()))
     }
 
-    fn leases(&mut self, _steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError> {
+    fn leases(&mut self) -> Result<LeaseScan, CallError> {
         self.with_state(|state| {
             let elections = state.records.0.keys().map(|lease| (lease.clone(), false));
-            elections.chain(sharded(state).map(|group| (group.lease().to_owned(), true))).collect()
+            let sharded = sharded(state).map(|group| (group.lease().to_owned(), true));
+            LeaseScan { leases: elections.chain(sharded).collect(), ..LeaseScan::default() }
         })
     }
 }

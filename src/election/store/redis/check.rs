@@ -10,6 +10,7 @@ use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, look};
+use crate::election::store::kept::LentSession;
 use crate::election::store::{Answer, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 
@@ -135,7 +136,9 @@ impl RedisStore {
     /// Those of [`check`](Self::check).
     pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
-        let mut session = RedisSession::new(self.endpoint.connection(&USAGE).map_err(Error::session)?);
+        let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
+        let mut session =
+            LentSession::new(self.kept.as_ref().map(|kept| &kept.settings), open).map_err(Error::session)?;
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
         // In a script, so that a cluster redirects it to the group's node.
         let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";

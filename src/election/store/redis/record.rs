@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use crate::clock::Instant;
-use crate::election::store::record::{RawRecord, RecordSession};
+use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 
 const READ: &str = script!("read_record.lua");
@@ -82,43 +83,57 @@ impl RecordSession for RedisRecords {
         self.call(lease, cmd("HMGET").arg(format!("{{{lease}}}:shards")).arg("name")).map(|(name,)| name)
     }
 
-    fn leases(&mut self, steps: &mut u32) -> Result<BTreeMap<String, bool>, CallError> {
-        let pattern = format!("*{LEASE_PREFIX}*");
-        let mut leases = BTreeMap::new();
-        for route in self.key_on_each_node()? {
-            if self.is_cluster {
-                // SCAN has no key and is never redirected, so this finds the node for it.
-                self.call::<Value>(&route, cmd("PTTL").arg(&route))?;
-            }
-            let mut cursor = "0".to_owned();
-            loop {
-                *steps += 1;
-                let keys: Vec<Vec<u8>>;
-                (cursor, keys) =
-                    self.call(&route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
-                for key in &keys {
-                    if let Some(lease) = lease_of(key) {
-                        *leases.entry(lease).or_default() |= key.ends_with(b":shards");
-                    }
-                }
-                if cursor == "0" {
-                    break;
-                }
+    fn leases(&mut self) -> Result<LeaseScan, CallError> {
+        let (mut scan, nodes) = (LeaseScan::default(), self.key_on_each_node()?);
+        for (route, slots) in &nodes {
+            if let Err(error) = self.scan_node(route, &mut scan) {
+                scan.missed
+                    .push((format!("(those in cluster slots {}-{})", slots.start(), slots.end()), error));
             }
         }
-        Ok(leases)
+        match scan.missed.first() {
+            Some((_, error)) if scan.missed.len() == nodes.len() => Err(error.clone()),
+            _ => Ok(scan),
+        }
     }
 }
 
 impl RedisRecords {
-    /// For each primary, a key that it serves and that an election's ACL allows.
-    fn key_on_each_node(&mut self) -> Result<Vec<String>, CallError> {
-        if !self.is_cluster {
-            return Ok(vec![LEASE_PREFIX.to_owned()]);
+    /// Scans the node that serves this key.
+    fn scan_node(&mut self, route: &str, scan: &mut LeaseScan) -> Result<(), CallError> {
+        if self.is_cluster {
+            // SCAN has no key and is never redirected, so this finds the node for it.
+            self.call::<Value>(route, cmd("PTTL").arg(route))?;
         }
-        let ranges: Vec<Vec<Value>> = match self.call(LEASE_PREFIX, cmd("CLUSTER").arg("SLOTS")) {
+        let (pattern, mut cursor) = (format!("*{LEASE_PREFIX}*"), "0".to_owned());
+        loop {
+            scan.steps += 1;
+            let keys: Vec<Vec<u8>>;
+            (cursor, keys) =
+                self.call(route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
+            for key in &keys {
+                if let Some(lease) = lease_of(key) {
+                    *scan.leases.entry(lease).or_default() |= key.ends_with(b":shards");
+                }
+            }
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// For each primary, a key that it serves and that an election's ACL allows, and one of its ranges of slots.
+    fn key_on_each_node(&mut self) -> Result<Vec<(String, RangeInclusive<i64>)>, CallError> {
+        let single = vec![(LEASE_PREFIX.to_owned(), 0..=16383)];
+        if !self.is_cluster {
+            return Ok(single);
+        }
+        let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
+        let ranges = match ask(LEASE_PREFIX) {
             // A sharded proxy has no such command, and scans all its shards itself.
-            Err(error) if error.to_string().contains(": ERR ") => return Ok(vec![LEASE_PREFIX.to_owned()]),
+            Err(error) if error.to_string().contains(": ERR ") => return Ok(single),
+            // That node may be down. The node of an unused slot is unknown, so this goes to any that answers.
+            Err(error) if error.outcome() != Outcome::Refused => ask("taskrunner:leader:any")?,
             ranges => ranges?,
         };
         let mut nodes = BTreeMap::new();
@@ -131,9 +146,9 @@ impl RedisRecords {
             }
         }
         let keys = (0..u32::MAX).map(|number| format!("{LEASE_PREFIX}{number}"));
-        let found = nodes
-            .values()
-            .filter_map(|slots| keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes())))));
+        let found = nodes.into_values().filter_map(|slots| {
+            Some((keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes()))))?, slots))
+        });
         Ok(found.collect())
     }
 

@@ -204,6 +204,12 @@ impl<'a> DeadLetterParts<'a> {
         let invalid =
             |id| Error::options(format!("{id:?} is not a dead letter's id, such as 1797543585618-0"));
         let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid(id))).transpose()?;
+        // Redis takes the first number alone for all ids that begin with it.
+        if let Some(id) =
+            filter.ids.iter().flatten().find(|id| parse_id(id).is_none() && id.parse::<u64>().is_err())
+        {
+            return Err(invalid(id));
+        }
         let reply = connection.query(key, &NEWEST_DEAD_LETTER.eval(&[key]));
         let (now, newest): (u64, Option<String>) = reply.map_err(|error| reading(keys, error))?;
         let before = |age: Duration| now.saturating_sub(millis(age));

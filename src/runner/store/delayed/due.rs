@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::Value;
 
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{list, malformed, text};
@@ -13,6 +13,7 @@ use crate::runner::store::script::id_seed;
 use crate::runner::store::{
     BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
 };
+use crate::runner::text::counted;
 
 const MOVE_DUE: Script = script!("delayed/move_due");
 const READ_DUE: Script = script!("delayed/read_due");

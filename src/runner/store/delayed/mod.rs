@@ -2,6 +2,8 @@
 
 pub(super) mod cluster;
 pub(super) mod due;
+mod hand_over;
+pub(super) mod plan;
 
 use std::time::Duration;
 

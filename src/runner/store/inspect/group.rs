@@ -1,11 +1,14 @@
 //! A group's queues and instances.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redis::{Value, cmd};
 
 use super::queue::InspectedQueue;
+use crate::election::Leader;
 use crate::log;
+use crate::runner::diagnosis::QueueSnapshot;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
@@ -48,6 +51,28 @@ impl QueueStore {
             Ok(QueueInfo { name, stats: queue.store.stats(connection, leader.clone())? })
         };
         self.names_in(&registry).into_iter().map(describe).collect()
+    }
+
+    /// Reads the registered queues and this one. Go and older releases do not register theirs, so the default queue is
+    /// included too, if it can be read.
+    pub(crate) fn queue_snapshots(
+        &self,
+        connection: &mut BoundedConnection,
+        leader: Option<&Leader>,
+    ) -> Result<BTreeMap<String, Result<QueueSnapshot, Error>>, Error> {
+        let registry = self.read_registry(connection)?;
+        let mut read = |name: &str| {
+            let queue = self.inspect_with(connection, &registry, &Queue::named(name))?;
+            queue.store.read_snapshot(connection, &registry, leader.cloned())
+        };
+        let mut queues =
+            BTreeMap::from_iter(self.names_in(&registry).into_iter().map(|name| (name.clone(), read(&name))));
+        if let Entry::Vacant(default) = queues.entry(Queue::default().name_in(&self.keys.group))
+            && let Ok(queue) = read(default.key())
+        {
+            default.insert(Ok(queue));
+        }
+        Ok(queues)
     }
 
     pub(crate) fn instance_infos(

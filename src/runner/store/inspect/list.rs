@@ -61,6 +61,7 @@ impl InspectedQueue {
             tasks.extend(step.tasks.into_iter().filter(|task| is_selected(&task.task)));
             (part, cursor) = step.cursor.map_or((part + 1, Vec::new()), |cursor| (part, cursor));
         }
+        self.store.add_start_times(connection, &mut tasks)?;
         let next = (usize::from(part) < keys.len()).then(|| self.encode_cursor(state, part, &cursor));
         Ok(TaskPage { tasks, next })
     }

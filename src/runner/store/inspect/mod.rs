@@ -7,3 +7,4 @@ pub(super) mod list;
 pub(super) mod purge;
 pub(super) mod queue;
 pub(super) mod row;
+pub(super) mod snapshot;

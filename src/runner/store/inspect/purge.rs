@@ -5,12 +5,13 @@ use redis::Value;
 use super::queue::InspectedQueue;
 use crate::log;
 use crate::redis::CallError;
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::model::{Ending, TaskState};
 use crate::runner::settings::Queue;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::text::counted;
 
 const PURGE: Script = script!("settle/purge");
 const PURGE_SHARED: Script = script!("delayed/purge_shared");

@@ -12,7 +12,7 @@ pub(crate) struct InspectedQueue {
     /// Whether the store's options are those of the queue's runners, rather than a guess.
     pub(super) has_registered_options: bool,
     /// Whether a delayed task that names no queue may be meant for another main queue.
-    pub(super) has_other_main: bool,
+    pub(in crate::runner::store) has_other_main: bool,
 }
 
 impl QueueStore {
@@ -60,6 +60,11 @@ impl QueueStore {
 }
 
 impl InspectedQueue {
+    /// Whether a Go or older leader moves the group's shared set of delayed tasks to this queue.
+    pub(in crate::runner::store) fn has_shared_set(&self) -> bool {
+        self.delayed_sets.contains(&self.store.keys.delayed)
+    }
+
     /// The keys that hold the tasks in a state.
     pub(super) fn keys_of(&self, state: TaskState) -> Vec<String> {
         let keys = &self.store.keys;

@@ -141,6 +141,7 @@ impl InspectedQueue {
             since: None,
             due: None,
             host: None,
+            started: None,
             dead_letter_id: None,
             limit: None,
             limit_key: None,

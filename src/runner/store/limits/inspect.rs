@@ -1,15 +1,44 @@
 //! Reading limits, and listing the tasks that they hold back.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use redis::Value;
 use serde::Deserialize;
 
-use crate::runner::model::LimitInfo;
-use crate::runner::store::reply::{pairs, text};
-use crate::runner::store::{Script, script};
+use crate::runner::diagnosis::Line;
+use crate::runner::error::Error;
+use crate::runner::model::{LimitInfo, due_time, from_unix_ms};
+use crate::runner::store::reply::{pairs, parse_id, text};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
+const LINES: Script = script!("limits/lines");
+
+/// How many running tasks one call looks up.
+const MAX_RUNNING: usize = 500;
+
+impl QueueStore {
+    /// Reads a sample of the lines, which includes those that wait for these tasks.
+    pub(in crate::runner::store) fn read_lines(
+        &self,
+        connection: &mut BoundedConnection,
+        running: &[&str],
+    ) -> Result<Vec<Line>, Error> {
+        type Row = (String, Value, String, usize, Vec<(String, Option<f64>)>);
+        let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
+        let index = keys.retries_index();
+        let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
+        let eval = LINES.eval_with(&all, &running[..running.len().min(MAX_RUNNING)]);
+        let rows: Vec<Row> = connection
+            .query(&index, &eval)
+            .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
+        let line = |(lane, limit, first_entry, admitted, holders): Row| {
+            let holders =
+                holders.into_iter().map(|(id, retry)| (id, retry.and_then(|ms| due_time(ms / 1000.0))));
+            let since = from_unix_ms(parse_id(&first_entry)?.0)?;
+            Some(Line { limit: parse_limit(&lane, &limit)?, since, admitted, holders: holders.collect() })
+        };
+        Ok(rows.into_iter().filter_map(line).collect())
+    }
+}
 
 #[derive(Deserialize)]
 struct StoredLimit {
@@ -29,7 +58,7 @@ impl StoredLimit {
 /// Takes the name of a limit or of one of its lanes. `None` if the limit was removed.
 pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
     let stored = StoredLimit::parse(record)?;
-    let declared_at = UNIX_EPOCH.checked_add(Duration::from_millis(stored.declared))?;
+    let declared_at = from_unix_ms(stored.declared)?;
     LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted, declared_at)
 }
 

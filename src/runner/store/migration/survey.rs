@@ -7,11 +7,13 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, cmd};
 
 use super::keys::Migration;
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::model::millis;
-use crate::runner::store::keys::{quoted, replication};
+use crate::runner::store::keys::replication;
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::text::counted;
+use crate::runner::text::shell_option;
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
 ///
@@ -101,7 +103,7 @@ impl Migration<'_> {
         if (has_group || !is_shared) && tasks + dead_letters > 0 {
             let used_by = self.live_host(connection, &recent)?.or(active.into_iter().next());
             let command = (is_shared || !has_group)
-                .then(|| format!("taskrunner queue migrate --group {}", quoted(group)));
+                .then(|| format!("taskrunner queue migrate {}", shell_option("group", group)));
             survey.left = Some(LegacyQueue { tasks, dead_letters, used_by, command, is_shared });
         }
         Ok(survey)

@@ -88,7 +88,7 @@ pub(crate) fn parse_instances(replies: Vec<Value>) -> Option<Vec<InstanceRecord>
 }
 
 /// Reads the reply to TIME, in ms.
-fn parse_time(time: &Value) -> Option<u64> {
+pub(crate) fn parse_time(time: &Value) -> Option<u64> {
     let Value::Array(parts) = time else { return None };
     Some(unsigned(parts.first()?)? * 1000 + unsigned(parts.get(1)?)? / 1000)
 }

@@ -5,7 +5,7 @@ pub(super) mod poll;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use redis::{Value, cmd};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::reply::{array, int, malformed, pairs, text};
 use super::{BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Retention, millis};
+use crate::runner::model::{Retention, from_unix_ms, millis};
 use crate::runner::settings::{Queue, Settings};
 
 const REGISTER: Script = script!("registry/register");
@@ -77,6 +77,11 @@ impl Registry {
     /// Like [`get`](Self::get), if a runner has registered the queue's options.
     pub(crate) fn served(&self, name: &str) -> Option<Queue> {
         self.get(name).filter(|_| self.queues[name].options.is_some())
+    }
+
+    /// By the server's clock.
+    pub(crate) fn read_at(&self) -> Option<SystemTime> {
+        from_unix_ms(self.now_ms)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -14,8 +14,9 @@ use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
-use crate::runner::error::{Error, counted};
+use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, RETRY_FIELD, Retried, UniqueLock, millis};
+use crate::runner::text::counted;
 
 const SCHEDULE_RETRIES: Script = script!("retries/schedule");
 const MOVE_RETRIES: Script = script!("retries/move_due");

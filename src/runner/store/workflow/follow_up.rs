@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use redis::Cmd;
+
 use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock, millis};
 use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::{BoundedConnection, ChoreError, DelayedSet, FencedStore, Script, script};
+use crate::runner::store::{
+    BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script,
+};
 
 const ENQUEUE_DUE: Script = script!("workflow/enqueue_due");
 
@@ -35,15 +39,15 @@ fn pack(packer: &mut Packer, values: &[&str], [from, to]: [&str; 2], lock: Optio
     };
 }
 
-impl FencedStore<'_> {
-    /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
-    pub(crate) fn enqueue_due(
+impl QueueStore {
+    /// The command that enqueues these members of a delayed set. `fenced` puts the fence in front of the script.
+    pub(in crate::runner::store) fn eval_enqueue_due(
         &self,
-        connection: &mut BoundedConnection,
+        fenced: impl Fn(Script, &[&str]) -> Cmd,
+        set: &str,
         moves: &[PlannedMove],
-    ) -> Result<MoveReport, ChoreError> {
-        let (store, set) = (self.store, self.keys().delayed_set(DelayedSet::Workflow));
-        let mut eval = store.eval_ending_by(|keys| self.eval(ENQUEUE_DUE, keys), &[&set], &BTreeMap::new());
+    ) -> Cmd {
+        let mut eval = self.eval_ending_by(|keys| fenced(ENQUEUE_DUE, keys), &[set], &BTreeMap::new());
         for planned in moves {
             let MoveTarget::Stream { message, lock } = &planned.target else { continue };
             let (mut packer, to) =
@@ -51,11 +55,24 @@ impl FencedStore<'_> {
             pack(
                 &mut packer,
                 &[planned.fields(message), vec![""]].concat(),
-                [&store.name, to.as_deref().unwrap_or(&store.name)],
+                [&self.name, to.as_deref().unwrap_or(&self.name)],
                 lock.as_ref(),
             );
             eval.arg(&planned.entry).arg(packer.0);
         }
+        eval
+    }
+}
+
+impl FencedStore<'_> {
+    /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
+    pub(crate) fn enqueue_due(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
+        let set = self.keys().delayed_set(DelayedSet::Workflow);
+        let eval = self.store.eval_enqueue_due(|script, keys| self.eval(script, keys), &set, moves);
         self.send(connection, &set, &eval, || {
             format!("enqueue the due follow-ups and batch members in {set:?}")
         })?;

@@ -1,0 +1,145 @@
+//! Taking a snapshot of a server or of one group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{panic, thread};
+
+use super::inspector::Inspector;
+use super::monitor::Monitor;
+use crate::clock::Instant;
+use crate::election::{self, GroupKind, GroupStatus, RedisStore, RunOutcome, group_status, inspect_shards};
+use crate::panics::locked;
+use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
+use crate::runner::error::Error;
+use crate::runner::store::{check_servers, note_if_idle};
+
+/// Each group takes a few round trips, so several are read at once. The monitor keeps enough connections for this.
+const READERS: usize = 4;
+/// No further group is read after this long, so that a page is ready before Prometheus's default timeout of 10 s.
+const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
+
+impl Monitor {
+    /// Reads every group and the server's settings, to find their [problems](Snapshot::problems). A group that cannot be
+    /// read, or is not reached within 5 s, is one of those problems.
+    ///
+    /// Redis does not record since when a shard has had no holder. So that a handover is not taken for a problem, the
+    /// same monitor has to see the shard unheld in two snapshots that are 10 s apart, and in all between them.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`groups`](Self::groups).
+    pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
+        let (groups, deadline) = (self.groups()?, Instant::now() + SNAPSHOT_LIMIT);
+        let read = |share: &[GroupStatus]| {
+            Vec::from_iter(share.iter().map(|it| self.read_group(it.clone(), deadline)))
+        };
+        let groups = thread::scope(|scope| {
+            let readers = groups.chunks(groups.len().div_ceil(READERS).max(1)).map(|share| {
+                let thread = thread::Builder::new().name("tr-snapshot".to_owned());
+                thread.spawn_scoped(scope, move || read(share)).map_err(|_| share)
+            });
+            Vec::from_iter(Vec::from_iter(readers).into_iter().flat_map(|reader| {
+                // Without another thread, this one has to read them.
+                reader.map_or_else(read, |reader| reader.join().unwrap_or_else(|it| panic::resume_unwind(it)))
+            }))
+        });
+        Ok(with_server(self.store(), groups))
+    }
+
+    /// Like [`snapshot`](Self::snapshot), for one group, and without a scan of the database. A group that does not exist
+    /// has no leader, which is a problem.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_status`].
+    pub fn snapshot_of(&self, group: &str) -> Result<Snapshot, election::Error> {
+        let status = group_status(self.store(), group)?;
+        let mut groups = Vec::new();
+        // An election of the same name is a separate group.
+        if status.exists
+            && status.kind != Some(GroupKind::Shards)
+            && election::has_shards(self.store(), group)
+        {
+            groups.push(self.read_group(status.as_sharded(), Instant::NEVER));
+        }
+        groups.insert(0, self.read_group(status, Instant::NEVER));
+        Ok(with_server(self.store(), groups))
+    }
+
+    fn read_group(&self, status: GroupStatus, deadline: Instant) -> GroupSnapshot {
+        let mut group = GroupSnapshot::of(status);
+        if group.error.is_none() && Instant::now() >= deadline {
+            group.error = Some(format!("the groups before it took more than {SNAPSHOT_LIMIT:?}"));
+        }
+        if let Some(name) = group.status.name.clone().filter(|_| group.error.is_none()) {
+            group.error = self.fill(&name, &mut group).err().map(|error| error.to_string());
+        }
+        group
+    }
+
+    fn fill(&self, name: &str, group: &mut GroupSnapshot) -> Result<(), Box<dyn std::error::Error>> {
+        if group.status.kind == Some(GroupKind::Shards) {
+            let found = inspect_shards(self.store(), name)?;
+            group.unheld_since = locked(&self.unheld).note(name, &found, group.status.now);
+            group.shards = Some(found);
+            return Ok(());
+        }
+        group.add_history(self.store(), name)?;
+        let leader = &group.status.lease.leader;
+        let queues = self.read_queues(&group.status, |queue, connection, registry| {
+            queue.read_snapshot(connection, registry, leader.clone())
+        });
+        // A plain election rarely has queues, and must not depend on the cluster node that would list them.
+        if queues.is_ok() || group.status.kind == Some(GroupKind::Queue) {
+            group.set_queues(queues?);
+        }
+        Ok(())
+    }
+}
+
+impl Inspector {
+    /// Reads the group and the server's settings, to find their [problems](Snapshot::problems). It has the queues of
+    /// [`queue_names`](Self::queue_names), and the default queue if that can be read.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists). A queue that cannot be read is a problem, not an error.
+    pub fn snapshot(&self) -> Result<Snapshot, Error> {
+        self.client.with_store(|store, connection| {
+            let (redis, name) = (store.redis(), &store.keys.group);
+            let mut group = GroupSnapshot::of(group_status(redis, name).map_err(Error::looked_up)?);
+            group.add_history(redis, name).map_err(Error::looked_up)?;
+            group.set_queues(store.queue_snapshots(connection, group.status.lease.leader.as_ref())?);
+            Ok(with_server(redis, vec![group]))
+        })
+    }
+}
+
+impl GroupSnapshot {
+    fn of(status: GroupStatus) -> Self {
+        let (error, queues) = (status.error.clone(), BTreeMap::new());
+        Self { status, shards: None, queues, error, last_term: None, runs: Vec::new(), unheld_since: None }
+    }
+
+    /// Reads the history if it can explain why nobody leads, or how the last runs went.
+    fn add_history(&mut self, store: &RedisStore, name: &str) -> Result<(), election::Error> {
+        let is_running = self.status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running);
+        if self.status.exists && (self.status.lease.leader.is_none() || is_running) {
+            let history = election::history(store, name)?;
+            (self.status, self.runs) = (history.status, history.runs);
+            self.last_term = history.terms.into_iter().next();
+        }
+        Ok(())
+    }
+
+    fn set_queues(&mut self, queues: BTreeMap<String, Result<QueueSnapshot, Error>>) {
+        self.queues = queues;
+        note_if_idle(&mut self.queues);
+    }
+}
+
+fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
+    let names =
+        groups.iter().filter(|group| group.error.is_none()).filter_map(|it| it.status.name.as_deref());
+    Snapshot { server: check_servers(store, names), groups, stuck_after: STUCK_AFTER }
+}

@@ -1,0 +1,118 @@
+//! Why a queue's tasks wait for a worker.
+
+use super::problem::{Problem, ProblemKind};
+use super::queue::{QueueView, tasks};
+use super::runs::is_expected;
+use super::snapshot::HANDOVER;
+use crate::runner::text::{counted, duration, number, task_name};
+
+/// The most fundamental reason only.
+pub(super) fn problem(queue: &QueueView<'_>) -> Option<Problem> {
+    paused(queue)
+        .or_else(|| unserved(queue))
+        .or_else(|| stalled(queue))
+        .or_else(|| backed_up(queue))
+        .or_else(|| growing(queue))
+}
+
+fn paused(queue: &QueueView<'_>) -> Option<Problem> {
+    queue.stats.is_paused.then(|| {
+        Problem::warning(ProblemKind::Paused, format!("{} is paused", queue.subject))
+            .since(queue.stats.paused_since)
+            .cause(format!("{}. Nothing starts until it is resumed.", waiting(queue)))
+            .advice("Resume it:")
+            .command(queue.command("resume", None))
+    })
+}
+
+fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
+    let (stats, details) = (queue.stats, queue.details);
+    if stats.queue_workers > 0 {
+        return None;
+    }
+    let ago = |age: Option<_>| queue.ago(age?);
+    let (since, allowed, count) = if queue.is_led_by_go() {
+        // Go instances do not report their workers, so only a long wait shows that none serves this queue.
+        (ago(stats.longest_wait)?, queue.stuck_after, stats.waiting)
+    } else {
+        let lines = details.lines.iter().map(|line| Some(line.since));
+        // The leader forwards the outbox.
+        let outbox = details.outbox.first_due.filter(|_| stats.instances == 0);
+        let since = lines.chain([ago(stats.oldest), details.retries.first_due, outbox]).flatten().min()?;
+        // Running tasks may be in the hands of a Go follower.
+        let allowed = if stats.instances > 0 && stats.running > 0 { queue.stuck_after } else { HANDOVER };
+        (since, allowed.min(queue.stuck_after), stats.length + stats.limited + stats.failing + stats.outbox)
+    };
+    (since <= queue.now() && queue.age(since) >= allowed).then(|| {
+        Problem::critical(ProblemKind::NoWorkers, format!("{} has no workers", queue.subject))
+            .since(since)
+            .cause(format!(
+                "It has {}. Go instances are not counted.",
+                counted(number(count), "unfinished task")
+            ))
+            .advice("Start an instance that serves this queue.")
+    })
+}
+
+fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
+    let (stats, runs) = (queue.stats, &queue.details.runs);
+    let time = stats.stalled.filter(|_| stats.waiting > 0 && stats.is_stalled())?;
+    // The queue's average says little about a kind of task that is always slow.
+    if !runs.is_empty() && runs.iter().all(|run| is_expected(queue, run)) {
+        return None;
+    }
+    let problem = Problem::critical(ProblemKind::Stalled, format!("{} is stalled", queue.subject))
+        .since(queue.ago(time));
+    let cause =
+        format!("{}, and every worker has been on the same task for {}.", waiting(queue), duration(time));
+    Some(match runs.iter().find(|run| !is_expected(queue, run)) {
+        Some(run) => problem
+            .task(&run.report.id)
+            .cause(format!("{cause} One is {} on {}.", task_name(Some(&run.report.task)), run.host))
+            .advice("Add workers, give that task a timeout, or cancel it:")
+            .command(queue.command("cancel", Some(&run.report.id))),
+        None => problem
+            .cause(cause)
+            .advice("Add workers, or cancel a task. See what they are running:")
+            .command(queue.command("workers", None)),
+    })
+}
+
+fn backed_up(queue: &QueueView<'_>) -> Option<Problem> {
+    let wait = queue.stats.longest_wait.filter(|wait| *wait >= queue.stuck_after)?;
+    let problem = Problem::warning(ProblemKind::Backlog, format!("{} is backed up", queue.subject));
+    Some(too_few_workers(queue, problem.since(queue.ago(wait)), &waiting(queue)))
+}
+
+fn growing(queue: &QueueView<'_>) -> Option<Problem> {
+    let (stats, start) = (queue.stats, queue.details.history.as_ref()?.growing_since()?);
+    // The history lags by up to a minute, in which the queue may have drained.
+    let depth = start.depth.filter(|depth| *depth < queue.backlog())?;
+    let problem =
+        Problem::warning(ProblemKind::Growing, format!("{} is growing", queue.subject)).since(start.start);
+    let growth = format!("{}, up from {}", waiting(queue), number(depth));
+    Some(match stats.limits.iter().max_by_key(|limit| limit.limited) {
+        Some(limit) if limit.limited > stats.waiting => problem
+            .cause(format!("{growth}. Task {} is limited to {limit}.", task_name(Some(&limit.task))))
+            .advice("Raise that limit, or dispatch fewer of these tasks."),
+        _ => too_few_workers(queue, problem, &growth),
+    })
+}
+
+fn too_few_workers(queue: &QueueView<'_>, problem: Problem, state: &str) -> Problem {
+    if queue.is_server_full {
+        return problem
+            .cause(format!("{state}. Redis is full, so tasks whose end adds data wait."))
+            .advice("Raise maxmemory, or free some memory.");
+    }
+    problem
+        .cause(format!("{state}. Its {} cannot keep up.", counted(queue.stats.queue_workers, "worker")))
+        .advice("Add workers or instances. See what they are running:")
+        .command(queue.command("workers", None))
+}
+
+fn waiting(queue: &QueueView<'_>) -> String {
+    let verb = if queue.backlog() == 1 { "is" } else { "are" };
+    let limited = if queue.stats.limited > 0 { " or limited" } else { "" };
+    format!("{} {verb} waiting{limited}", tasks(queue.backlog()))
+}

@@ -1,0 +1,60 @@
+//! The problems of a group with one leader.
+
+use std::time::Duration;
+
+use super::jobs;
+use super::problem::{Problem, ProblemKind};
+use super::snapshot::{GroupSnapshot, HANDOVER};
+use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
+use crate::runner::text::{instance_name, relative};
+
+/// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
+const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
+
+pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
+    let term = group.last_term.as_ref();
+    let vacant_for = term.and_then(|term| group.status.now.duration_since(term.ended_at?).ok());
+    let was_stopped = term.is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
+    // Go and older releases record too little to tell an idle group from a broken one.
+    if group.status.name.is_none() || was_stopped && vacant_for > Some(RETIRED_AFTER) {
+        return Vec::new();
+    }
+    let leaderless = leaderless(group).filter(|_| vacant_for.is_none_or(|time| time >= HANDOVER));
+    [jobs::failed(group), jobs::overdue(group).or(leaderless), jobs::overrunning(group)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
+    let (status, term) = (&group.status, group.last_term.as_ref());
+    // A job that cron starts has no leader between its runs.
+    let is_between_runs = status.kind == Some(GroupKind::Job)
+        && status.next_due.is_none()
+        && status.last_run.as_ref().is_none_or(|run| run.outcome != RunOutcome::Interrupted);
+    if status.lease.leader.is_some() || is_between_runs {
+        return None;
+    }
+    let mut cause = match term
+        .and_then(|term| Some((instance_name(&term.instance), term.started_at, term.end?)))
+    {
+        _ if !status.exists => "The server has no trace of this group.".to_owned(),
+        _ if status.lease.remaining.is_some() => "Strict mode is holding the lease back for now.".to_owned(),
+        // Redis does not record when a lease expired.
+        Some((leader, elected, TermEnd::Abandoned)) => format!(
+            "Its last leader, {leader} (elected {}), crashed, hung or was cut off, and nobody took over.",
+            relative(elected, status.now)
+        ),
+        Some((leader, _, TermEnd::Released(Reason::Stopped))) => {
+            format!("Its last leader, {leader}, was stopped, and nobody took over.")
+        }
+        Some((leader, _, end)) => format!("The term of {leader} ended ({end}), and nobody took over."),
+        None => "No instance holds the lease.".to_owned(),
+    };
+    if status.kind == Some(GroupKind::Queue) {
+        cause += " Delayed and periodic tasks are on hold.";
+    }
+    let problem = Problem::critical(ProblemKind::NoLeader, format!("Group {} has no leader", group.name()));
+    let advice = "Start an instance, or read the log of those that are running.";
+    Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))
+}

@@ -1,0 +1,99 @@
+//! What is wrong with a group, since when, why, and what fixes it. The guide's page on problems lists these rules.
+//!
+//! Nothing here does I/O or reads a clock: the store and the client fill a [`Snapshot`], and every rule is a function of it.
+
+mod backlog;
+mod elections;
+mod failures;
+mod jobs;
+mod overdue;
+mod problem;
+mod queue;
+mod runs;
+mod shards;
+mod snapshot;
+
+use std::time::Duration;
+
+pub use problem::{Problem, ProblemKind, Severity};
+pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
+
+pub(crate) use failures::{NEW_DEAD_LETTER, recent_failures};
+pub(crate) use snapshot::{IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
+
+use self::queue::QueueView;
+use crate::election::{Finding, Leader};
+use crate::runner::error::Error;
+use crate::runner::text::capitalized;
+
+impl Snapshot {
+    /// Sets how long work may stand still before that is a problem.
+    ///
+    /// Defaults to a minute.
+    #[must_use]
+    pub fn stuck_after(self, stuck_after: Duration) -> Self {
+        Self { stuck_after, ..self }
+    }
+
+    /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
+        let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
+        for group in &self.groups {
+            let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
+            let own = match (&group.error, &group.shards) {
+                (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
+                (None, Some(found)) => shards::problems(group, found),
+                (None, None) => elections::problems(group),
+            };
+            problems
+                .extend(own.into_iter().map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
+            for (queue, read) in &group.queues {
+                problems.extend(of_queue((name, leader), (queue, read), self.stuck_after, is_full));
+            }
+        }
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        problems
+    }
+}
+
+/// The problems of one queue of the group with this name and leader, the most fundamental first.
+pub(crate) fn of_queue(
+    (group, leader): (&str, Option<&Leader>),
+    (name, read): (&str, &Result<QueueSnapshot, Error>),
+    stuck_after: Duration,
+    is_server_full: bool,
+) -> Vec<Problem> {
+    let subject = format!("Queue {group} / {name}");
+    let error = read.as_ref().map_or_else(Some, |queue| queue.error.as_ref());
+    let mut problems = Vec::from_iter(error.map(|error| unreadable(&subject, &error.to_string())));
+    if let Ok(QueueSnapshot { stats, details, .. }) = read {
+        let queue = &QueueView { group, subject, leader, stats, details, stuck_after, is_server_full };
+        problems.extend(backlog::problem(queue));
+        problems.extend(overdue::problems(queue));
+        problems.extend(runs::problems(queue));
+        problems.extend(failures::problems(queue));
+    }
+    let place = |problem| Problem { group: Some(group.to_owned()), queue: Some(name.to_owned()), ..problem };
+    problems.into_iter().map(place).collect()
+}
+
+fn unreadable(subject: &str, error: &str) -> Problem {
+    Problem::critical(ProblemKind::Unreadable, format!("{subject} cannot be read"))
+        .cause("Its problems are unknown.")
+        .error(error)
+        .advice("Check that its Redis node is up, that the user may read its keys, and that no other program uses them.")
+}
+
+fn of_server(finding: &Finding) -> Option<Problem> {
+    // A missing permission to read the settings is no fault of the server.
+    let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
+    let problem = match finding.subject {
+        "memory" => Problem::critical(ProblemKind::Server, "Redis is at or near its memory limit"),
+        "writes" => Problem::critical(ProblemKind::Server, "Redis cannot write to disk"),
+        subject => Problem::warning(ProblemKind::Server, format!("Redis has an unsafe {subject} setting")),
+    };
+    let advice = capitalized(advice.replace("(--strict", "(taskrunner run --strict"));
+    Some(problem.cause(capitalized(&finding.text) + ".").advice(advice + "."))
+}

@@ -1,0 +1,199 @@
+//! One finding of the diagnosis.
+
+use std::fmt;
+use std::time::SystemTime;
+
+use crate::runner::text::excerpt;
+
+/// How many characters of an error a problem quotes.
+const QUOTED: usize = 300;
+
+/// Something that needs attention, from [`Snapshot::problems`](super::Snapshot::problems). Branch on its kind and
+/// severity; the words may change in later versions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// What sort of problem it is.
+    pub kind: ProblemKind,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The group's name, or else its lease key. `None` for a problem of the server.
+    pub group: Option<String>,
+    /// The queue's name, for a problem of a queue.
+    pub queue: Option<String>,
+    /// The id of the task that causes it, if there is one.
+    pub task_id: Option<String>,
+    /// When it began, by the server's clock, if that is known.
+    pub since: Option<SystemTime>,
+    /// What is wrong, in one line.
+    pub summary: String,
+    /// Why, in whole sentences.
+    pub cause: String,
+    /// The start of an error that belongs to the cause: a task's, a command's or the server's.
+    pub error: Option<String>,
+    /// What to do, in whole sentences.
+    pub advice: String,
+    /// The command line that the advice refers to, quoted for a shell and without the Redis URL.
+    pub command: Option<String>,
+}
+
+/// How urgent a [`Problem`] is. More urgent is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Severity {
+    /// It may be intended, or pass by itself.
+    Warning,
+    /// Work stands still or fails until somebody acts.
+    Critical,
+}
+
+/// The sort of a [`Problem`]. The guide says [when each appears](crate::guide::problems#kinds).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// Nobody leads the group.
+    NoLeader,
+    /// The last run of a command failed, timed out or was abandoned.
+    JobFailed,
+    /// A run of a scheduled command holds up the later ones.
+    LongRun,
+    /// Nobody works on some shards.
+    UnheldShards,
+    /// An instance's work keeps failing on shards that run elsewhere.
+    FailingInstance,
+    /// The queue is paused.
+    Paused,
+    /// No instance serves a queue that has work.
+    NoWorkers,
+    /// Tasks wait, and every worker has been on one task for far longer than usual.
+    Stalled,
+    /// A task has waited too long for a worker.
+    Backlog,
+    /// The backlog keeps growing.
+    Growing,
+    /// Tasks wait for a concurrency limit whose holder does not end.
+    Blocked,
+    /// A task runs on although it should have ended.
+    Hung,
+    /// A scheduled command, a delayed or periodic task, a retry or a follow-up is late.
+    Overdue,
+    /// The instances that are left cannot see some tasks, as after a rollback.
+    Stranded,
+    /// The schedule of a periodic task is paused.
+    PausedSchedule,
+    /// A batch makes no progress.
+    StuckBatch,
+    /// No instance has a handler for some tasks.
+    Unhandled,
+    /// Most runs fail.
+    Failing,
+    /// A task has become a dead letter.
+    DeadLetters,
+    /// A group or a queue cannot be read.
+    Unreadable,
+    /// Redis is full, cannot write to disk, or has an unsafe setting.
+    Server,
+}
+
+impl Severity {
+    /// `warning` or `critical`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+impl ProblemKind {
+    /// The name in JSON and metrics, such as `no_workers`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no_leader",
+            Self::JobFailed => "job_failed",
+            Self::LongRun => "long_run",
+            Self::UnheldShards => "unheld_shards",
+            Self::FailingInstance => "failing_instance",
+            Self::Paused => "paused",
+            Self::NoWorkers => "no_workers",
+            Self::Stalled => "stalled",
+            Self::Backlog => "backlog",
+            Self::Growing => "growing",
+            Self::Blocked => "blocked",
+            Self::Hung => "hung",
+            Self::Overdue => "overdue",
+            Self::Stranded => "stranded",
+            Self::PausedSchedule => "paused_schedule",
+            Self::StuckBatch => "stuck_batch",
+            Self::Unhandled => "unhandled",
+            Self::Failing => "failing",
+            Self::DeadLetters => "dead_letters",
+            Self::Unreadable => "unreadable",
+            Self::Server => "server",
+        }
+    }
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl fmt::Display for ProblemKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl Problem {
+    pub(super) fn warning(kind: ProblemKind, summary: impl Into<String>) -> Self {
+        Self {
+            kind,
+            severity: Severity::Warning,
+            group: None,
+            queue: None,
+            task_id: None,
+            since: None,
+            summary: summary.into(),
+            cause: String::new(),
+            error: None,
+            advice: String::new(),
+            command: None,
+        }
+    }
+
+    pub(super) fn critical(kind: ProblemKind, summary: impl Into<String>) -> Self {
+        Self::warning(kind, summary).critical_if(true)
+    }
+
+    pub(super) fn critical_if(self, is_critical: bool) -> Self {
+        Self { severity: if is_critical { Severity::Critical } else { self.severity }, ..self }
+    }
+
+    pub(super) fn since(self, since: impl Into<Option<SystemTime>>) -> Self {
+        Self { since: since.into(), ..self }
+    }
+
+    pub(super) fn task(self, id: &str) -> Self {
+        Self { task_id: Some(id.to_owned()), ..self }
+    }
+
+    pub(super) fn cause(self, cause: impl Into<String>) -> Self {
+        Self { cause: cause.into(), ..self }
+    }
+
+    pub(super) fn error(self, error: &str) -> Self {
+        Self { error: (!error.is_empty()).then(|| excerpt(error, QUOTED)), ..self }
+    }
+
+    pub(super) fn advice(self, advice: impl Into<String>) -> Self {
+        Self { advice: advice.into(), ..self }
+    }
+
+    pub(super) fn command(self, command: String) -> Self {
+        Self { command: Some(command), ..self }
+    }
+}

@@ -1,0 +1,71 @@
+//! A queue as its rules see it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::snapshot::QueueDetails;
+use crate::election::Leader;
+use crate::runner::model::Stats;
+use crate::runner::text::{counted, number, queue_options, shell_option, shell_word};
+
+pub(super) struct QueueView<'a> {
+    pub(super) group: &'a str,
+    /// How a summary begins: `Queue shop / mails`.
+    pub(super) subject: String,
+    pub(super) leader: Option<&'a Leader>,
+    pub(super) stats: &'a Stats,
+    pub(super) details: &'a QueueDetails,
+    pub(super) stuck_after: Duration,
+    pub(super) is_server_full: bool,
+}
+
+impl QueueView<'_> {
+    pub(super) fn now(&self) -> SystemTime {
+        self.details.now.unwrap_or(UNIX_EPOCH)
+    }
+
+    /// Zero for a time that has yet to come.
+    pub(super) fn age(&self, time: SystemTime) -> Duration {
+        self.now().duration_since(time).unwrap_or_default()
+    }
+
+    pub(super) fn ago(&self, age: Duration) -> Option<SystemTime> {
+        self.details.now?.checked_sub(age)
+    }
+
+    /// The time, if it is too long ago.
+    pub(super) fn too_late(&self, due: Option<SystemTime>) -> Option<SystemTime> {
+        due.filter(|due| self.now().duration_since(*due).is_ok_and(|late| late >= self.stuck_after))
+    }
+
+    /// The tasks that wait for a worker or a limit.
+    pub(super) fn backlog(&self) -> u64 {
+        self.stats.waiting + self.stats.limited
+    }
+
+    /// Only a Go leader has no token.
+    pub(super) fn is_led_by_go(&self) -> bool {
+        self.leader.is_some_and(|leader| leader.token.is_none())
+    }
+
+    /// Whether only Go instances or older releases are left.
+    pub(super) fn has_only_older_instances(&self) -> bool {
+        self.details.lacks_recent_instance && (self.is_led_by_go() || self.stats.instances > 0)
+    }
+
+    /// A command for this queue, perhaps with the id or name of what it acts on.
+    pub(super) fn command(&self, words: &str, argument: Option<&str>) -> String {
+        let (group, queue) = (shell_option("group", self.group), queue_options(&self.stats.queue));
+        match argument {
+            Some(word) if word.starts_with('-') => {
+                format!("taskrunner queue {words} {group} {queue} -- {}", shell_word(word))
+            }
+            Some(word) => format!("taskrunner queue {words} {} {group} {queue}", shell_word(word)),
+            None => format!("taskrunner queue {words} {group} {queue}"),
+        }
+    }
+}
+
+/// `1 task` or `1,200 tasks`.
+pub(super) fn tasks(count: u64) -> String {
+    counted(number(count), "task")
+}

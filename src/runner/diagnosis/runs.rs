@@ -1,0 +1,105 @@
+//! Runs that do not end, and the tasks that wait behind them for a concurrency limit.
+
+use super::problem::{Problem, ProblemKind};
+use super::queue::{QueueView, tasks};
+use super::snapshot::Line;
+use crate::runner::model::LongRun;
+use crate::runner::text::{counted, duration, relative, span, task_name};
+
+/// At most one for each limit, and one for all other hung runs.
+pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for limit in queue.stats.limits.iter().filter(|limit| limit.period.is_none()) {
+        let lines = queue
+            .details
+            .lines
+            .iter()
+            .filter(|line| line.limit.task == limit.task && line.limit.kind() == limit.kind());
+        let blocked = Vec::from_iter(lines.filter_map(|line| blocked(queue, line)));
+        let others = blocked.len().saturating_sub(1);
+        if let Some(mut worst) =
+            blocked.into_iter().min_by_key(|it| (std::cmp::Reverse(it.severity), it.since))
+        {
+            if others > 0 {
+                worst.cause += &format!(
+                    " At least {} too.",
+                    counted(others, "other key") + if others == 1 { " is blocked" } else { " are blocked" }
+                );
+            }
+            problems.push(worst);
+        }
+    }
+    let is_named = |run: &LongRun| problems.iter().any(|it| it.task_id.as_ref() == Some(&run.report.id));
+    let hung = Vec::from_iter(queue.details.runs.iter().filter(|run| run.report.is_hung && !is_named(run)));
+    if let Some(run) = hung.first() {
+        let summary = format!("{} has {}", queue.subject, counted(hung.len(), "hung task"));
+        problems.push(caused_by(
+            queue,
+            run,
+            Problem::warning(ProblemKind::Hung, summary).since(run.started),
+            "",
+        ));
+    }
+    problems
+}
+
+/// Whether a run's length is no surprise: earlier runs of its task took as long, or else its timeout allows it.
+pub(super) fn is_expected(queue: &QueueView<'_>, run: &LongRun) -> bool {
+    let usual =
+        run.usual.as_ref().map(|usual| usual.average.saturating_mul(10).max(usual.longest.saturating_mul(2)));
+    !run.report.is_hung && usual.map_or(run.report.has_timeout, |usual| queue.age(run.started) < usual)
+}
+
+fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
+    let Line { limit, .. } = line;
+    let problem = |since| {
+        let summary = format!("{} is blocked by a limit of {}", queue.subject, task_name(Some(&limit.task)));
+        Problem::warning(ProblemKind::Blocked, summary).since(line.since.max(since))
+    };
+    let held = format!(" The limit is {limit}, and holds back {}.", tasks(limit.limited));
+    if let [(id, Some(retry))] = &line.holders[..]
+        && line.admitted == 1
+    {
+        // The line has stood still for too long, or is sure to.
+        let stands_still = queue.too_late(Some(line.since)).is_some()
+            && retry.duration_since(queue.now()).is_ok_and(|left| left >= queue.stuck_after);
+        return stands_still.then(|| {
+            let retry = relative(retry, queue.now());
+            problem(line.since)
+                .task(id)
+                .cause(format!("Task {id} has failed, and keeps its turn until its retry {retry}.{held}"))
+                .advice("Fix the cause of its error and retry it, or cancel it:")
+                .command(queue.command("cancel", Some(id)))
+        });
+    }
+    let is_stuck = |run: &&LongRun| {
+        line.holders.iter().any(|(id, _)| *id == run.report.id)
+            && (run.report.is_hung || !is_expected(queue, run) && queue.too_late(Some(run.started)).is_some())
+    };
+    let stuck = Vec::from_iter(queue.details.runs.iter().filter(is_stuck));
+    let run = stuck.first().filter(|_| stuck.len() >= line.admitted)?;
+    // Without an earlier run to compare with, it may just be slow.
+    let problem = problem(stuck.last()?.started).critical_if(run.report.is_hung || run.usual.is_some());
+    Some(caused_by(queue, run, problem, &held))
+}
+
+fn caused_by(queue: &QueueView<'_>, run: &LongRun, problem: Problem, consequence: &str) -> Problem {
+    let (LongRun { report, host, .. }, age) = (run, span(run.started, queue.now()));
+    let usual = match &run.usual {
+        _ if report.is_hung && report.has_timeout => ", and ignores its timeout or cancellation".to_owned(),
+        Some(usual) => format!("; its longest recent run took {}", duration(usual.longest)),
+        None => String::new(),
+    };
+    let name = task_name(Some(&report.task));
+    let needs_timeout = !report.has_timeout && (report.is_hung || run.usual.is_none());
+    let advice =
+        if needs_timeout { "If that is normal, give the task a timeout. Otherwise cancel" } else { "Cancel" };
+    problem
+        .task(&report.id)
+        .cause(format!(
+            "Task {} ({name}) has been running on {host} for {age}{usual}.{consequence}",
+            report.id
+        ))
+        .advice(format!("{advice} it, and restart {host} if it runs on:"))
+        .command(queue.command("cancel", Some(&report.id)))
+}

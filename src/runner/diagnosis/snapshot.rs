@@ -1,0 +1,133 @@
+//! All that the diagnosis needs to know.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
+use crate::runner::error::Error;
+use crate::runner::model::{
+    BatchInfo, DeadLetter, FailingTask, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo,
+};
+
+/// How long work may stand still by default. A shorter wait is normal while workers are busy.
+pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// How long a deploy or a failover may leave work unattended.
+pub(super) const HANDOVER: Duration = Duration::from_secs(10);
+
+/// The state of a server and its groups, from a [`Monitor`](crate::runner::Monitor::snapshot) or an
+/// [`Inspector`](crate::runner::Inspector::snapshot). Its parts are read one after another, not atomically.
+///
+/// # Examples
+///
+/// ```no_run
+/// use taskrunner::election::RedisStore;
+/// use taskrunner::runner::Monitor;
+///
+/// let monitor = Monitor::new(RedisStore::open("redis://127.0.0.1/")?);
+/// for problem in monitor.snapshot()?.problems() {
+///     println!("{}: {}. {} {}", problem.severity, problem.summary, problem.cause, problem.advice);
+/// }
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The groups, sorted by name.
+    pub groups: Vec<GroupSnapshot>,
+    /// The [server's settings](election::RedisStore::check_settings), or why they could not be read.
+    pub server: Result<Vec<Finding>, election::Error>,
+    pub(crate) stuck_after: Duration,
+}
+
+/// One group of a [`Snapshot`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupSnapshot {
+    /// Its leader, standbys and last run.
+    pub status: GroupStatus,
+    /// Who holds its shards, if it has any.
+    pub shards: Option<ShardsInspection>,
+    /// Its queues by name, or why each could not be read.
+    pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
+    /// Why the group could not be read in full.
+    pub(crate) error: Option<String>,
+    /// Read only if nobody leads or a job is running, like `runs`.
+    pub(crate) last_term: Option<TermRecord>,
+    /// The newest first.
+    pub(crate) runs: Vec<RunRecord>,
+    /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
+    pub(crate) unheld_since: Option<SystemTime>,
+}
+
+/// One queue of a [`GroupSnapshot`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct QueueSnapshot {
+    /// Its statistics.
+    pub stats: Stats,
+    /// How long ago the oldest task that a limit holds back was dispatched. If more than 100 keys hold tasks back, it is
+    /// the oldest among 100 of them and those whose running or failing tasks take longest.
+    pub longest_limited_wait: Option<Duration>,
+    pub(crate) details: QueueDetails,
+    /// Why some details are missing, unless it is for lack of a permission.
+    pub(crate) error: Option<Error>,
+}
+
+/// What a queue's statistics leave out. Each part is read only if the statistics say that it can matter.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct QueueDetails {
+    /// By the clock of the queue's server.
+    pub(crate) now: Option<SystemTime>,
+    pub(crate) retries: WaitingSet,
+    /// The delayed tasks that Go and releases before 9215a0f cannot see.
+    pub(crate) own_delayed: WaitingSet,
+    /// Delayed follow-ups and batch members, which 9215a0f cannot see either.
+    pub(crate) workflow_delayed: WaitingSet,
+    pub(crate) outbox: WaitingSet,
+    /// Whether the group has no live instance of 9215a0f or later.
+    pub(crate) lacks_recent_instance: bool,
+    pub(crate) history: Option<QueueHistory>,
+    /// The oldest first.
+    pub(crate) runs: Vec<LongRun>,
+    pub(crate) lines: Vec<Line>,
+    pub(crate) schedules: Vec<ScheduleInfo>,
+    /// The one that has been idle for longest comes first.
+    pub(crate) batches: Vec<IdleBatch>,
+    /// Whether no queue of the group has a task that has yet to end. Known only if there are `batches`.
+    pub(crate) is_group_idle: bool,
+    pub(crate) next_retry: Option<FailingTask>,
+    pub(crate) new_dead_letter: Option<DeadLetter>,
+    pub(crate) unhandled: Option<TaskInfo>,
+}
+
+/// A sorted set of things that wait for their time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WaitingSet {
+    pub(crate) count: u64,
+    pub(crate) first_due: Option<SystemTime>,
+}
+
+/// The tasks that wait for one key of a limit.
+#[derive(Clone, Debug)]
+pub(crate) struct Line {
+    pub(crate) limit: LimitInfo,
+    /// When the first of them was dispatched.
+    pub(crate) since: SystemTime,
+    /// How many tasks have a permit.
+    pub(crate) admitted: usize,
+    /// The ids of those among them that are known to take long, each with the time of its retry if it waits for one.
+    pub(crate) holders: Vec<(String, Option<SystemTime>)>,
+}
+
+/// An unfinished batch.
+#[derive(Clone, Debug)]
+pub(crate) struct IdleBatch {
+    pub(crate) info: BatchInfo,
+    pub(crate) changed_at: SystemTime,
+}
+
+impl GroupSnapshot {
+    pub(crate) fn name(&self) -> &str {
+        self.status.name.as_ref().unwrap_or(&self.status.lease.key)
+    }
+}

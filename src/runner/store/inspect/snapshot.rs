@@ -1,0 +1,179 @@
+//! Reading what the diagnosis needs to know about a queue. An empty queue takes one script beyond its statistics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::election::{self, Finding, Leader, RedisStore};
+use crate::runner::diagnosis::{
+    IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet, recent_failures,
+};
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{
+    DeadLetterFilter, HistorySpan, Stats, TaskQuery, TaskState, due_time, from_unix_ms,
+};
+use crate::runner::store::registry::instances::read_instances;
+use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Registry, Script, is_denied, script};
+
+const PROBE: Script = script!("inspect/probe");
+
+const DAY: Duration = Duration::from_secs(86400);
+/// How many unfinished batches are read, those that have been idle for longest first.
+const MAX_BATCHES: usize = 5;
+/// A batch that has changed more recently is not read.
+const BUSY_BATCH: Duration = Duration::from_secs(1);
+/// On a cluster, the nodes of this many groups have their settings checked.
+const CHECKED_GROUPS: usize = 10;
+
+impl QueueStore {
+    /// Fails only if the statistics cannot be read.
+    pub(crate) fn read_snapshot(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        leader: Option<Leader>,
+    ) -> Result<QueueSnapshot, Error> {
+        type Part = fn(
+            &QueueStore,
+            &mut BoundedConnection,
+            &Registry,
+            &Stats,
+            &mut QueueDetails,
+        ) -> Result<(), Error>;
+        let stats = self.read_stats(connection, registry, leader)?;
+        let (mut details, mut failure) =
+            (QueueDetails { now: registry.read_at(), ..QueueDetails::default() }, None);
+        for read in [Self::probe as Part, Self::read_runs, Self::read_examples] {
+            // A server that does not answer would cost the call limit again.
+            if let Err(error) = read(self, connection, registry, &stats, &mut details)
+                && !is_denied(&error)
+                && failure.insert(error).kind() != ErrorKind::Permanent
+            {
+                break;
+            }
+        }
+        let oldest = details.lines.iter().map(|line| line.since).min();
+        let longest_limited_wait =
+            oldest.zip(details.now).map(|(since, now)| now.duration_since(since).unwrap_or_default());
+        Ok(QueueSnapshot { stats, longest_limited_wait, details, error: failure })
+    }
+
+    /// Reads the sorted sets, the schedules and the batches.
+    fn probe(
+        &self,
+        connection: &mut BoundedConnection,
+        _: &Registry,
+        stats: &Stats,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        type Reply = (u64, [(u64, Option<f64>); 4], Vec<(String, u64)>, Option<Vec<String>>);
+        let keys = &self.keys;
+        let (retries, workflow) = (keys.retries(), keys.delayed_set(DelayedSet::Workflow));
+        let eval = PROBE.eval(&[
+            &retries,
+            &keys.own_delayed(),
+            &workflow,
+            &keys.outbox(),
+            &keys.expiries(),
+            &keys.schedules(),
+        ]);
+        let (now, [retries, own, workflow, outbox], batches, schedules): Reply = connection
+            .query(&retries, &eval)
+            .map_err(|error| Error::call(format!("inspect queue {:?}", self.name), error))?;
+        let set = |(count, first): (u64, Option<f64>), per_second: f64| WaitingSet {
+            count,
+            first_due: first.and_then(|score| due_time(score / per_second)),
+        };
+        details.now = from_unix_ms(now);
+        (details.retries, details.outbox) = (set(retries, 1e3), set(outbox, 1e6));
+        (details.own_delayed, details.workflow_delayed) = (set(own, 1.0), set(workflow, 1.0));
+        if stats.limited + stats.failing + stats.outbox + own.0 + workflow.0 > 0 {
+            details.lacks_recent_instance =
+                read_instances(connection, keys)?.iter().all(|it| it.stream.is_none());
+        }
+        let names = schedules.as_ref().map(|names| Vec::from_iter(names.iter().map(String::as_str)));
+        details.schedules =
+            self.read_schedules(connection, names.as_deref())?.into_iter().map(Into::into).collect();
+
+        // A batch is kept for a day after its last change, or for 30 once it is sealed.
+        let changed_at = |expiry: u64| {
+            let is_sealed = Duration::from_millis(expiry.saturating_sub(now)) > DAY;
+            from_unix_ms(expiry)?.checked_sub(if is_sealed { 30 * DAY } else { DAY })
+        };
+        let batches = batches.into_iter().filter_map(|(id, expiry)| Some((changed_at(expiry)?, id)));
+        let idle = batches.filter(|(at, _)| Some(*at + BUSY_BATCH) <= details.now);
+        for (changed_at, id) in BTreeSet::from_iter(idle).into_iter().take(MAX_BATCHES) {
+            details
+                .batches
+                .extend(self.read_batch(connection, &id)?.map(|info| IdleBatch { info, changed_at }));
+        }
+        Ok(())
+    }
+
+    /// Reads the history, the runs in progress, and the lines behind them.
+    fn read_runs(
+        &self,
+        connection: &mut BoundedConnection,
+        _: &Registry,
+        stats: &Stats,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        if stats.length + stats.limited + stats.failing > 0 {
+            let stored = self.read_history(connection)?;
+            (details.history, details.runs) = (Some(stored.over(HistorySpan::Hour)), stored.long_runs());
+        }
+        if stats.limited > 0 {
+            let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
+            details.lines = self.read_lines(connection, &running)?;
+        }
+        Ok(())
+    }
+
+    /// Reads one task for each kind of failure.
+    fn read_examples(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        stats: &Stats,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        if stats.failing > 0 && details.history.as_ref().and_then(recent_failures).is_some() {
+            details.next_retry = self.failing(connection, 1)?.pop();
+        }
+        if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
+            // The statistics include other groups that share the stream.
+            let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
+            details.new_dead_letter = self.dead_letters(connection, &own, 1)?.pop();
+        }
+        if stats.unhandled > 0 {
+            let queue = self.inspect_with(connection, registry, &self.options)?;
+            let tasks = queue.list(connection, &TaskQuery::new(TaskState::Unhandled).limit(10))?.tasks;
+            details.unhandled = tasks.into_iter().min_by_key(|task| task.since);
+        }
+        Ok(())
+    }
+}
+
+/// Notes in each queue of a group whether all are empty. A batch can have members in any of them.
+pub(crate) fn note_if_idle(queues: &mut BTreeMap<String, Result<QueueSnapshot, Error>>) {
+    let is_empty = |QueueSnapshot { stats, details, .. }: &QueueSnapshot| {
+        stats.length + stats.limited + stats.failing + stats.outbox + details.workflow_delayed.count == 0
+    };
+    let is_idle = queues.values().all(|queue| queue.as_ref().is_ok_and(is_empty));
+    queues.values_mut().flatten().for_each(|queue| queue.details.is_group_idle = is_idle);
+}
+
+/// Checks the settings of the first group's server, or on a cluster those of several groups' nodes.
+pub(crate) fn check_servers<'a>(
+    redis: &RedisStore,
+    mut groups: impl Iterator<Item = &'a str>,
+) -> Result<Vec<Finding>, election::Error> {
+    let mut findings = redis.check_settings(groups.next().unwrap_or("taskrunner"))?;
+    let others = groups.take(if redis.is_cluster() { CHECKED_GROUPS - 1 } else { 0 });
+    for finding in others.map_while(|group| redis.check_settings(group).ok()).flatten() {
+        let is_known = |known: &Finding| known.subject == finding.subject && known.advice.is_some();
+        if finding.advice.is_some() && !findings.iter().any(is_known) {
+            findings.push(finding);
+        }
+    }
+    Ok(findings)
+}

@@ -1,0 +1,36 @@
+-- Reads the front of some lines: the first 100, and those of the permits that have been held for longest.
+-- KEYS: the index of the retries, the limits' keys.
+-- ARGV: the ids of tasks that have been running for long.
+-- Returns for each line its lane, its limit, its first task's first entry, its number of permits, and a list of some of
+-- their holders, each with the time of its retry if it waits for one.
+--#include "keys.lua"
+--#include "records.lua"
+
+local retries_index = KEYS[1]
+
+local SAMPLE, records, lines, rows, seen = 100, limit_records(limit_keys), {}, {}, {}
+local function line_of(name)
+  if lines[name] == nil then
+    local lane = records.lane(name)
+    local first = lane.first and records.peek(lane.first)
+    local limit = first and redis.call('HGET', limit_keys.limits, (limit_of_lane(name)))
+    lines[name] = limit and {name, limit, first.first_entry, lane.admitted, {}} or false
+    if limit then rows[#rows + 1] = lines[name] end
+  end
+  return lines[name]
+end
+
+local function add_holder(id)
+  local task = not seen[id] and records.peek(id)
+  seen[id] = true
+  for _, name in ipairs(task and task.lanes or {}) do
+    local line = line_of(name)
+    if line then table.insert(line[5], {id, redis.call('ZSCORE', retries_index, id)}) end
+  end
+end
+
+for _, id in ipairs(ARGV) do add_holder(id) end
+-- The longer a permit is held, the later its next check.
+for _, id in ipairs(redis.call('ZRANGE', limit_keys.checks, -SAMPLE, -1)) do add_holder(id) end
+for _, name in ipairs(redis.call('ZRANGE', limit_keys.held, 0, SAMPLE - 1)) do line_of(name) end
+return rows
