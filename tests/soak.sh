@@ -26,6 +26,7 @@ queue-model 10  random dispatches, failures, kills and deploys, compared with a 
 chaos        2  ten candidates, one server, and random faults of all kinds
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
+problems    13  what `taskrunner problems` says about a busy system with rolling deploys, and about a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
@@ -64,7 +65,7 @@ run() {
             cargo test --test server tasks::model::
         ;;
     fenced) soak fenced_writes:: ;;
-    timing | tasks | limits | chaos | shards) soak "$1::" ;;
+    timing | tasks | limits | chaos | shards | problems) soak "$1::" ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth)

@@ -35,8 +35,10 @@ fn under_a_prefix_a_wrong_password_and_a_cross_site_form_are_refused() {
     assert!(browser.eval(inline).is_null(), "the content security policy allows inline scripts");
 
     // Even with a leaked token.
-    let (action, token) =
-        (shop.queue_url().replace("/queue?", "/pause?"), browser.eval("document.forms[0].csrf.value"));
+    let (action, token) = (
+        shop.queue_url().replace("/queue?", "/pause?"),
+        browser.eval("document.querySelector('[name=csrf]').value"),
+    );
     let form =
         format!("<form method=post action='{action}'><button name=csrf value={token}>Win</button></form>");
     browser.open(&other_site(form)).click("Win").shows(&["Request refused", "Sign out"]);

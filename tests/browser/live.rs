@@ -1,6 +1,7 @@
 //! An open page stays current, or says that it cannot.
 
 use taskrunner::election::Elector;
+use taskrunner::runner::TaskRunner;
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
@@ -35,4 +36,18 @@ fn a_page_recovers_from_an_outage_without_javascript() {
     browser.open(&dashboard.url).shows(&["Redis is unavailable"]);
     server.restart();
     browser.shows(&["no groups yet"]);
+}
+
+#[test]
+fn an_open_queue_page_recovers_after_redis_has_lost_its_data() {
+    let (server, browser) = (Server::start(), Browser::start());
+    let dashboard = Dashboard::start(&server.url(), None, &[]);
+    let start = || TaskRunner::builder(server.url(), "shop").start().expect("it starts");
+    let runner = start();
+    browser.open(&format!("{}queue?group=shop&queue=queue", dashboard.url)).reload_until(&["Throughput"]);
+    drop(runner);
+    server.command(&["FLUSHALL"]);
+    browser.shows(&["No such queue"]);
+    let _runner = start();
+    browser.shows(&["Throughput"]);
 }

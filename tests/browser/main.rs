@@ -9,6 +9,7 @@ mod access;
 mod browser;
 mod elections;
 mod live;
+mod on_call;
 mod queues;
 mod shop;
 mod webdriver;

@@ -3,7 +3,7 @@
 use serde_json::json;
 use taskrunner::runner::{Context, Task};
 
-use crate::browser::{Browser, TAB};
+use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
 use crate::shop::{Shop, YEAR};
 use crate::support::CAP;
@@ -53,7 +53,8 @@ fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {
     });
     assert_ne!(backgrounds[0], backgrounds[1]);
     browser.open(&shop.queue_url()).click("Last day").shows(&["24 hours ago", "2 runs failed"]);
-    browser.wait_until("document.querySelector('figure.critical path').getBBox().height == 100");
+    // The step that has those failures is not over.
+    assert_eq!(browser.eval("document.querySelectorAll('figure.critical rect').length"), 143);
 }
 
 #[test]
@@ -119,16 +120,16 @@ fn a_paused_queue_is_paged_searched_purged_and_resumed() {
     shop.wait_until(|stats| stats.waiting == 30);
     browser.click("Waiting").shows(&["order-24"]).click("Next page").shows(&["order-25", "order-29"]);
     browser.fill("task", &marked("sync")).click("Filter").shows(&["No waiting tasks named", &marked("sync")]);
-    browser.fill("id", &ids[7]).click("Find").shows(&["order-7"]);
+    browser.fill("q", &ids[7]).press(&[ENTER]).shows(&["Payload", "order-7"]);
     browser.click("Cancel").click("Cancel 1 task").shows(&["Cancelled the task."]);
     browser.click("Delete all").click("Delete all waiting tasks (29 now)").shows(&["Deleted 29 tasks."]);
     browser.click("Resume queue");
     shop.wait_until(|stats| !stats.is_paused && stats.length + stats.dead_letters == 0);
     browser
         .click("Waiting")
-        .fill("id", &marked("id"))
-        .click("Find")
-        .shows(&["not in the queue", &marked("id")]);
+        .fill("q", &marked("id"))
+        .press(&[ENTER])
+        .shows(&["No task matches", &marked("id")]);
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn a_limited_task_shows_what_holds_it_back() {
     browser.click("Limited 2").shows(&[&reason]).click("import").shows(&[&reason]);
     browser.click("Cancel").click("Cancel 1 task");
     shop.wait_until(|stats| stats.limited == 1);
-    browser.fill("id", "").press(&[TAB; 5]).shows(&["Updates on hold"]);
+    browser.fill("task", "").press(&[TAB; 5]).shows(&["Updates on hold"]);
     browser.click("Waiting for task").shows(&["State Running"]).click("Cancel").shows(&[&marked("import")]);
 }
 

@@ -18,6 +18,7 @@ mod hosted;
 mod http;
 mod logins;
 mod one_leader;
+mod problems;
 mod recovery;
 mod resign;
 mod run_command;

@@ -9,6 +9,7 @@ mod fenced_writes;
 mod growth;
 mod limits;
 mod monitoring;
+mod problems;
 mod run_command;
 mod shards;
 mod tasks;

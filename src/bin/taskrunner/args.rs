@@ -11,6 +11,7 @@ pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
 pub(crate) use self::demo::DemoOptions;
 pub(crate) use self::group::{GroupOptions, RedisOptions};
 pub(crate) use self::lease::LeaseOptions;
+pub(crate) use self::problems::ProblemsOptions;
 use self::queue::QueueCommand;
 pub(crate) use self::resign::ResignOptions;
 pub(crate) use self::run::{ExecOptions, KeeperOptions, OnFailure, RunOptions};
@@ -27,6 +28,7 @@ mod demo;
 pub(crate) mod errors;
 mod group;
 mod lease;
+mod problems;
 #[cfg(test)]
 mod properties;
 pub(crate) mod queue;
@@ -72,6 +74,10 @@ pub(crate) enum CliCommand {
 
     #[command(hide = true)]
     Exec(ExecOptions),
+
+    /// Report what is stuck or failing, since when, why, and what fixes it
+    #[command(after_long_help = problems::NOTES)]
+    Problems(ProblemsOptions),
 
     /// Show a group's leader, standbys, last run and next due time
     #[command(after_long_help = status::NOTES)]

@@ -5,8 +5,10 @@ use std::io::Write;
 use taskrunner::election::Finding;
 
 use crate::args::CheckOptions;
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::{CliError, election_error, print};
+use crate::text::counted;
 
 /// The exit status if there is a problem.
 const PROBLEM: u8 = 3;
@@ -32,11 +34,8 @@ fn json(group: &str, finding: &Finding) -> String {
 }
 
 fn text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<String> {
-    let count = match problems.len() {
-        0 => "no problem".to_owned(),
-        1 => "1 problem".to_owned(),
-        count => format!("{count} problems"),
-    };
+    let count =
+        if problems.is_empty() { "no problem".to_owned() } else { counted(problems.len(), "problem") };
     let mut lines = vec![format!("found {count} for the lease of group {group}")];
     for finding in problems {
         lines.push(format!("  {:<11}  {}", finding.subject, finding.text));

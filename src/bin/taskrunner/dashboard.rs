@@ -13,6 +13,7 @@ mod pages;
 mod problems;
 mod recent;
 mod routes;
+mod search;
 mod source;
 mod survey;
 mod text;
@@ -45,6 +46,7 @@ pub(crate) fn run(options: &DashboardOptions, out: &mut impl Write) -> Result<()
         password: options.password()?,
         hosts: options.allow_host.clone(),
         allows_changes: options.allow_changes,
+        hides_payloads: options.hide_payloads,
     };
     let mut signals =
         Signals::new([SIGINT, SIGTERM]).map_err(|error| io_error("cannot listen for signals", &error))?;
@@ -64,7 +66,7 @@ pub(crate) fn start(store: RedisStore, listen: &str) -> Result<Dashboard, CliErr
         "demo",
         listen,
         "",
-        Policy { password: None, hosts: Vec::new(), allows_changes: true },
+        Policy { password: None, hosts: Vec::new(), allows_changes: true, hides_payloads: false },
     )
 }
 

@@ -7,7 +7,8 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, groups};
 use crate::args::GroupsOptions;
 use crate::lines::Format;
 use crate::output::{CliError, election_error, print_all, report};
-use crate::record::{instance_name, span, status_json, table, until_due};
+use crate::record::{status_json, table, until_due};
+use crate::text::{instance_name, span};
 
 pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), CliError> {
     let found = groups(&options.server.store()?).map_err(|error| election_error(&error))?;

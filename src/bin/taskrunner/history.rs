@@ -7,9 +7,11 @@ use std::time::SystemTime;
 use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 use crate::args::HistoryOptions;
-use crate::lines::{Format, JsonObject, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, unix_us};
 use crate::output::{CliError, election_error, print_all, report};
-use crate::record::{NO_SUCH_GROUP, instance_name, outcome, run_json, span, table, timestamp};
+use crate::record::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
+use crate::text::{instance_name, span};
 
 enum HistoryEntry {
     Term(TermRecord),
@@ -47,7 +49,7 @@ impl HistoryEntry {
 
     fn json(&self) -> String {
         match self {
-            Self::Run(run) => run_json(run),
+            Self::Run(run) => run_json(run).end(),
             Self::Term(term) => JsonObject::new("type", "term")
                 .field("instance", term.instance.as_str())
                 .field("token", term.token)

@@ -4,8 +4,9 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::ValueEnum;
-use serde_json::Value;
 use taskrunner::election::{ErrorKind, Event, Reason};
+
+use crate::json::JsonObject;
 
 /// How the lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -192,45 +193,6 @@ fn kind(kind: ErrorKind) -> &'static str {
     }
 }
 
-/// Writes a JSON object. Its fields keep the order in which they are added.
-pub(crate) struct JsonObject(String);
-
-impl JsonObject {
-    pub(crate) fn new(key: &'static str, value: impl Into<Value>) -> Self {
-        Self("{".to_owned()).add(key, value.into())
-    }
-
-    pub(crate) fn field(mut self, key: &'static str, value: impl Into<Value>) -> Self {
-        self.0.push(',');
-        self.add(key, value.into())
-    }
-
-    /// Adds a field whose value is JSON text already, so that its numbers are not changed.
-    pub(crate) fn json(mut self, key: &'static str, value: Option<&str>) -> Self {
-        self.0.push_str(&format!(",{}:{}", Value::from(key), value.unwrap_or("null")));
-        self
-    }
-
-    pub(crate) fn end(mut self) -> String {
-        self.0.push('}');
-        if !self.0.contains(char::is_control) {
-            return self.0;
-        }
-        // JSON has U+0000 to U+001F only as white space, and the other control characters only in strings.
-        let printable = |character: char| match character {
-            ..' ' => " ".to_owned(),
-            _ if character.is_control() => format!("\\u{:04x}", u32::from(character)),
-            _ => character.to_string(),
-        };
-        self.0.chars().map(printable).collect()
-    }
-
-    fn add(mut self, key: &'static str, value: Value) -> Self {
-        self.0.push_str(&format!("{}:{value}", Value::from(key)));
-        self
-    }
-}
-
 /// Shows Unix microseconds as UTC in RFC 3339.
 pub(crate) struct UtcTime(pub(crate) u64);
 
@@ -261,6 +223,8 @@ pub(crate) fn rfc3339(time: SystemTime) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     const AT: u64 = 1_800_000_000_123_456;

@@ -11,16 +11,21 @@ mod demo;
 mod groups;
 mod history;
 mod http;
+mod json;
 mod lines;
 mod output;
+mod problems;
 mod queue;
 mod record;
 mod resign;
 mod run;
 mod sample;
+mod search;
 mod secrets;
 mod shards;
 mod status;
+#[path = "../../runner/text.rs"]
+mod text;
 mod writer;
 
 use std::ffi::OsString;
@@ -56,6 +61,7 @@ fn main() -> ExitCode {
         CliCommand::Shards(options) => shards::run(options, &mut out),
         CliCommand::Resign(options) => resign::run(options, &mut out),
         CliCommand::Check(options) => check::run(options, &mut out),
+        CliCommand::Problems(options) => problems::run(options, &mut out),
         CliCommand::Dashboard(options) => dashboard::run(options, &mut out),
         CliCommand::Completions(options) => completions::run(options, &mut out),
         CliCommand::Queue { command } => queue::run(command, &mut out),

@@ -9,6 +9,7 @@ mod dead_letter;
 mod delayed;
 mod dispatch;
 mod failing;
+mod hand_over;
 mod json_lines;
 mod legacy;
 mod limits;
@@ -28,7 +29,6 @@ mod workflow;
 use std::io::Write;
 
 use self::console::Console;
-pub(crate) use self::limits::stranded;
 use crate::args::queue::{DeadCommand, QueueCommand};
 use crate::output::CliError;
 
@@ -45,6 +45,7 @@ pub(crate) fn run(command: &QueueCommand, out: &mut impl Write) -> Result<(), Cl
         QueueCommand::Resume(options) => pause::resume(options, console),
         QueueCommand::Purge(options) => purge::run(options, console),
         QueueCommand::Admit(options) => admit::run(options, console),
+        QueueCommand::HandOver(options) => hand_over::run(options, console),
         QueueCommand::Failing(options) => failing::list(options, console),
         QueueCommand::Retry(options) => failing::retry(options, console),
         QueueCommand::Delayed(options) => delayed::run(options, console),

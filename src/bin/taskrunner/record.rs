@@ -1,16 +1,17 @@
 //! Text and JSON that `status`, `history` and `groups` share.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby};
 
-use crate::lines::{JsonObject, UtcTime, one_line, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{UtcTime, one_line, unix_us};
+use crate::text::span;
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
 
 pub(crate) fn status_json(status: &GroupStatus) -> String {
     let leader = status.lease.leader.as_ref();
-    let standbys: Vec<String> = status.standbys.iter().map(standby_json).collect();
     JsonObject::new("group", status.name.as_deref())
         .field("key", status.lease.key.as_str())
         .field("holder", leader.map(|leader| leader.id.as_str()))
@@ -20,21 +21,20 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("kind", status.kind.map(GroupKind::as_str))
         .field("now_us", unix_us(status.now))
         .field("since_us", status.leader_since.map(unix_us))
-        .json("last_run", status.last_run.as_ref().map(run_json).as_deref())
+        .field("last_run", status.last_run.as_ref().map(run_json))
         .field("last_success_us", status.last_success.map(unix_us))
         .field("last_due_us", status.last_due.map(unix_us))
         .field("next_due_us", status.next_due.map(unix_us))
         .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
-        .json("standbys", Some(&format!("[{}]", standbys.join(","))))
+        .field("standbys", Vec::from_iter(status.standbys.iter().map(standby_json)))
         .end()
 }
 
-fn standby_json(standby: &Standby) -> String {
+fn standby_json(standby: &Standby) -> JsonObject {
     JsonObject::new("id", standby.id.as_str())
         .field("name", standby.name())
         .field("metadata", standby.metadata.as_deref())
         .field("last_seen_us", unix_us(standby.last_seen))
-        .end()
 }
 
 /// The number of standbys. A full list may leave some out.
@@ -45,7 +45,7 @@ pub(crate) fn standby_count(status: &GroupStatus) -> String {
     }
 }
 
-pub(crate) fn run_json(run: &RunRecord) -> String {
+pub(crate) fn run_json(run: &RunRecord) -> JsonObject {
     JsonObject::new("type", "run")
         .field("instance", run.instance.as_str())
         .field("token", run.token)
@@ -54,7 +54,6 @@ pub(crate) fn run_json(run: &RunRecord) -> String {
         .field("due_us", run.due.map(unix_us))
         .field("outcome", run.outcome.as_str())
         .field("detail", run.detail.as_str())
-        .end()
 }
 
 /// For example `failed (exit status 3)`.
@@ -66,26 +65,9 @@ pub(crate) fn outcome(run: &RunRecord) -> String {
     }
 }
 
-/// The instance's name, or its id if it has none.
-pub(crate) fn instance_name(id: &str) -> &str {
-    id.rsplit_once('/').map_or(id, |(name, _)| name)
-}
-
 /// RFC 3339, in whole seconds.
 pub(crate) fn timestamp(time: SystemTime) -> String {
     format!("{:.19}Z", UtcTime(unix_us(time)).to_string())
-}
-
-/// The time between two moments, in at most two units.
-pub(crate) fn span(from: SystemTime, to: SystemTime) -> String {
-    let span = to.duration_since(from).unwrap_or(Duration::ZERO);
-    match span.as_secs() {
-        0 => format!("{}ms", span.as_millis()),
-        seconds @ 1..60 => format!("{seconds}s"),
-        seconds @ 60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
-        seconds @ 3600..86400 => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
-        seconds => format!("{}d {}h", seconds / 86400, seconds / 3600 % 24),
-    }
 }
 
 /// A due time stays the next one until its run has finished.

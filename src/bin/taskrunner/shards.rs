@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use taskrunner::election::{ShardsInspection, inspect_shards};
 
 use crate::args::ShardsOptions;
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::{CliError, election_error, print};
 use crate::status::whole_ms;
 

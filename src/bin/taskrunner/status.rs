@@ -8,9 +8,8 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_st
 use crate::args::StatusOptions;
 use crate::lines::{Format, one_line};
 use crate::output::{CliError, election_error, print_all, report};
-use crate::record::{
-    NO_SUCH_GROUP, instance_name, outcome, span, standby_count, status_json, timestamp, until_due,
-};
+use crate::record::{NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due};
+use crate::text::{instance_name, span};
 
 const CHECK_FAILED: u8 = 3;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";

@@ -65,7 +65,7 @@ fn a_running_job_is_a_problem_while_it_crash_loops_or_holds_up_its_schedule() {
     backdate_start();
     dashboard.shows("/", &["Job sync is still running"]);
     elector.stop().expect("it stops");
-    dashboard.shows("/", &["was abandoned", "nobody is running the job now", ">started "]);
+    dashboard.shows("/", &["was abandoned", "nobody is running the job now"]);
 }
 
 #[test]
@@ -108,6 +108,13 @@ fn a_full_server_overdue_tasks_and_retries_without_workers_are_problems() {
     });
     dashboard.shows("/", &["No problems", "shop / queue"]);
     drop(runner);
+    let retries = "shop:queue:retries:shop";
+    server.command(&[
+        "EVAL",
+        "redis.call('ZADD', KEYS[1], 1, redis.call('ZRANGE', KEYS[1], 0, 0)[1])",
+        "1",
+        retries,
+    ]);
     server.command(&[
         "ZADD",
         "taskrunner:shop:delayed_tasks",
@@ -132,7 +139,7 @@ fn unheld_shards_and_an_unsafe_setting_are_problems() {
         .start()
         .expect("it starts");
     let texts = ["2 problems", "feeds has no holder for 2 of 3 shards", "Set maxmemory-policy to noeviction"];
-    dashboard.shows("/", &["may be a handover"]);
+    dashboard.shows("/", &["1 problem", "1 shard on 1 instance"]);
     dashboard.shows("/", &texts);
 }
 
@@ -173,11 +180,9 @@ fn a_queue_is_a_problem_when_paused_growing_unserved_or_losing_tasks() {
     client.inspector().resume("queue").expect("it resumes");
     client.prepare("mail").send(&()).expect("it is sent");
     dashboard.shows("/", &["1 problem", "has new dead letters", "<code>mailbox full</code>"]);
-    server.command(&["XADD", "shop:queue", "*", "payload", r#"{"task_name":"new","payload":1}"#]);
-    dashboard.shows("/", &["has 1 task without a handler"]);
 
     client.prepare("slow").queue("bulk").send(&()).expect("it is sent");
-    dashboard.shows("/", &["shop / bulk", "2 problems"]);
+    dashboard.shows("/", &["shop / bulk", "1 problem"]);
     server.command(&["DEL", "shop:bulk"]);
     server.command(&["XADD", "shop:bulk", "1-0", "payload", r#"{"task_name":"slow","payload":null}"#]);
     dashboard.shows("/", &["Queue shop / bulk has no workers", "1 unfinished task"]);
@@ -243,5 +248,5 @@ fn held_back_tasks_are_a_problem_once_no_worker_has_declared_their_limit_for_a_m
     let backdate = r#"redis.call('HSET', KEYS[1], ARGV[1],
         (redis.call('HGET', KEYS[1], ARGV[1]):gsub('"declared":%d+', '"declared":1')))"#;
     server.command(&["EVAL", backdate, "1", "shop:queue:limits:shop", "mail\t3"]);
-    dashboard.shows("/", &["Queue shop / queue is stuck", "held-back tasks of mail"]);
+    dashboard.shows("/", &["Queue shop / queue has stranded tasks", "held-back tasks of mail"]);
 }

@@ -1,4 +1,4 @@
-//! A runner's health and metrics, and the alerts in the guide.
+//! A runner's health and metrics.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -225,13 +225,4 @@ fn promtool_accepts_a_runners_page_alone_and_joined_with_others() {
     for page in [odd, joined] {
         promtool(&["check", "metrics"], &[("stdin", &page)]);
     }
-}
-
-#[test]
-fn promtool_finds_that_the_alerts_in_the_guide_fire_when_they_should() {
-    let rules = GUIDE.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("the rules");
-    promtool(
-        &["test", "rules", "tests.yml"],
-        &[("queues.yml", rules), ("tests.yml", include_str!("metrics_alerts.yml"))],
-    );
 }

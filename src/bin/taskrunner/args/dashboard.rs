@@ -19,6 +19,10 @@ pub(crate) struct DashboardOptions {
     #[arg(long)]
     pub(crate) allow_changes: bool,
 
+    /// Keep payloads, headers, results and checkpoints out of every page and search
+    #[arg(long)]
+    pub(crate) hide_payloads: bool,
+
     /// Require the password in this file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -81,6 +85,7 @@ from --password-file, or else from TASKRUNNER_DASHBOARD_PASSWORD. It serves
 plain HTTP, so put a TLS proxy in front of it on an untrusted network.
 
 /metrics has the figures of all groups. Send the password as a bearer token.
+/livez answers without a password, and without calling Redis.
 
 Exit status:
   0  stopped by SIGTERM or SIGINT

@@ -61,6 +61,10 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = control::ADMIT_NOTES)]
     Admit(AdmitOptions),
 
+    /// Free the tasks that Go instances or older releases cannot see
+    #[command(after_long_help = control::HAND_OVER_NOTES, mut_arg("queue", all_by_default))]
+    HandOver(QueueOptions),
+
     /// List failed tasks that are waiting for a retry, soonest first
     #[command(after_long_help = QUEUE_NOTES)]
     Failing(ListOptions),

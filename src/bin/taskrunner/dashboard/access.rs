@@ -19,6 +19,7 @@ pub(crate) struct Policy {
     /// The allowed host names, besides `localhost`.
     pub(crate) hosts: Vec<String>,
     pub(crate) allows_changes: bool,
+    pub(crate) hides_payloads: bool,
 }
 
 pub(crate) struct Access {

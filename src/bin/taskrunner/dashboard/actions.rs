@@ -3,15 +3,16 @@
 mod confirmation;
 
 use taskrunner::election::{inspect, resign};
-use taskrunner::runner::{Cancellation, DeadLetterFilter, TaskState};
+use taskrunner::runner::{Cancellation, Client, DeadLetterFilter, Error, TaskState};
 
 pub(crate) use self::confirmation::Confirmation;
 use super::error::PageError;
 use super::link::Link;
 use super::pages::Notice;
+use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
-use crate::record::instance_name;
+use crate::text::instance_name;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -19,7 +20,9 @@ pub(crate) enum Action {
     Delete,
     Retry,
     RetryAll,
+    RetryMatches,
     Cancel,
+    CancelMatches,
     Purge,
     Pause,
     Resume,
@@ -36,7 +39,9 @@ impl Action {
             "delete" => Self::Delete,
             "retry" => Self::Retry,
             "retry-all" => Self::RetryAll,
+            "retry-matches" => Self::RetryMatches,
             "cancel" => Self::Cancel,
+            "cancel-matches" => Self::CancelMatches,
             "purge" => Self::Purge,
             "pause" => Self::Pause,
             "resume" => Self::Resume,
@@ -50,15 +55,20 @@ impl Action {
 
     /// The page to return to.
     pub(crate) fn origin(self, link: &Link) -> Link {
-        match (self, link.get("state")) {
+        link.back().unwrap_or_else(|| match (self, link.get("state")) {
             (Self::Resign, _) => link.to("election"),
             (_, Some(state)) => link.to("tasks").with("state", state),
             (Self::Requeue | Self::Delete, None) => link.to("dead"),
             (_, None) => link.to("queue"),
-        }
+        })
     }
 
-    pub(crate) fn perform(self, source: &Source, link: &Link) -> Result<Notice, PageError> {
+    pub(crate) fn perform(
+        self,
+        source: &Source,
+        searches: &Searches,
+        link: &Link,
+    ) -> Result<Notice, PageError> {
         let client = || source.queue(link).map(|queue| queue.client);
         Ok(match self {
             Self::Requeue => {
@@ -89,6 +99,15 @@ impl Action {
                 }
                 _ => Notice::warning("The task had already ended."),
             },
+            Self::RetryMatches => {
+                let retried = for_each(self.matches(searches, link)?.0, |client, id| client.retry_task(id))?;
+                Notice::done(format!("Retrying {}.", counted(retried, "task")))
+            }
+            Self::CancelMatches => {
+                let cancel = |client: &Client, id: &str| Ok(client.cancel(id)? != Cancellation::NotFound);
+                let cancelled = for_each(self.matches(searches, link)?.0, cancel)?;
+                Notice::done(format!("Cancelled {}.", counted(cancelled, "task")))
+            }
             Self::Purge => purge_confirmed_tasks(source, link)?,
             Self::Pause => {
                 client()?.inspector().pause(link.require("queue")?)?;
@@ -113,6 +132,29 @@ impl Action {
             Self::Resign => resign_confirmed_leader(source, link)?,
         })
     }
+
+    /// The tasks that a finished search has found for this action, and whether it has found more.
+    fn matches(self, searches: &Searches, link: &Link) -> Result<(Vec<(Client, String)>, bool), PageError> {
+        let found = searches.with(link, |search| {
+            search
+                .is_finished()
+                .then(|| (search.selection(self == Self::RetryMatches), search.is_selection_partial()))
+        });
+        found.flatten().ok_or_else(|| PageError::not_found("This search has expired", "Search again."))
+    }
+}
+
+/// Returns how many tasks the action has found. An error says how far it got.
+fn for_each(
+    tasks: Vec<(Client, String)>,
+    action: impl Fn(&Client, &str) -> Result<bool, Error>,
+) -> Result<usize, PageError> {
+    tasks.iter().try_fold(0, |done, (client, id)| {
+        action(client, id).map(|is_found| done + usize::from(is_found)).map_err(|error| {
+            let error = PageError::from(error);
+            PageError { detail: format!("{} (after {})", error.detail, counted(done, "task")), ..error }
+        })
+    })
 }
 
 /// A purge cannot spare later arrivals, so it is refused if they add more than a tenth to the confirmed count.

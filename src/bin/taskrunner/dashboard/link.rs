@@ -38,6 +38,21 @@ impl Link {
         if state == "dead" { self.to("dead") } else { self.to("tasks").with("state", state) }
     }
 
+    /// The same queue's failing tasks, grouped by cause.
+    pub(crate) fn causes_of_failing(&self) -> Self {
+        self.to("search").with("state", "failing")
+    }
+
+    pub(crate) fn is_list(&self) -> bool {
+        matches!(&*self.page, "tasks" | "search")
+    }
+
+    /// The list that an action returns to.
+    pub(crate) fn back(&self) -> Option<Self> {
+        let (page, query) = self.get("back")?.strip_prefix("./")?.split_once('?')?;
+        Some(Self::parse(page, query.as_bytes())).filter(Self::is_list)
+    }
+
     /// Another page with all the same parameters.
     pub(crate) fn at(&self, page: &str) -> Self {
         Self { page: page.to_owned(), parameters: self.parameters.clone() }

@@ -5,6 +5,7 @@ pub(crate) mod dialogs;
 pub(crate) mod election;
 pub(crate) mod overview;
 pub(crate) mod queue;
+pub(crate) mod search;
 pub(crate) mod shards;
 pub(crate) mod task;
 pub(crate) mod tasks;
@@ -25,6 +26,18 @@ pub(crate) struct Frame {
     pub(crate) here: Link,
     pub(crate) server_name: String,
     pub(crate) notice: Option<Notice>,
+    /// Lets a redirect pass the notice on.
+    pub(crate) notice_key: Option<String>,
+    /// Differs for each page that is sent, so that a form which is submitted twice acts once.
+    pub(crate) form_token: String,
+    pub(crate) hides_payloads: bool,
+}
+
+impl Frame {
+    /// The link of an action that returns to this page, if it is a list.
+    fn returning(&self, action: &Link) -> Link {
+        action.with_some("back", self.here.is_list().then(|| self.here.without("search")))
+    }
 }
 
 /// The result of an action.

@@ -1,21 +1,12 @@
-//! What is wrong, since when, and why. The guide's page on the dashboard lists these rules.
-
-mod groups;
-mod jobs;
-mod queues;
+//! How the library's problems look on a page.
 
 use std::fmt;
-use std::time::Duration;
 
-use taskrunner::election::Finding;
+use taskrunner::runner::{Problem, ProblemKind, Severity, Snapshot};
 
-pub(crate) use self::groups::{of_election, of_group, of_shards};
-pub(crate) use self::queues::of_queue;
 use super::link::Link;
+use super::source::Source;
 use super::text;
-
-/// How long a deploy or a failover may leave work unattended.
-const HANDOVER: Duration = Duration::from_secs(10);
 
 /// A colour with a meaning, most urgent first. It displays as a CSS class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,51 +18,55 @@ pub(crate) enum Tone {
     Neutral,
 }
 
-pub(crate) struct Problem {
+pub(crate) struct ProblemRow {
+    pub(crate) problem: Problem,
     pub(crate) tone: Tone,
     /// One or two words, for a badge.
-    pub(crate) label: &'static str,
-    pub(crate) title: String,
-    pub(crate) detail: String,
-    /// An error message that follows the detail.
-    pub(crate) quote: Option<String>,
+    pub(crate) label: String,
     pub(crate) when: Option<String>,
     pub(crate) link: Option<Link>,
 }
 
-impl Problem {
-    fn new(tone: Tone, label: &'static str, title: String, detail: impl Into<String>) -> Self {
-        Self { tone, label, title, detail: detail.into(), quote: None, when: None, link: None }
+pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
+    let now = crate::problems::now(snapshot);
+    let row = |mut problem: Problem| {
+        source.hide_quoted_payload(problem.error.as_mut());
+        ProblemRow {
+            tone: if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning },
+            label: text::capitalized(problem.kind.as_str().replace('_', " ")),
+            when: problem.since.map(|since| format!("for {}", text::span(since, now))),
+            link: link(&problem),
+            problem,
+        }
+    };
+    snapshot.problems().into_iter().map(row).collect()
+}
+
+impl ProblemRow {
+    /// An election and a sharded group can have the same name.
+    pub(crate) fn is_about_shards(&self) -> bool {
+        matches!(self.problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance)
     }
 
-    fn when(self, when: Option<String>) -> Self {
-        Self { when, ..self }
+    /// Whether it belongs on the page of one group. The server's warnings are only on the overview.
+    pub(crate) fn concerns_group(&self) -> bool {
+        self.problem.group.is_some() || self.tone == Tone::Critical
     }
+}
 
-    fn quote(self, quote: Option<String>) -> Self {
-        Self { quote, ..self }
-    }
-
-    fn link(self, link: Link) -> Self {
-        Self { link: Some(link), ..self }
-    }
-
-    pub(crate) fn unreadable(name: &str, error: String) -> Self {
-        Self::new(Tone::Critical, "Unreadable", format!("{name} cannot be read"), "").quote(Some(error))
-    }
-
-    pub(crate) fn of_server(finding: &Finding) -> Option<Self> {
-        // A missing permission to read the settings is no fault of the server.
-        let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
-        let (tone, title) = match finding.subject {
-            "memory" => (Tone::Critical, "Redis is at or near its memory limit".to_owned()),
-            "writes" => (Tone::Critical, "Redis cannot write to disk".to_owned()),
-            subject => (Tone::Warning, format!("Redis has an unsafe {subject} setting")),
-        };
-        let advice = advice.replace("(--strict", "(taskrunner run --strict");
-        let detail = format!("{}. {}.", text::capitalized(&finding.text), text::capitalized(advice));
-        Some(Self::new(tone, "Server", title, detail))
-    }
+fn link(problem: &Problem) -> Option<Link> {
+    let group = problem.group.as_ref().filter(|_| problem.kind != ProblemKind::Unreadable)?;
+    let Some(queue) = problem.queue.as_ref().map(|queue| Link::queue(group, queue)) else {
+        let is_sharded = matches!(problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance);
+        return Some(Link::new(if is_sharded { "shards" } else { "election" }).with("group", group));
+    };
+    Some(match (problem.kind, &problem.task_id) {
+        (_, Some(id)) => queue.to("task").with("id", id),
+        (ProblemKind::Failing, _) => queue.causes_of_failing(),
+        (ProblemKind::DeadLetters, _) => queue.tasks("dead"),
+        (ProblemKind::Unhandled, _) => queue.tasks("unhandled"),
+        _ => queue,
+    })
 }
 
 impl fmt::Display for Tone {

@@ -11,7 +11,8 @@ use super::error::PageError;
 use super::link::Link;
 use super::outages::Outages;
 use super::pages::{self, Frame, Notice, PageResult, dialogs};
-use super::recent::Recent;
+use super::recent::{Recent, random_token};
+use super::search::Searches;
 use super::source::Source;
 use crate::http::{Reply, Request, Response};
 
@@ -30,6 +31,9 @@ pub(crate) struct Site {
     outages: Outages,
     access: Access,
     source: Source,
+    searches: Searches,
+    /// Where each form that was submitted lately has redirected to.
+    submitted: Recent<String>,
     /// The results of actions. A URL carries only the key, so nobody can forge a result.
     notices: Recent<Notice>,
 }
@@ -40,8 +44,10 @@ impl Site {
             prefix: prefix.to_owned(),
             server_name: server_name.to_owned(),
             outages: Outages::new(),
+            source: Source::new(store, policy.hides_payloads),
             access: Access::new(policy),
-            source: Source::new(store),
+            searches: Searches::new(),
+            submitted: Recent::new(300, Duration::from_secs(60)),
             notices: Recent::new(300, Duration::from_secs(600)),
         }
     }
@@ -57,6 +63,17 @@ impl Site {
     }
 
     fn route(self: &Arc<Self>, request: &Request) -> Reply {
+        // A probe knows neither the password nor, as a rule, the host name and the prefix.
+        if request.is_read()
+            && request
+                .path
+                .strip_prefix(&self.prefix)
+                .into_iter()
+                .chain([&*request.path])
+                .any(|it| it == "/livez")
+        {
+            return Reply::Now(Response::text("200 OK", "ok"));
+        }
         let page = match self.page_name(request) {
             Ok(page) => page,
             Err(response) => return Reply::Now(response),
@@ -70,6 +87,9 @@ impl Site {
             visitor: self.access.visitor(request),
             here: link.without("notice"),
             notice,
+            notice_key: link.get("notice").map(str::to_owned),
+            form_token: random_token(),
+            hides_payloads: self.source.hides_payloads,
             server_name: self.server_name.clone(),
         };
         if !request.is_read() {
@@ -107,8 +127,10 @@ impl Site {
     fn get(&self, frame: &Frame) -> PageResult {
         match Action::named(&frame.here.page) {
             Some(_) if !frame.visitor.may_change => Err(read_only()),
-            Some(action) => Ok(dialogs::confirm(frame, &action.describe(&self.source, &frame.here)?)),
-            None => show(&self.source, frame),
+            Some(action) => {
+                Ok(dialogs::confirm(frame, &action.describe(&self.source, &self.searches, &frame.here)?))
+            }
+            None => show(&self.source, &self.searches, frame),
         }
     }
 
@@ -130,25 +152,31 @@ impl Site {
             }
             _ if !frame.visitor.may_read => dialogs::sign_in(&frame, None),
             _ if !frame.visitor.may_change => dialogs::error(&frame, &read_only()),
-            (_, Some(action)) => return self.perform(action, frame.here),
+            (_, Some(action)) => return self.perform(action, frame.here, form.get("once")),
             (_, None) => dialogs::error(&frame, &PageError::invalid("This page has no action.")),
         })
     }
 
     /// Redirects even after a failure or a timeout, so that reloading shows the result and never repeats the action.
-    fn perform(self: &Arc<Self>, action: Action, link: Link) -> Reply {
+    fn perform(self: &Arc<Self>, action: Action, link: Link, form_token: Option<&str>) -> Reply {
+        let form = form_token.map(|token| format!("{token} {link}"));
+        if let Some(back) = form.as_ref().and_then(|form| self.submitted.get(form)) {
+            return Reply::Now(Response::redirect(&back));
+        }
         let key =
             self.notices.add(Notice::warning("The dashboard was too busy to start the action. Try again."));
         let (site, back) = (Arc::clone(self), action.origin(&link).with("notice", &key).to_string());
+        form.into_iter().for_each(|form| self.submitted.insert(&form, back.clone()));
         let on_timeout = Response::redirect(&back);
         let work = Box::new(move || {
             site.notices
                 .insert(&key, Notice::warning("The action is still running. Reload to see its result."));
-            let (level, notice) = match action.perform(&site.source, &link) {
+            let (level, notice) = match action.perform(&site.source, &site.searches, &link) {
                 Ok(notice) => (log::Level::Info, notice),
                 Err(error) => (log::Level::Warn, Notice::failure(&error)),
             };
-            log::log!(level, "dashboard action {link}: {}", notice.text);
+            // A search can have personal data.
+            log::log!(level, "dashboard action {}: {}", link.without("back").without("q"), notice.text);
             site.notices.insert(&key, notice);
             Response::redirect(&back)
         });
@@ -182,13 +210,14 @@ impl Site {
     }
 }
 
-fn show(source: &Source, frame: &Frame) -> PageResult {
+fn show(source: &Source, searches: &Searches, frame: &Frame) -> PageResult {
     match frame.here.page.as_str() {
         "" => pages::overview::show(source, frame),
         "election" => pages::election::show(source, frame),
         "shards" => pages::shards::show(source, frame),
         "queue" => pages::queue::show(source, frame),
         "tasks" => pages::tasks::show(source, frame),
+        "search" => pages::search::show(source, searches, frame),
         "task" => pages::task::show(source, frame),
         "dead" => pages::dead::show(source, frame),
         _ => Err(PageError::not_found("No such page", "Check the address.")),

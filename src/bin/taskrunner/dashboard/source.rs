@@ -1,22 +1,25 @@
 //! The connections to Redis, and the reads that are too costly to repeat for every page.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use taskrunner::election::{Finding, GroupStatus, RedisStore, group_status};
-use taskrunner::runner::{Client, DeadLetterCause, DeadLetterSummary, Monitor, Stats, TaskState};
+use taskrunner::election::{GroupStatus, RedisStore, group_status};
+use taskrunner::runner::{
+    Client, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, Monitor, Stats, TaskInfo,
+    TaskPage, TaskQuery, TaskState,
+};
 
 use super::error::PageError;
 use super::link::Link;
 use super::recent::Recent;
+use super::text;
 
 /// How long one request spends grouping dead letters. The next request continues from there.
 const SUMMARY_LIMIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Source {
     pub(crate) monitor: Monitor,
-    findings: Recent<Vec<Finding>>,
-    unheld_since: Recent<Instant>,
+    pub(crate) hides_payloads: bool,
     /// Held while dead letters are counted one by one, so that this occupies only one worker.
     pub(crate) counting: Mutex<()>,
     summaries: Recent<Arc<Mutex<DeadLetterSummary>>>,
@@ -41,11 +44,10 @@ pub(crate) struct DeadLetters {
 }
 
 impl Source {
-    pub(crate) fn new(store: RedisStore) -> Self {
+    pub(crate) fn new(store: RedisStore, hides_payloads: bool) -> Self {
         Self {
             monitor: Monitor::new(store),
-            findings: Recent::new(1, Duration::from_secs(3)),
-            unheld_since: Recent::new(1000, Duration::from_secs(3600)),
+            hides_payloads,
             counting: Mutex::default(),
             summaries: Recent::new(16, Duration::MAX),
         }
@@ -65,24 +67,43 @@ impl Source {
         let client = self.client(group, queue)?;
         let status = group_status(self.store(), group)?;
         let missing =
-            || PageError::not_found("No such queue", format!("Group “{group}” has no queue “{queue}”."));
+            || PageError::missing("No such queue", format!("Group “{group}” has no queue “{queue}”."));
         let stats = self.monitor.queues(&status)?.remove(queue).ok_or_else(missing)??;
         Ok(OpenQueue { group: group.to_owned(), status, stats, client })
     }
 
-    /// The server's settings, as they affect this group.
-    pub(crate) fn findings(&self, group: &str) -> Result<Vec<Finding>, PageError> {
-        Ok(self.findings.get_or_read(group, || self.store().check_settings(group))?)
+    /// A page of the client's queue.
+    pub(crate) fn list(&self, client: &Client, query: &TaskQuery) -> Result<TaskPage, PageError> {
+        let mut page = client.inspector().list(client.queue_name(), query)?;
+        page.tasks.iter_mut().for_each(|task| self.hide_payload(task));
+        Ok(page)
     }
 
-    /// How long this process has seen unheld shards in a group. Redis keeps no time for that.
-    pub(crate) fn unheld_for(&self, group: &str, has_unheld: bool) -> Duration {
-        match self.unheld_since.get(group) {
-            _ if !has_unheld => self.unheld_since.remove(group),
-            Some(since) => return since.elapsed(),
-            None => self.unheld_since.insert(group, Instant::now()),
+    pub(crate) fn letters(
+        &self,
+        queue: &OpenQueue,
+        filter: &DeadLetterFilter,
+        limit: u32,
+    ) -> Result<Vec<DeadLetter>, PageError> {
+        let mut letters = queue.client.dead_letters(filter, limit)?;
+        for letter in letters.iter_mut().filter(|_| self.hides_payloads) {
+            (letter.payload, letter.message) = (None, None);
+            self.hide_quoted_payload(letter.error.as_mut());
         }
-        Duration::ZERO
+        Ok(letters)
+    }
+
+    /// Does nothing unless payloads are to be hidden. A limit's key is part of the payload.
+    pub(crate) fn hide_payload(&self, task: &mut TaskInfo) {
+        if self.hides_payloads {
+            (task.payload, task.checkpoint, task.limit_key) = (None, None, None);
+            task.headers.clear();
+            self.hide_quoted_payload(task.error.as_mut());
+        }
+    }
+
+    pub(crate) fn hide_quoted_payload(&self, error: Option<&mut String>) {
+        error.filter(|_| self.hides_payloads).into_iter().for_each(text::remove_payload);
     }
 
     pub(crate) fn dead_letters(&self, queue: &OpenQueue) -> Result<DeadLetters, PageError> {
@@ -91,10 +112,12 @@ impl Source {
         // Concurrent requests wait here instead of each reading every dead letter.
         let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
         queue.client.summarize_dead_letters(&mut summary, SUMMARY_LIMIT)?;
+        let is_hidden = |cause: &DeadLetterCause| self.hides_payloads && text::quotes_payload(&cause.pattern);
+        let (hidden, causes): (Vec<_>, _) = summary.causes().into_iter().partition(is_hidden);
         Ok(DeadLetters {
-            causes: summary.causes(),
+            causes,
             total: summary.total(),
-            others: summary.others(),
+            others: summary.others() + hidden.iter().map(|cause| cause.count).sum::<u64>(),
             is_complete: summary.is_complete(),
             newest_id: summary.newest_id().map(str::to_owned),
         })
@@ -116,16 +139,20 @@ impl OpenQueue {
     }
 
     pub(crate) fn count(&self, state: TaskState) -> u64 {
-        match state {
-            TaskState::Waiting => self.stats.waiting,
-            TaskState::Running => self.stats.running,
-            TaskState::Unhandled => self.stats.unhandled,
-            TaskState::Delayed => self.stats.delayed,
-            TaskState::Failing => self.stats.failing,
-            TaskState::Limited => self.stats.limited,
-            TaskState::Dead => self.stats.dead_letters,
-            _ => 0,
-        }
+        count(&self.stats, state)
+    }
+}
+
+pub(crate) fn count(stats: &Stats, state: TaskState) -> u64 {
+    match state {
+        TaskState::Waiting => stats.waiting,
+        TaskState::Running => stats.running,
+        TaskState::Unhandled => stats.unhandled,
+        TaskState::Delayed => stats.delayed,
+        TaskState::Failing => stats.failing,
+        TaskState::Limited => stats.limited,
+        TaskState::Dead => stats.dead_letters,
+        _ => 0,
     }
 }
 

@@ -1,66 +1,45 @@
 //! Numbers, times and JSON as people read them. Templates pass references, hence `Borrow`.
 
 use std::borrow::Borrow;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::fmt::Display;
+use std::time::SystemTime;
 
-use crate::record;
+pub(crate) use crate::text::{
+    capitalized, duration, excerpt, instance_name, number, relative, span, task_name,
+};
+
+/// What an unreadable payload's error says before it quotes from that payload.
+const UNREADABLE_PAYLOAD: &str = "could not read the payload";
 
 /// With thousands separators.
-pub(crate) fn number(value: impl ToString) -> String {
-    let mut text = value.to_string();
-    for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
-        text.insert(position, ',');
-    }
-    text
-}
-
-pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
-    let count = number(count);
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
-
-pub(crate) fn duration(duration: impl Borrow<Duration>) -> String {
-    match UNIX_EPOCH.checked_add(*duration.borrow()) {
-        Some(end) => record::span(UNIX_EPOCH, end),
-        None => "forever".to_owned(),
-    }
-}
-
-/// `3m 5s ago` or `in 2h 0m`.
-pub(crate) fn relative(time: impl Borrow<SystemTime>, now: impl Borrow<SystemTime>) -> String {
-    match now.borrow().duration_since(*time.borrow()).map_err(|error| error.duration()) {
-        Ok(span) | Err(span) if span.as_secs() == 0 => "just now".to_owned(),
-        Ok(span) => format!("{} ago", duration(span)),
-        Err(span) => format!("in {}", duration(span)),
-    }
+pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+    crate::text::counted(number(count), noun)
 }
 
 pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
-    record::timestamp(*time.borrow())
+    crate::record::timestamp(*time.borrow())
 }
 
-pub(crate) fn capitalized(text: impl ToString) -> String {
-    let mut text = text.to_string();
-    if let Some(first) = text.get_mut(..1) {
-        first.make_ascii_uppercase();
+/// The start of an error, without the runner's introduction.
+pub(crate) fn cause(error: &str) -> String {
+    excerpt(crate::text::cause(error), 200)
+}
+
+/// Whether this is an error of the runner's own that can quote a payload.
+pub(crate) fn quotes_payload(error: &str) -> bool {
+    error.contains(UNREADABLE_PAYLOAD)
+}
+
+pub(crate) fn remove_payload(error: &mut String) {
+    if quotes_payload(error) {
+        *error = UNREADABLE_PAYLOAD.to_owned();
     }
-    text
 }
 
-pub(crate) fn excerpt(text: &str, max_characters: usize) -> String {
-    text.char_indices()
-        .nth(max_characters)
-        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
-}
-
-pub(crate) fn task_name(name: Option<&str>) -> String {
-    excerpt(name.filter(|name| !name.is_empty()).unwrap_or("(unreadable)"), 200)
-}
-
-/// The start of an error, without the task's name, id and attempt that the runner puts before the cause.
-pub(crate) fn cause(error: &str, task: Option<&str>) -> String {
-    let rest = task.and_then(|task| error.strip_prefix(&format!("task {task:?} ("))?.split_once(") "));
-    excerpt(rest.map_or(error, |(_, rest)| rest.strip_prefix("failed: ").unwrap_or(rest)), 200)
+/// The first lines of a text that is too tall to show at once.
+pub(crate) fn preview(text: &str) -> Option<String> {
+    let is_tall = text.lines().nth(25).is_some() || text.chars().nth(2000).is_some();
+    is_tall.then(|| excerpt(&Vec::from_iter(text.lines().take(8)).join("\n"), 500))
 }
 
 /// A valid Redis URL without its login and options, which can hold passwords.
@@ -117,14 +96,6 @@ mod tests {
         ] {
             assert_eq!(server_name(url), name);
         }
-    }
-
-    #[test]
-    fn digits_are_grouped_in_threes() {
-        assert_eq!(
-            [0, 999, 1000, 100_000, 1_234_567].map(number),
-            ["0", "999", "1,000", "100,000", "1,234,567"]
-        );
     }
 
     #[test]

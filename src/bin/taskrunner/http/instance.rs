@@ -9,7 +9,8 @@ use taskrunner::election::{Elector, Role, RunLog};
 use super::job_metrics::JobMetrics;
 use super::message::{Request, Response};
 use super::server::{HttpServer, Reply};
-use crate::lines::{JsonObject, unix_us};
+use crate::json::JsonObject;
+use crate::lines::unix_us;
 use crate::output::{CliError, io_error};
 
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.

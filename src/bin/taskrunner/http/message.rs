@@ -45,16 +45,20 @@ impl Request {
                 return Err(Response::text("400 Bad Request", format!("invalid HTTP request: {error}")));
             }
         };
-        let target = head.path.unwrap_or_default();
+        let (authority, target) = split_authority(head.path.unwrap_or_default());
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers =
             head.headers.iter().map(|it| (it.name.to_owned(), String::from_utf8_lossy(it.value).into()));
         let request = Self {
             method: head.method.unwrap_or_default().to_owned(),
-            path: path.to_owned(),
+            path: if path.is_empty() { "/" } else { path }.to_owned(),
             query: query.to_owned(),
             body: Vec::new(),
-            headers: headers.collect(),
+            headers: authority
+                .map(|host| ("Host".to_owned(), host.to_owned()))
+                .into_iter()
+                .chain(headers)
+                .collect(),
         };
         let body = bytes[head_length..].get(..request.body_length()?);
         Ok(body.map(|body| Self { body: body.to_vec(), ..request }))
@@ -72,6 +76,17 @@ impl Request {
             Ok(_) => Err(Response::text("413 Content Too Large", "the request body is too long")),
             Err(_) => Err(Response::text("400 Bad Request", "invalid Content-Length")),
         }
+    }
+}
+
+/// Splits a target in absolute form, whose authority overrides the `Host` header (RFC 9112, section 3.2.2).
+fn split_authority(target: &str) -> (Option<&str>, &str) {
+    match target.split_once("://") {
+        Some((scheme, rest)) if ["http", "https"].iter().any(|known| known.eq_ignore_ascii_case(scheme)) => {
+            let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+            (Some(authority), path)
+        }
+        _ => (None, target),
     }
 }
 

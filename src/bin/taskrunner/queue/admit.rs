@@ -2,10 +2,11 @@
 
 use super::console::Console;
 use super::target::{Target, unfinished_error};
-use super::text::counted;
 use crate::args::queue::AdmitOptions;
-use crate::lines::{Format, JsonObject};
+use crate::json::JsonObject;
+use crate::lines::Format;
 use crate::output::CliError;
+use crate::text::counted;
 
 pub(super) fn run(options: &AdmitOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

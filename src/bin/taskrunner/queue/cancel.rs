@@ -5,7 +5,8 @@ use taskrunner::runner::Cancellation;
 use super::console::Console;
 use super::target::{Target, write_error};
 use crate::args::queue::CancelOptions;
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::CliError;
 
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \

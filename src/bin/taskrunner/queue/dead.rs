@@ -10,10 +10,12 @@ use super::console::Console;
 use super::dead_letter;
 use super::legacy;
 use super::target::{Target, read_error, write_error};
-use super::text::{UNREADABLE, counted, or_empty_notice};
+use super::text::{UNREADABLE, or_empty_notice};
 use crate::args::queue::{DeadChangeOptions, DeadListOptions};
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::CliError;
+use crate::text::counted;
 
 pub(super) fn list(options: &DeadListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let DeadListOptions { which, list } = options;

@@ -4,7 +4,8 @@ use taskrunner::runner::DeadLetter;
 
 use super::console::Console;
 use super::text::{UNREADABLE, short, without_task};
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 
 pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &Console<'_>) -> Vec<String> {
     let DeadLetter { id, task_id, task, attempts, error, payload, message, .. } = letter;

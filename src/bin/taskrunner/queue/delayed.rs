@@ -6,7 +6,8 @@ use super::console::Console;
 use super::target::{Target, read_error};
 use super::text::{or_empty_notice, time_text};
 use crate::args::queue::ListOptions;
-use crate::lines::{Format, JsonObject, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, unix_us};
 use crate::output::CliError;
 
 pub(super) fn run(options: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {

@@ -7,10 +7,11 @@ use taskrunner::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 use super::console::Console;
 use super::json_lines::{JsonLines, parse};
 use super::target::{Target, builder, write_error};
-use super::text::counted;
 use crate::args::queue::DispatchOptions;
-use crate::lines::{Format, JsonObject, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, unix_us};
 use crate::output::{CliError, io_error, usage};
+use crate::text::counted;
 
 pub(super) fn run(options: &DispatchOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target =

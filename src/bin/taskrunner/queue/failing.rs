@@ -6,10 +6,12 @@ use taskrunner::runner::FailingTask;
 
 use super::console::Console;
 use super::target::{Target, read_error, write_error};
-use super::text::{NO_PAYLOAD, UNREADABLE, counted, or_empty_notice, short, without_task};
+use super::text::{NO_PAYLOAD, UNREADABLE, or_empty_notice, short, without_task};
 use crate::args::queue::{ListOptions, RetryOptions};
-use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
+use crate::text::counted;
 
 pub(super) fn list(options: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

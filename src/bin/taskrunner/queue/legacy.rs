@@ -10,7 +10,8 @@ use super::dead_letter;
 use super::target::{Target, builder, read_error, write_error};
 use super::text::or_empty_notice;
 use crate::args::queue::{ListOptions, MigrateOptions};
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::{CliError, usage};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.

@@ -1,32 +1,18 @@
 //! Rate and concurrency limits, as the `queue` commands print them.
 
-use std::time::{Duration, SystemTime};
+use taskrunner::runner::{LimitInfo, TaskInfo};
 
-use serde_json::{Value, json};
-use taskrunner::runner::{LimitInfo, Stats, TaskInfo};
-
+use crate::json::JsonObject;
 use crate::status::whole_ms;
 
-/// Far more than the second between two declarations, to allow for a deploy and for clock skew.
-const STRANDED_AFTER: Duration = Duration::from_secs(60);
-
-/// A limit whose held-back tasks no worker admits although the queue has workers, as after a rollback.
-pub(crate) fn stranded(stats: &Stats, now: SystemTime) -> Option<&LimitInfo> {
-    let is_old =
-        |limit: &LimitInfo| now.duration_since(limit.declared_at).is_ok_and(|age| age >= STRANDED_AFTER);
-    stats.limits.iter().find(|limit| stats.queue_workers > 0 && limit.limited > 0 && is_old(limit))
-}
-
-pub(super) fn json(limit: &LimitInfo) -> Value {
-    json!({
-        "task": limit.task,
-        "kind": limit.kind(),
-        "count": limit.count,
-        "period_ms": limit.period.map(whole_ms),
-        "burst": limit.burst,
-        "limited": limit.limited,
-        "admitted": limit.admitted,
-    })
+pub(super) fn json(limit: &LimitInfo) -> JsonObject {
+    JsonObject::new("task", &limit.task)
+        .field("kind", limit.kind())
+        .field("count", limit.count)
+        .field("period_ms", limit.period.map(whole_ms))
+        .field("burst", limit.burst)
+        .field("limited", limit.limited)
+        .field("admitted", limit.admitted)
 }
 
 pub(super) fn text(limit: &LimitInfo) -> String {

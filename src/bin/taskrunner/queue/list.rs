@@ -13,6 +13,7 @@ use super::{limits, show};
 use crate::args::queue::TaskListOptions;
 use crate::lines::{Format, one_line};
 use crate::output::{CliError, usage};
+use crate::search::SearchText;
 
 /// The most tasks that the library returns at once.
 pub(super) const PAGE: u32 = 1000;
@@ -28,7 +29,7 @@ pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Resul
         let tasks = pages.read((limit - listed).min(PAGE.into()) as usize)?;
         let is_first = listed == 0;
         listed += tasks.len() as u64;
-        console.advance(listed);
+        console.advance(pages.examined);
         let cursor = if listed >= limit { pages.cursor_if_more()? } else { None };
         if format == Format::Json {
             console.print((1..).zip(&tasks).map(|(number, task)| {
@@ -51,6 +52,8 @@ struct Pages<'a> {
     inspector: &'a Inspector,
     task: Option<&'a str>,
     batch: Option<&'a str>,
+    search: Option<SearchText>,
+    examined: u64,
     /// The states and queues that are left to read, in order.
     sections: VecDeque<(TaskState, String)>,
     /// The library's cursor within the first section.
@@ -70,6 +73,8 @@ impl<'a> Pages<'a> {
             inspector: &target.inspector,
             task: options.task.as_deref(),
             batch: options.batch.as_deref(),
+            search: options.search.as_deref().map(SearchText::new),
+            examined: 0,
             sections,
             after: None,
         };
@@ -87,19 +92,26 @@ impl<'a> Pages<'a> {
         while tasks.len() < count
             && let Some((state, queue)) = self.sections.front()
         {
-            let mut query = TaskQuery::new(*state).limit((count - tasks.len()) as u32);
+            let mut query = TaskQuery::new(*state);
             if let Some(task) = self.task {
                 query = query.task(task);
             }
             if let Some(after) = &self.after {
                 query = query.after(after);
             }
-            let page = self.inspector.list(queue, &query).map_err(read_error)?;
-            tasks.extend(
-                page.tasks
-                    .into_iter()
-                    .filter(|task| self.batch.is_none() || task.batch.as_deref() == self.batch),
-            );
+            let read = |limit: usize| {
+                self.inspector.list(queue, &query.clone().limit(limit as u32)).map_err(read_error)
+            };
+            let (room, is_filtered) = (count - tasks.len(), self.batch.is_some() || self.search.is_some());
+            let mut page = read(if is_filtered { PAGE as usize } else { room })?;
+            // With too many matches, the page is read again up to the first surplus one, to get the cursor there.
+            while let Some(surplus) =
+                (0..page.tasks.len()).filter(|at| self.selects(&page.tasks[*at])).nth(room)
+            {
+                page = read(surplus)?;
+            }
+            self.examined += page.tasks.len() as u64;
+            tasks.extend(page.tasks.into_iter().filter(|task| self.selects(task)));
             self.after = page.next;
             if self.after.is_some() {
                 break;
@@ -107,6 +119,11 @@ impl<'a> Pages<'a> {
             self.sections.pop_front();
         }
         Ok(tasks)
+    }
+
+    fn selects(&self, task: &TaskInfo) -> bool {
+        (self.batch.is_none() || task.batch.as_deref() == self.batch)
+            && self.search.as_ref().is_none_or(|search| search.is_in(task))
     }
 
     /// Encodes the current position as one shell word. `None` if reading ahead reaches the end without a task.
@@ -154,9 +171,9 @@ fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: 
     lines
 }
 
-/// When the task is due, or else when it was enqueued or became a dead letter.
+/// When the task is due, or else when it was started, was enqueued or became a dead letter.
 fn when(task: &TaskInfo) -> String {
-    match task.due.or(task.since).map(|time| SystemTime::now().duration_since(time)) {
+    match task.due.or(task.started).or(task.since).map(|time| SystemTime::now().duration_since(time)) {
         Some(Ok(age)) => format!("{} ago", short(age)),
         Some(Err(ahead)) if ahead.duration().as_secs() == 0 => "now".to_owned(),
         Some(Err(ahead)) => format!("in {}", short(ahead.duration())),

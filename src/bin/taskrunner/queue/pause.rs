@@ -3,7 +3,8 @@
 use super::console::Console;
 use super::target::{Target, write_error};
 use crate::args::queue::{PauseOptions, QueueOptions};
-use crate::lines::{Format, JsonObject};
+use crate::json::JsonObject;
+use crate::lines::Format;
 use crate::output::CliError;
 
 pub(super) fn pause(options: &PauseOptions, console: &mut Console<'_>) -> Result<(), CliError> {

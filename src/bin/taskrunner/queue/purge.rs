@@ -8,10 +8,11 @@ use taskrunner::runner::{Error, Stats, TaskQuery, TaskState};
 use super::console::Console;
 use super::list::PAGE;
 use super::target::{Target, read_error, unfinished_error};
-use super::text::counted;
 use crate::args::queue::PurgeOptions;
-use crate::lines::{Format, JsonObject};
+use crate::json::JsonObject;
+use crate::lines::Format;
 use crate::output::{CliError, usage};
+use crate::text::counted;
 
 pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

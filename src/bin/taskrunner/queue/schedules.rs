@@ -8,7 +8,8 @@ use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::short;
 use crate::args::queue::{ScheduleAction, ScheduleOptions};
-use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
 
 pub(super) fn run(options: &ScheduleOptions, console: &mut Console<'_>) -> Result<(), CliError> {

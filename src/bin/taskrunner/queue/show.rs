@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use serde_json::Value;
 use taskrunner::runner::{Error, TaskInfo, TaskState};
 
 use super::console::Console;
@@ -11,9 +10,11 @@ use super::target::{Target, read_error};
 use super::text::UNREADABLE;
 use super::workflow::{self, Rows};
 use crate::args::queue::ShowOptions;
-use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
-use crate::record::{span, timestamp};
+use crate::record::timestamp;
+use crate::text::span;
 
 pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
@@ -51,7 +52,7 @@ fn find(target: &Target<'_>, queue: &str, id: &str) -> Result<Option<(JsonObject
         let result = target.client.for_queue(queue)?.result_json(id)?;
         return Ok(result.map(|result| workflow::result(queue, id, &result)));
     };
-    let progress = task.progress.map(|it| Value::from_iter([("done", it.done), ("total", it.total)]));
+    let progress = task.progress.map(|it| JsonObject::new("done", it.done).field("total", it.total));
     Ok(Some((
         json(&task).field("progress", progress).json("checkpoint", task.checkpoint.as_deref()),
         rows(&task),
@@ -67,6 +68,7 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("attempts", task.attempts)
         .field("since_us", task.since.map(unix_us))
         .field("due_us", task.due.map(unix_us))
+        .field("started_us", task.started.map(unix_us))
         .field("host", task.host.as_deref())
         .field("dead_letter_id", task.dead_letter_id.as_deref())
         .field("error", task.error.as_deref())
@@ -74,7 +76,7 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("waits_for", task.waits_for.as_deref())
         .field("limit_key", task.limit_key.as_deref())
         .field("batch", task.batch.as_deref())
-        .field("headers", Value::from_iter(task.headers.clone()))
+        .field("headers", &task.headers)
         .json("payload", task.payload.as_deref())
 }
 
@@ -98,6 +100,7 @@ fn rows(task: &TaskInfo) -> Rows {
         ("attempts", Some(task.attempts.to_string())),
         (if task.state == TaskState::Dead { "failed" } else { "enqueued" }, task.since.map(time)),
         ("due", task.due.map(time)),
+        ("started", task.started.map(time)),
         ("host", task.host.clone()),
         ("dead letter", task.dead_letter_id.clone()),
         ("batch", task.batch.clone()),

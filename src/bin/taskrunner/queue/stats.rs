@@ -1,35 +1,38 @@
 //! `taskrunner queue stats`: one queue in detail, followed by a summary of every queue.
 
-use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
 use taskrunner::runner::Stats;
 
 use super::console::Console;
-use super::summary::{self, Summary};
+use super::summary::Summary;
 use super::target::{Target, read_error};
-use super::text::{counted, time_text};
+use super::text::time_text;
 use super::{legacy, limits};
 use crate::args::queue::{QueueOptions, StatsOptions};
-use crate::lines::{Format, JsonObject, one_line, unix_us};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
 use crate::status::whole_ms;
+use crate::text::counted;
 
 pub(super) fn run(options: &StatsOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let found = target.client.stats().map_err(read_error)?;
     let left = target.client.legacy_queue();
     // A user who may read only this queue still gets its figures.
-    let queues = summary::read(&target, options.stuck_after, console)
+    let summary = Summary::read(&target, options.stuck_after, console)
         .inspect_err(|error| console.note(&format!("cannot list the group's queues: {error}")))
         .ok();
     if options.target.format == Format::Json {
-        let queues = queues.map(|queues| queues.iter().map(Summary::json).collect::<Vec<_>>());
         console.print([json(&options.target, &found)
             .field("legacy", legacy::json(&left))
-            .field("queues", queues)
+            .field("queues", summary.as_ref().map(Summary::queues_json))
+            .field("problems", summary.as_ref().map(Summary::problems_json))
             .end()])?;
     } else {
         console.print(text(&options.target, &found))?;
-        console.print(summary::text(&queues.unwrap_or_default()))?;
+        console.print(summary.iter().flat_map(Summary::text))?;
         console.print(legacy::notice(&left))?;
     }
     if let Some(reason) = target.why_missing(&found) {
@@ -41,13 +44,10 @@ pub(super) fn run(options: &StatsOptions, console: &mut Console<'_>) -> Result<(
 fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
     let leader = found.leader.as_ref().map(|leader| leader.id.as_str());
     let token = found.leader.as_ref().and_then(|leader| leader.token);
-    let timings = found.timings.iter().map(|(task, timing)| {
-        let fields = [("count", timing.count), ("sum_ms", timing.sum_ms)];
-        (
-            task.clone(),
-            fields.map(|(name, number)| (name.to_owned(), Value::from(number))).into_iter().collect(),
-        )
-    });
+    let timings = found
+        .timings
+        .iter()
+        .map(|(task, timing)| (task, JsonObject::new("count", timing.count).field("sum_ms", timing.sum_ms)));
     JsonObject::new("group", options.target.group.as_str())
         .field("stream", stream(options))
         .field("queue", found.queue.as_str())
@@ -58,7 +58,7 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("failing", found.failing)
         .field("limited", found.limited)
         .field("outbox", found.outbox)
-        .field("limits", Value::from_iter(found.limits.iter().map(limits::json)))
+        .field("limits", Vec::from_iter(found.limits.iter().map(limits::json)))
         .field("oldest_ms", found.oldest.map(whole_ms))
         .field("delayed", found.delayed)
         .field("next_due_us", found.next_due.map(unix_us))
@@ -69,7 +69,7 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("token", token)
         .field("average_us", u64::try_from(found.average.as_micros()).unwrap_or(u64::MAX))
         .field("predicted_wait_ms", whole_ms(found.predicted_wait))
-        .field("timings", timings.collect::<Map<String, Value>>())
+        .field("timings", BTreeMap::from_iter(timings))
 }
 
 fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {

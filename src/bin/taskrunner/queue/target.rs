@@ -8,6 +8,7 @@ use super::console::Console;
 use crate::args::GroupOptions;
 use crate::args::queue::QueueOptions;
 use crate::output::{CliError, usage};
+use crate::text::queue_options;
 
 const DEFAULT_QUEUE: &str = "queue";
 const UNREGISTERED: &str = "Go and older releases do not register their queues, so name one with --queue";
@@ -67,8 +68,29 @@ impl<'a> Target<'a> {
             Some(queue) => Ok(queue.stats.clone()),
             None => self.client.for_queue(name)?.stats(),
         };
-        let is_listed = |stats: &Stats| is_in_use(stats) || registered.contains(&stats.queue);
-        Ok(names.into_iter().map(read).filter(|queue| queue.as_ref().map_or(true, is_listed)).collect())
+        let is_listed = self.lists()?;
+        // A user whose group has other queues may have no access to the default one.
+        let is_default_unused = match registered.first() {
+            Some(other) => {
+                !self.client.for_queue(other)?.inspector().queue_names()?.contains(&DEFAULT_QUEUE.to_owned())
+            }
+            None => self.queue() != DEFAULT_QUEUE,
+        };
+        let listed = |name| match read(name) {
+            Err(error)
+                if name == DEFAULT_QUEUE && is_default_unused && error.kind() == ErrorKind::Permanent =>
+            {
+                None
+            }
+            queue => Some(queue).filter(|queue| queue.as_ref().map_or(true, &is_listed)),
+        };
+        Ok(names.into_iter().filter_map(listed).collect())
+    }
+
+    /// Returns the test of whether a queue exists.
+    pub(super) fn lists(&self) -> Result<impl Fn(&Stats) -> bool, Error> {
+        let registered = self.registered()?;
+        Ok(move |stats: &Stats| is_in_use(stats) || registered.contains(&stats.queue))
     }
 
     /// For hints and previews, which an unreadable queue elsewhere must not fail.
@@ -124,7 +146,7 @@ impl<'a> Target<'a> {
         if is_in_use(stats) || self.registered().is_ok_and(|names| names.contains(&stats.queue)) {
             return None;
         }
-        let others: Vec<_> = self.readable_queues().iter().map(|other| options_for(&other.queue)).collect();
+        let others: Vec<_> = self.readable_queues().iter().map(|other| queue_options(&other.queue)).collect();
         Some(match others.is_empty() {
             true if matches!(self.inspector.group_exists(), Ok(false)) => self.no_such_group(),
             true => format!("{} does not exist", self.describe()),
@@ -151,7 +173,7 @@ impl<'a> Target<'a> {
         }
         let queues = self.readable_queues();
         let others = queues.iter().filter(|stats| stats.queue != self.queue() && matches(stats));
-        let others: Vec<_> = others.map(|stats| options_for(&stats.queue)).collect();
+        let others: Vec<_> = others.map(|stats| queue_options(&stats.queue)).collect();
         if !others.is_empty() {
             console
                 .note(&format!("this covers only the default queue; others {that}: {}", others.join(", ")));
@@ -188,19 +210,6 @@ pub(super) fn read_error(error: Error) -> CliError {
 /// For a call that may have changed something before it failed.
 pub(super) fn write_error(error: Error) -> CliError {
     CliError::Runtime(error.to_string())
-}
-
-/// The options that select a queue. `--queue a:b` alone would select the stream `GROUP:a:b`.
-pub(super) fn options_for(queue: &str) -> String {
-    match queue.rsplit_once(':') {
-        Some((prefix, name)) => format!("--prefix {} --queue {}", shell_word(prefix), shell_word(name)),
-        None => format!("--queue {}", shell_word(queue)),
-    }
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|character| character.is_alphanumeric() || "-_.:/".contains(character));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Whether an instance has ever served the queue, or it is paused or holds a task.

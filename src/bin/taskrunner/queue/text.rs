@@ -51,7 +51,3 @@ pub(super) fn time_text(time: Option<SystemTime>, has_task: bool) -> String {
         None => "none".to_owned(),
     }
 }
-
-pub(super) fn counted(count: u64, name: &str) -> String {
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
-}

@@ -7,7 +7,12 @@ use crate::args::queue::{DeadCommand, DeadLetterOptions, QueueCommand};
 pub(super) fn review(command: &QueueCommand) {
     match command {
         QueueCommand::Retry(options) => review_names("--task", &options.task),
-        QueueCommand::List(options) => review_names("--task", &options.task),
+        QueueCommand::List(options) => {
+            review_names("--task", &options.task);
+            if options.search.as_ref().is_some_and(|text| text.trim().is_empty()) {
+                log::warn!("--search is empty, so every task matches");
+            }
+        }
         QueueCommand::Show(options) => review_names("the id", [&options.id]),
         QueueCommand::Cancel(options) => review_names("the id", &options.ids),
         QueueCommand::Dead { command } => review_selection(match command {

@@ -1,14 +1,18 @@
 //! `taskrunner queue workers`.
 
+use std::time::SystemTime;
+
 use taskrunner::runner::InstanceInfo;
 
 use super::console::Console;
 use super::show;
 use super::target::{Target, read_error};
-use super::text::{NO_PAYLOAD, UNREADABLE, counted};
+use super::text::{NO_PAYLOAD, UNREADABLE};
 use crate::args::queue::QueueOptions;
-use crate::lines::{Format, JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::{Format, one_line};
 use crate::output::CliError;
+use crate::text::{counted, span};
 
 pub(super) fn run(options: &QueueOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = Target::open(options)?;
@@ -32,13 +36,12 @@ pub(super) fn run(options: &QueueOptions, console: &mut Console<'_>) -> Result<(
 }
 
 fn json(instance: &InstanceInfo) -> String {
-    let running: Vec<_> = instance.running.iter().map(|task| show::json(task).end()).collect();
     JsonObject::new("id", instance.id.as_str())
         .field("host", instance.host.as_str())
         .field("leader", instance.is_leader)
         .field("workers", instance.workers)
         .field("queues", instance.queues.as_slice())
-        .json("running", Some(&format!("[{}]", running.join(","))))
+        .field("running", Vec::from_iter(instance.running.iter().map(show::json)))
         .end()
 }
 
@@ -46,14 +49,15 @@ fn text(instance: &InstanceInfo, console: &Console<'_>) -> Vec<String> {
     let InstanceInfo { id, host, queues, running, .. } = instance;
     let role = if instance.is_leader { "leader" } else { "follower" };
     let mut lines = vec![
-        one_line(&format!("{host} ({role}, {})", counted(instance.workers.into(), "worker"))),
+        one_line(&format!("{host} ({role}, {})", counted(instance.workers, "worker"))),
         one_line(&format!("  id       {id}")),
         one_line(&format!("  queues   {}", queues.join(", "))),
-        format!("  running  {} (including any prefetched)", counted(running.len() as u64, "task")),
+        format!("  running  {} (including any prefetched)", counted(running.len(), "task")),
     ];
     lines.extend(running.iter().map(|task| {
+        let age = task.started.map(|at| format!("for {}  ", span(at, SystemTime::now()))).unwrap_or_default();
         let columns =
-            format!("    {}  {}  {} ", task.id, task.queue, task.task.as_deref().unwrap_or(UNREADABLE));
+            format!("    {}  {}  {age}{} ", task.id, task.queue, task.task.as_deref().unwrap_or(UNREADABLE));
         console.with_payload(&columns, task.payload.as_deref().unwrap_or(NO_PAYLOAD))
     }));
     lines

@@ -2,7 +2,8 @@
 
 use taskrunner::runner::{BatchInfo, Completion, Progress};
 
-use crate::lines::{JsonObject, one_line};
+use crate::json::JsonObject;
+use crate::lines::one_line;
 
 /// Labels and their values. A row without a value is not printed.
 pub(super) type Rows = Vec<(&'static str, Option<String>)>;

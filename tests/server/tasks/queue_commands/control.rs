@@ -80,7 +80,9 @@ fn stats_report_held_back_tasks_that_no_worker_can_see() {
         (redis.call('HGET', KEYS[1], ARGV[1]):gsub('"declared":%d+', '"declared":1')))"#;
     shop.0.command(&["EVAL", backdate, "1", "shop:queue:limits:shop", "mail\t3"]);
     eventually(CAP, || match shop.text("stats") {
-        text if text.contains("is stuck") && text.contains("`queue admit --all --queue queue`") => Ok(()),
+        text if text.contains(" stuck ") && text.contains("queue admit --all --group shop --queue queue") => {
+            Ok(())
+        }
         text => Err(text),
     });
 }

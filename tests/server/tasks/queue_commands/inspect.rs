@@ -91,7 +91,7 @@ fn stats_and_workers_explain_why_tasks_are_not_running() {
     shop.wait_for_state(&hung, "running");
     let instance = shop.json("workers").remove(0);
     assert_eq!((&instance["host"], &instance["running"][0]["id"]), (&json!("web-1"), &json!(hung)));
-    assert_has(&shop.text("workers --queue urgent"), &[&format!("{hung}  urgent  hang null")]);
+    assert_has(&shop.text("workers --queue urgent"), &[&format!("{hung}  urgent  "), "hang null"]);
 
     shop.run("dispatch hang --queue urgent").input("null\n".repeat(2000)).exits(0);
     shop.dispatch("hang null --queue bulk");
@@ -106,10 +106,10 @@ fn stats_and_workers_explain_why_tasks_are_not_running() {
     }
     let words = [
         "unbounded",
-        "\"bulk\" has no workers",
-        "\"later\" is paused",
-        "such as \"typo\"",
-        "\"urgent\" is stuck",
+        "shop / bulk has no workers",
+        "shop / later is paused",
+        "such as typo",
+        "shop / urgent is backed up",
     ];
     assert_has(&shop.text("stats --queue bulk --stuck-after 1ms"), &words);
 }
@@ -177,4 +177,32 @@ fn only_a_terminal_truncates_payloads_and_the_cause_of_an_error_is_always_shown(
             assert_eq!(cut_at, (!command.starts_with("show")).then_some(100), "{terminal}");
         }
     }
+}
+
+#[test]
+fn a_search_finds_any_part_of_a_task_in_any_case_and_pages_through_the_matches() {
+    let shop = Shop::new();
+    let lines =
+        String::from_iter((0..2500).map(|number| format!("{{\"to\": \"user{number}@example.com\"}}\n")));
+    shop.run("dispatch mail").input(lines).exits(0);
+    let escaped =
+        shop.dispatch(r#"sync '"M\u00fcller \u0026 Co"' --queue urgent --delay 1h --header trace=abc-def"#);
+    shop.add_dead_letter("5-0", "4-0");
+    let found = |text: &str| column(&shop.json(&format!("list --search '{text}'")), "id");
+    for text in ["MÜLLER & co", "syn", "C-DE", &escaped[..20]] {
+        assert_eq!(found(text), json!([escaped]), "{text}");
+    }
+    assert_eq!((found("No Luck"), found("nowhere")), (json!(["4-0"]), json!([])));
+
+    let (mut all, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(option) = cursor {
+        all.extend(shop.json(&format!("list --search 00@example --limit 7 {option}")));
+        cursor = all[all.len() - 1]["cursor"].as_str().map(|cursor| format!("--cursor {cursor}"));
+        assert!(all.len() <= 24);
+        cursor = cursor.filter(|_| all.len() % 7 == 0);
+    }
+    assert_eq!(
+        column(&all, "payload"),
+        Value::from_iter((1..25).map(|it| json!({"to": format!("user{it}00@example.com")})))
+    );
 }

@@ -27,6 +27,18 @@ Exit status:
      timed out or returned an error, or standard output was closed
   2  invalid option or URL, or there is no terminal and --yes is missing";
 
+pub(super) const HAND_OVER_NOTES: &str = "\
+Run it after the last instance of this version has stopped. Held-back tasks then
+run without their limits, failing ones without their backoff, and delayed ones
+when they are due. Go and older releases ignore headers, results and batches.
+While an instance of 9215a0f or later is alive, it only moves what is due.
+
+Exit status:
+  0  success, even if some tasks are left, which it then says
+  1  the group or queue does not exist, Redis timed out or returned an error,
+     or standard output was closed
+  2  invalid option or URL";
+
 pub(super) const ADMIT_NOTES: &str = "\
 Go instances and older releases cannot see held-back tasks. After this command
 they run them as fast as they can, in any order. Roll back all producers and

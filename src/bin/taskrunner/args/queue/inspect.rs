@@ -66,6 +66,10 @@ pub(crate) struct TaskListOptions {
     #[arg(long, value_name = "NAME")]
     pub(crate) task: Option<String>,
 
+    /// List only tasks whose id, name, payload, headers or error contain this text, in any case
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) search: Option<String>,
+
     /// List only the tasks of this batch
     #[arg(long, value_name = "ID")]
     pub(crate) batch: Option<String>,

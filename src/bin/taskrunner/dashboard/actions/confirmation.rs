@@ -6,9 +6,10 @@ use super::{Action, dead_letter_filter, purged_state};
 use crate::dashboard::error::PageError;
 use crate::dashboard::link::Link;
 use crate::dashboard::problems::Tone;
+use crate::dashboard::search::Searches;
 use crate::dashboard::source::Source;
 use crate::dashboard::text::{counted, number};
-use crate::record::instance_name;
+use crate::text::instance_name;
 
 pub(crate) struct Confirmation {
     /// The question without its question mark, and the button's label.
@@ -21,7 +22,12 @@ pub(crate) struct Confirmation {
 }
 
 impl Action {
-    pub(crate) fn describe(self, source: &Source, link: &Link) -> Result<Confirmation, PageError> {
+    pub(crate) fn describe(
+        self,
+        source: &Source,
+        searches: &Searches,
+        link: &Link,
+    ) -> Result<Confirmation, PageError> {
         let mut target = link.clone();
         let (summary, consequence) = match self {
             Self::Requeue => (
@@ -46,6 +52,21 @@ impl Action {
                 "Cancel 1 task".to_owned(),
                 "A queued task is deleted, and a running one is asked to stop. This cannot be undone.",
             ),
+            Self::RetryMatches | Self::CancelMatches => {
+                let (tasks, is_partial) = self.matches(searches, link)?;
+                let first = if is_partial { "the first " } else { "" };
+                let tasks = format!("{first}{}", counted(tasks.len(), "task"));
+                match self {
+                    Self::RetryMatches => {
+                        (format!("Retry {tasks}"), "The failing tasks that the search found run now.")
+                    }
+                    _ => (
+                        format!("Cancel {tasks}"),
+                        "The tasks that the search found are deleted, or asked to stop if they are running. Dead letters \
+                         and later tasks are not affected. This cannot be undone.",
+                    ),
+                }
+            }
             Self::Resign => {
                 let leader = inspect(source.store(), link.require("group")?)?.leader;
                 let leader = leader
@@ -58,7 +79,8 @@ impl Action {
             }
             _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
         };
-        let tone = if self == Self::Requeue { Tone::Active } else { Tone::Critical };
+        let tone =
+            if matches!(self, Self::Requeue | Self::RetryMatches) { Tone::Active } else { Tone::Critical };
         Ok(Confirmation { summary, consequence, tone, target, back: self.origin(link) })
     }
 }

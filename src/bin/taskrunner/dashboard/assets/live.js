@@ -1,6 +1,7 @@
 // Keeps the page current. Everything else works without JavaScript.
 
 const INTERVAL_MS = 5000;
+const SEARCH_PAUSE_MS = 20;
 const TIMEOUT_MS = 35000;
 
 const toggle = document.getElementById("live");
@@ -54,6 +55,7 @@ async function refresh() {
     if (response.status < 500 && !page.scripts.length) isPaused = toggle.hidden = true;
     updatedAt = new Date();
     offline.hidden = true;
+    carryOn();
   } catch {
     offline.textContent = `The dashboard is not responding. This page is from ${updatedAt.toLocaleString()}. Retrying…`;
     offline.hidden = false;
@@ -62,6 +64,12 @@ async function refresh() {
   }
 }
 
+// A search reads on with each request.
+function carryOn() {
+  if (document.getElementById("continues")) setTimeout(refresh, SEARCH_PAUSE_MS);
+}
+
+carryOn();
 toggle.hidden = false;
 toggle.addEventListener("click", () => {
   isPaused = !isPaused;

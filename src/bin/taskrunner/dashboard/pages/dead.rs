@@ -26,7 +26,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let selected = frame.here.get("task").zip(frame.here.get("pattern"));
     if let Some(cause) = dead.causes.iter().find(|it| selected == Some((&it.task, &it.pattern))).cloned() {
         let filter = DeadLetterFilter::all().cause(&cause.task, &cause.pattern).up_to(&cause.newest_id);
-        letters = queue.client.dead_letters(&filter, cause.count.try_into().unwrap_or(LISTED).min(LISTED))?;
+        letters = source.letters(&queue, &filter, cause.count.try_into().unwrap_or(LISTED).min(LISTED))?;
         (dead.causes, dead.others) = (vec![cause], 0);
     }
     Ok(render("200 OK", &DeadPage { frame, queue, dead, letters }))

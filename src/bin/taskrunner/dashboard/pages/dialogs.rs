@@ -8,8 +8,14 @@ use crate::dashboard::error::PageError;
 use crate::http::Response;
 
 /// The parameters that a confirmation shows, with their labels.
-const SCOPE: [(&str, &str); 5] =
-    [("group", "Group"), ("queue", "Queue"), ("task", "Task"), ("pattern", "Error"), ("id", "Task id")];
+const SCOPE: [(&str, &str); 6] = [
+    ("group", "Group"),
+    ("queue", "Queue"),
+    ("q", "Search"),
+    ("task", "Task"),
+    ("pattern", "Error"),
+    ("id", "Task id"),
+];
 
 #[derive(Template)]
 #[template(path = "sign_in.html", config = "src/bin/askama.toml")]

@@ -10,11 +10,12 @@ use taskrunner::election::{
 
 use super::{Frame, PageResult, render};
 use crate::dashboard::error::PageError;
-use crate::dashboard::problems::{self, Problem, Tone};
+use crate::dashboard::problems::{self, ProblemRow, Tone};
 use crate::dashboard::source::Source;
 use crate::dashboard::text;
 use crate::http::Response;
-use crate::record::{self, instance_name, span};
+use crate::record;
+use crate::text::{instance_name, span};
 
 /// The narrowest bar, in percent of the timeline.
 const MIN_WIDTH: f64 = 0.6;
@@ -25,7 +26,7 @@ struct ElectionPage<'a> {
     frame: &'a Frame,
     name: &'a str,
     status: &'a GroupStatus,
-    problems: Vec<Problem>,
+    problems: Vec<ProblemRow>,
     queues: Vec<String>,
     terms: &'a [TermRow<'a>],
     /// The terms of each instance.
@@ -54,10 +55,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let history = history(source.store(), name)?;
     let status = &history.status;
     if !status.exists {
-        return Err(PageError::not_found(
-            "No such group",
-            format!("No instance has ever led group “{name}”."),
-        ));
+        return Err(PageError::missing("No such group", format!("No instance has ever led group “{name}”.")));
     }
     if status.kind == Some(GroupKind::Shards) {
         return Ok(Response::redirect(&frame.here.to("shards").to_string()));
@@ -67,9 +65,10 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     for row in &terms {
         lanes.entry(instance_name(&row.term.instance)).or_default().push(row);
     }
-    let problems = problems::of_election(name, status, history.terms.first(), &history.runs);
-    // The overview reports queues that cannot be read.
-    let queues = source.monitor.queues(status).unwrap_or_default().into_keys().collect();
+    let snapshot = source.monitor.snapshot_of(name)?;
+    let mut problems = problems::rows(source, &snapshot);
+    problems.retain(|row| row.concerns_group() && !row.is_about_shards());
+    let queues = snapshot.groups.into_iter().flat_map(|group| group.queues.into_keys()).collect();
     let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
     Ok(render("200 OK", &ElectionPage { frame, name, status, problems, queues, terms: &terms, lanes, runs }))
 }

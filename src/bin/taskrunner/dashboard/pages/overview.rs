@@ -5,9 +5,9 @@ use std::time::SystemTime;
 use askama::Template;
 
 use super::{Frame, PageResult, render};
-use crate::dashboard::problems::Problem;
+use crate::dashboard::problems::{self, ProblemRow};
 use crate::dashboard::source::Source;
-use crate::dashboard::survey::{GroupRow, QueueRow, Survey};
+use crate::dashboard::survey::{GroupRow, QueueRow, group_row, queue_rows};
 use crate::dashboard::text;
 
 /// Further problems are folded away, so that the groups stay within reach.
@@ -18,7 +18,7 @@ const UNFOLDED: usize = 12;
 struct OverviewPage<'a> {
     frame: &'a Frame,
     now: SystemTime,
-    problems: Vec<Problem>,
+    problems: Vec<ProblemRow>,
     queues: Vec<QueueRow>,
     groups: Vec<GroupRow>,
     /// Why the server's settings could not be checked.
@@ -26,28 +26,20 @@ struct OverviewPage<'a> {
 }
 
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
-    let groups = source.monitor.groups()?;
-    let now = groups.first().map_or_else(SystemTime::now, |group| group.now);
-    let Survey { problems, queues, groups: rows } = Survey::read(source, &groups)?;
-    let mut page = OverviewPage { frame, now, problems, queues, groups: rows, unchecked: None };
-    page.check_server(source, groups.iter().find_map(|group| group.name.as_deref()).unwrap_or("dashboard"));
-    page.problems.sort_by_key(|problem| problem.tone);
+    let snapshot = source.monitor.snapshot()?;
+    let problems = problems::rows(source, &snapshot);
+    let page = OverviewPage {
+        frame,
+        now: crate::problems::now(&snapshot),
+        queues: snapshot.groups.iter().flat_map(|group| queue_rows(group, &problems)).collect(),
+        groups: snapshot.groups.iter().map(|group| group_row(group, &problems)).collect(),
+        unchecked: crate::problems::why_unchecked(&snapshot),
+        problems,
+    };
     Ok(render("200 OK", &page))
 }
 
 impl OverviewPage<'_> {
-    fn check_server(&mut self, source: &Source, group: &str) {
-        match source.findings(group) {
-            Ok(findings) => {
-                self.problems.extend(findings.iter().filter_map(Problem::of_server));
-                if !findings.iter().any(|finding| finding.subject == "eviction") {
-                    self.unchecked = findings.last().map(|finding| finding.text.clone());
-                }
-            }
-            Err(error) => self.unchecked = Some(error.detail),
-        }
-    }
-
     fn headline(&self) -> String {
         match self.problems.len() {
             0 => "No problems".to_owned(),
@@ -56,7 +48,7 @@ impl OverviewPage<'_> {
         }
     }
 
-    fn split_problems(&self) -> (&[Problem], &[Problem]) {
+    fn split_problems(&self) -> (&[ProblemRow], &[ProblemRow]) {
         self.problems.split_at(self.problems.len().min(UNFOLDED))
     }
 }

@@ -1,15 +1,17 @@
 //! A queue's summary: charts, instances, schedules and limits.
 
+use std::cmp::Reverse;
+use std::time::Duration;
+
 use askama::Template;
-use taskrunner::runner::{HistorySpan, InstanceInfo, ScheduleInfo, TaskState};
+use taskrunner::runner::{HistorySpan, InstanceInfo, ScheduleInfo, TaskHistory, TaskState};
 
 use super::{Frame, PageResult, render};
 use crate::dashboard::chart::Chart;
 use crate::dashboard::link::Link;
-use crate::dashboard::problems::{self, Problem};
+use crate::dashboard::problems::{self, ProblemRow};
 use crate::dashboard::source::{OpenQueue, Source};
 use crate::dashboard::text;
-use crate::record;
 
 /// How many running tasks are shown for each instance.
 const RUNNING_SHOWN: usize = 6;
@@ -19,7 +21,10 @@ const RUNNING_SHOWN: usize = 6;
 struct QueuePage<'a> {
     frame: &'a Frame,
     queue: OpenQueue,
-    problems: Vec<Problem>,
+    problems: Vec<ProblemRow>,
+    limited_wait: Option<Duration>,
+    /// The slowest first.
+    tasks: Vec<TaskHistory>,
     shows_day: bool,
     charts: [Chart; 3],
     instances: Vec<InstanceInfo>,
@@ -34,14 +39,42 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     if let Some(current) = history.points.last_mut() {
         current.depth = current.depth.max(Some(queue.backlog()));
     }
-    let mut problems = problems::of_group(source, &queue.group, &queue.status)?;
-    problems.extend(problems::of_queue(&queue)?);
+    let snapshot = source.monitor.snapshot_of(&queue.group)?;
+    let mut problems = problems::rows(source, &snapshot);
+    problems.retain(|row| {
+        row.concerns_group()
+            && !row.is_about_shards()
+            && row.problem.queue.iter().all(|it| *it == queue.stats.queue)
+    });
+    let mut read = snapshot.groups.iter().filter_map(|group| group.queues.get(&queue.stats.queue)).flatten();
+    let limited_wait = read.find_map(|queue| queue.longest_limited_wait);
     let mut instances = queue.client.inspector().instances()?;
     // Older releases do not report their queues. Tasks of other queues stay, because they occupy the same workers.
     instances.retain(|instance| instance.queues.is_empty() || instance.queues.contains(&queue.stats.queue));
     for instance in &mut instances {
-        instance.running.sort_by_key(|task| (task.queue != queue.stats.queue, task.since));
+        instance
+            .running
+            .sort_by_key(|task| (task.queue != queue.stats.queue, task.started.is_none(), task.started));
     }
     let (charts, schedules) = (Chart::all(&history, queue.backlog()), queue.client.schedules()?);
-    Ok(render("200 OK", &QueuePage { frame, queue, problems, shows_day, charts, instances, schedules }))
+    let mut tasks = history.tasks;
+    tasks.sort_by_key(|task| Reverse(task.average));
+    let page =
+        QueuePage { frame, queue, problems, limited_wait, tasks, shows_day, charts, instances, schedules };
+    Ok(render("200 OK", &page))
+}
+
+/// The share of the runs that failed, if any did.
+fn failure_rate(task: &TaskHistory) -> Option<String> {
+    let percent = 100.0 * task.failed as f64 / task.succeeded.saturating_add(task.failed) as f64;
+    (task.failed > 0).then(|| format!("{percent:.1}%"))
+}
+
+/// Many tasks take less than the millisecond that other durations are rounded to.
+fn run_time(time: &Duration) -> String {
+    match time.as_millis() {
+        ..10 => format!("{:.2}ms", time.as_secs_f64() * 1e3),
+        1000..60_000 => format!("{:.1}s", time.as_secs_f64()),
+        _ => text::duration(time),
+    }
 }

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use taskrunner::election::inspect_shards;
 
 use super::{Frame, PageResult, render};
-use crate::dashboard::problems::{self, Problem, Tone};
+use crate::dashboard::error::PageError;
+use crate::dashboard::problems::{self, ProblemRow, Tone};
 use crate::dashboard::source::Source;
-use crate::record;
+use crate::dashboard::text;
 
 #[derive(Template)]
 #[template(path = "shards.html", config = "src/bin/askama.toml")]
 struct ShardsPage<'a> {
     frame: &'a Frame,
     name: &'a str,
-    problems: Vec<Problem>,
+    problems: Vec<ProblemRow>,
     /// By instance id. The unheld shards are under `None`.
     holders: BTreeMap<Option<&'a str>, HolderRow<'a>>,
 }
@@ -28,7 +28,12 @@ struct HolderRow<'a> {
 
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let name = frame.here.require("group")?;
-    let found = inspect_shards(source.store(), name)?;
+    let snapshot = source.monitor.snapshot_of(name)?;
+    let found = snapshot.groups.iter().find_map(|group| group.shards.as_ref()).ok_or_else(|| {
+        PageError::missing("No instances", format!("Nobody is working on the shards of group “{name}”."))
+    })?;
+    let mut problems = problems::rows(source, &snapshot);
+    problems.retain(ProblemRow::is_about_shards);
     let row = |tone, state| HolderRow { tone, state, shards: Vec::new() };
     let mut holders = BTreeMap::new();
     for member in &found.members {
@@ -45,8 +50,5 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
         holders.entry(holder).or_insert(absent).shards.push(&shard.name);
     }
-    Ok(render(
-        "200 OK",
-        &ShardsPage { frame, name, problems: problems::of_shards(source, name, &found), holders },
-    ))
+    Ok(render("200 OK", &ShardsPage { frame, name, problems, holders }))
 }

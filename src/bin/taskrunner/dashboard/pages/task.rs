@@ -38,7 +38,8 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let id = frame.here.require("id")?.trim();
     let queue = source.queue(&frame.here)?;
     let detail = match queue.client.inspector().task_within(&queue.stats.queue, id, LOOKUP_LIMIT)? {
-        TaskLookup::Found(task) => {
+        TaskLookup::Found(mut task) => {
+            source.hide_payload(&mut task);
             let batch = task.batch.as_ref().map_or(Ok(None), |id| queue.client.batch_info(id))?;
             return Ok(render("200 OK", &TaskDetailPage { frame, queue, task: *task, batch }));
         }
@@ -47,13 +48,15 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     };
     // A dead letter from another version has no index entry, so a quick search can miss it.
     if let Some(letter) = frame.here.get("letter")
-        && let Some(letter) =
-            queue.client.dead_letters(&DeadLetterFilter::ids([letter]).own_group(), 1)?.pop()
+        && let Some(letter) = source.letters(&queue, &DeadLetterFilter::ids([letter]).own_group(), 1)?.pop()
     {
         let result = Completion::Failed(letter.error.unwrap_or_default());
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: letter.payload }));
     }
-    if let Some(result) = queue.client.result_json(id)? {
+    if let Some(mut result) = queue.client.result_json(id)? {
+        if let Completion::Failed(error) = &mut result {
+            source.hide_quoted_payload(Some(error));
+        }
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: None }));
     }
     Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))

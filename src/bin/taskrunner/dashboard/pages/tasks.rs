@@ -34,7 +34,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         query = query.after(cursor);
     }
     let queue = source.queue(&frame.here)?;
-    let page = queue.client.inspector().list(&queue.stats.queue, &query)?;
+    let page = source.list(&queue.client, &query)?;
     let first_page = frame.here.to("tasks").with("state", state).with_some("task", name);
     Ok(render("200 OK", &TasksPage { frame, queue, state, name, first_page, page }))
 }

@@ -1,0 +1,90 @@
+//! The questions of somebody on call.
+
+use std::time::Duration;
+
+use serde_json::json;
+use taskrunner::runner::{Context, Task};
+
+use crate::browser::{Browser, ENTER};
+use crate::marked;
+use crate::shop::Shop;
+
+#[test]
+fn one_search_finds_a_customers_task_among_100_000() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    let mails = (0..100_000).map(|number| json!({"to": format!("customer{number}@example.com")}));
+    assert!(
+        shop.runner
+            .client()
+            .prepare(&marked("mail"))
+            .queue("bulk")
+            .send_many(mails)
+            .iter()
+            .all(Result::is_ok)
+    );
+    browser.open(&shop.dashboard.url).fill("q", "Customer99998@example.com").press(&[ENTER]);
+    browser.shows(&["Searching: found 0 in the first", "of about 100,000 tasks"]);
+    browser.shows(&["Found 1 among 100,000 tasks", r#"{"to":"customer99998@example.com"}"#, "Waiting"]);
+}
+
+#[test]
+fn the_slowest_kind_of_task_is_one_click_from_the_overview() {
+    let sleep = |context: &Context, ms: u64| context.sleep(Duration::from_millis(ms));
+    let shop = Shop::with(None, &[], |it| it.task("fast", sleep).task(Task::new(marked("slow")), sleep));
+    shop.runner.client().dispatch_many("fast", [0; 20]);
+    shop.runner.dispatch(marked("slow").as_str(), &1200).expect("an id");
+    let browser = Browser::start();
+    browser.open(&shop.dashboard.url).click(&format!("{} / ", marked("shop")));
+    browser.reload_until(&[&format!("Failure rate {} 1.", marked("slow")), " 1 0 fast ", " 20 0"]);
+}
+
+#[test]
+fn failing_tasks_are_grouped_by_cause_and_one_cause_is_retried_or_cancelled() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    for error in ["timeout after 1s", "timeout after 2s", "timeout after 3s", "refused", "refused", "other"] {
+        shop.dispatch("sync", error);
+    }
+    shop.wait_until(|stats| stats.failing == 6);
+    shop.repair();
+    let causes = || browser.open(&shop.queue_url()).click("Failing").click("Group by cause");
+    causes().shows(&["By cause", "Found 6 among 6"]).click_in_row("timeout after *", "sync");
+    browser
+        .click("Cancel all matches")
+        .click("Cancel 3 tasks")
+        .shows(&["Cancelled 3 tasks.", "Found 0 among 3"]);
+    causes()
+        .click_in_row("refused", "sync")
+        .click("Retry all matches")
+        .click("Retry 2 tasks")
+        .shows(&["Retrying 2"]);
+    (0..2).for_each(|_| shop.succeeds("refused"));
+    shop.wait_until(|stats| stats.failing == 1);
+}
+
+#[test]
+fn an_action_keeps_the_filter_of_its_list() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    for payload in ["first", "second"] {
+        shop.dispatch("sync", payload);
+    }
+    shop.wait_until(|stats| stats.failing == 2);
+    browser.open(&shop.queue_url()).click("Failing").fill("task", &marked("sync")).click("Filter");
+    browser.click_in_row("first", "Retry now").shows(&["Retrying 1 task.", "Retry all that match"]);
+    browser.click_in_row("second", "Cancel").click("Go back").shows(&["Retry all that match"]);
+}
+
+#[test]
+fn a_large_payload_is_collapsed() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    let sent = shop.runner.client().prepare(&marked("mail")).queue("bulk").send(&Vec::from_iter(0..5000));
+    browser
+        .open(&format!("{}search?q={}", shop.dashboard.url, sent.expect("it is sent").id()))
+        .shows(&["Payload", "characters"]);
+    for is_open in [false, true] {
+        browser.eval(&format!("document.querySelector('details').open = {is_open}"));
+        assert_eq!(
+            browser.eval("[document.body.innerText.includes('4999'), document.body.scrollHeight < 1500]"),
+            json!([is_open, true])
+        );
+    }
+}

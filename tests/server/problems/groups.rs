@@ -1,0 +1,103 @@
+//! Elections, shards, scheduled commands and cluster nodes.
+
+use std::time::{Duration, SystemTime};
+
+use taskrunner::election::{Elector, RedisStore, RunLog, Shards};
+use taskrunner::runner::{Monitor, ProblemKind};
+
+use super::Shop;
+use crate::support::command_line::taskrunner;
+use crate::support::{CAP, Process, Server, cluster, eventually};
+
+#[test]
+fn a_failed_job_is_reported_until_it_succeeds() {
+    let shop = Shop::new();
+    let job = |script| {
+        shop.shell(&format!("taskrunner run --group 'a b' --name db-1 --once-per 1h -- sh -c '{script}'"))
+    };
+    job("exit 3");
+    shop.follow(&shop.reports("job_failed", &["Job a b failed on db-1", "exit status 3"]), "");
+    job("true");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_job_that_its_leader_does_not_start_is_handed_to_another_machine() {
+    let (shop, ttl) = (Shop::new(), Duration::from_secs(2));
+    let stuck = Elector::builder(shop.server.url(), "backup")
+        .name("db-1")
+        .ttl(ttl)
+        .wait(CAP)
+        .start()
+        .expect("it starts");
+    let leadership = eventually(CAP, || stuck.leadership().ok_or("it follows"));
+    let log =
+        RunLog::open(&RedisStore::open(&shop.server.url()).expect("a URL"), "backup").expect("it opens");
+    let ago = |seconds| Some(SystemTime::now() - Duration::from_secs(seconds));
+    log.set_due(&leadership, ago(7200), ago(31)).expect("it is stored");
+    let args = ["run", "--redis", &shop.server.url(), "--group", "backup", "--every", "1h", "--", "true"];
+    let _standby = Process::capture(&mut taskrunner(&args));
+    shop.follow(&shop.reports("overdue", &["db-1, has not started it"]), "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_named_group_is_a_problem_until_it_has_a_leader() {
+    let shop = Shop::new();
+    assert_eq!(shop.problems("--group billing")[0]["cause"], "The server has no trace of this group.");
+    let elector = Elector::builder(shop.server.url(), "billing").start().expect("it starts");
+    eventually(CAP, || elector.leadership().ok_or("it follows"));
+    assert!(shop.problems("--group billing").is_empty());
+}
+
+#[test]
+fn one_command_waits_to_tell_an_unheld_shard_from_a_handover() {
+    let shop = Shop::new();
+    let join = || {
+        Shards::builder(shop.server.url(), "feeds", ["a", "b"])
+            .max_per_instance(1)
+            .start()
+            .expect("it starts")
+    };
+    let (first, _election) =
+        (join(), Elector::builder(shop.server.url(), "feeds").start().expect("it starts"));
+    eventually(CAP, || first.held().pop_first().ok_or("it holds none"));
+    let problems = shop.problems("--group feeds");
+    assert!(
+        matches!(&problems[..], [only] if only["summary"] == "Group feeds has no holder for 1 of 2 shards"),
+        "{problems:?}"
+    );
+    let _second = join();
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_cluster_node_that_is_down_hides_no_group_of_the_others() {
+    let options = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
+    let mut nodes = [(); 3].map(|()| Server::with(&options));
+    cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
+    let url =
+        format!("redis+cluster://{}", nodes.each_ref().map(|node| node.address().to_string()).join(","));
+    let join = |number| Elector::builder(&url, format!("g{number}")).ttl(4 * CAP).start().expect("it starts");
+    let electors = Vec::from_iter((0..12).map(join));
+    eventually(CAP, || electors.iter().all(Elector::is_leader).then_some(()).ok_or("some follow"));
+    let on_node = nodes.each_ref().map(|node| node.command(&["KEYS", "*:term"]).list().len());
+    let open = || Monitor::new(RedisStore::open(&url).expect("a URL"));
+    let used = open();
+    assert_eq!(used.snapshot().expect("a snapshot").groups.len(), 12);
+    for down in 1..=2 {
+        nodes[down - 1].kill();
+        for monitor in [&used, &open()] {
+            let snapshot = monitor.snapshot().expect("a snapshot");
+            let named = snapshot.groups.iter().filter(|group| group.status.name.is_some()).count();
+            let unreadable =
+                snapshot.problems().iter().filter(|it| it.kind == ProblemKind::Unreadable).count();
+            assert_eq!((named, unreadable), (on_node[down..].iter().sum(), down));
+            assert!(
+                monitor.metrics().expect("a page").contains(r#"kind="unreadable",severity="critical"} 1"#)
+            );
+        }
+    }
+    nodes[2].kill();
+    assert!(used.snapshot().is_err());
+}

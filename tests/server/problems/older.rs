@@ -1,0 +1,120 @@
+//! Only Go instances or older releases are left.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use taskrunner::runner::{Context, Queue, Schedule, Task};
+
+use super::{HOUR, Shop, hang_on_zero, succeed};
+use crate::support::{CAP, eventually};
+
+/// Leaves two held-back tasks, a failing one, and delayed ones of each kind that Go cannot see.
+fn strand_tasks(shop: &Shop) {
+    let (sync, mail) = (Task::<u32>::new("sync").concurrency(1), Task::<u32>::new("mail").backoff(|_| HOUR));
+    let fail = |_: &Context, _: u32| Err("no route");
+    let runner = shop.instance().add_queue("bulk").task(&sync, hang_on_zero).task(&mail, fail).start();
+    let runner = runner.expect("it starts");
+    mail.dispatch(&shop.client, &10).expect("an id");
+    assert!(sync.dispatch_many(&shop.client, 0..3).iter().all(Result::is_ok));
+    shop.wait_until(|stats| (stats.failing, stats.running) == (1, 1) && stats.leader.is_some());
+    runner.stop(CAP).expect("it stops");
+    let (soon, prepare) = (Duration::from_millis(1), || shop.client.prepare("mail"));
+    prepare().header("trace", "1").delay(soon).send(&11).expect("it is sent");
+    prepare().header("trace", "2").delay(HOUR).send(&12).expect("it is sent");
+    prepare().queue("bulk").delay(soon).send(&13).expect("it is sent");
+    prepare().queue("bulk").delay(HOUR).send(&14).expect("it is sent");
+}
+
+/// The payloads in a stream, sorted.
+fn payloads(shop: &Shop, stream: &str) -> Vec<u64> {
+    let entries = shop.server.command(&["XRANGE", stream, "-", "+"]);
+    let messages = entries.list().iter().map(|entry| entry.list()[1].list()[1].text());
+    let mut payloads = Vec::from_iter(messages.map(|text| {
+        serde_json::from_str::<serde_json::Value>(text).expect("JSON")["payload"].as_u64().expect("a number")
+    }));
+    payloads.sort_unstable();
+    payloads
+}
+
+/// The command waits for limits that were declared in the last 3 s.
+fn hand_over(shop: &Shop, command: &serde_json::Value) -> String {
+    eventually(CAP, || match shop.shell(command.as_str().expect("a command")) {
+        (0, _, notes) => Ok(notes),
+        failure => Err(failure),
+    })
+}
+
+#[test]
+fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
+    let shop = Shop::new();
+    strand_tasks(&shop);
+    shop.let_go_lead();
+    let problem =
+        shop.reports("stranded", &["Only Go", "2 held-back tasks, 2 delayed tasks, 1 failing task"]);
+    shop.reports("stranded", &["shop / bulk", "2 delayed tasks"]);
+    let notes = hand_over(&shop, &problem["command"]);
+    assert_eq!(
+        (payloads(&shop, "shop:queue"), payloads(&shop, "shop:bulk")),
+        (vec![0, 1, 2, 10, 11], vec![13])
+    );
+    let shared = shop.server.command(&["ZRANGE", "taskrunner:shop:delayed_tasks", "0", "-1"]);
+    assert!(matches!(shared.list(), [only] if only.text().contains(r#""payload":12"#)), "{shared:?}");
+    // A Go leader would move it to the main queue.
+    assert!(notes.contains(r#"some tasks of queue "bulk" are left"#), "{notes}");
+    shop.reports("no_workers", &["shop / bulk", "Go instances are not counted"]);
+
+    shop.server.command(&[
+        "EVAL",
+        "redis.call('ZADD', KEYS[1], 1, redis.call('ZRANGE', KEYS[1], 0, 0)[1])",
+        "1",
+        "shop:bulk:delayed:shop",
+    ]);
+    assert_eq!(hand_over(&shop, &problem["command"]), "");
+    assert_eq!(payloads(&shop, "shop:bulk"), [13, 14]);
+    shop.server.command(&["DEL", "shop:queue", "shop:bulk"]);
+    shop.has_no_problem();
+}
+
+#[test]
+fn after_a_rollback_the_older_release_keeps_its_retries() {
+    let shop = Shop::new();
+    strand_tasks(&shop);
+    let report = || {
+        let record = format!("{} 4 old-host", UNIX_EPOCH.elapsed().expect("a clock").as_millis());
+        shop.server.command(&["HSET", "taskrunner:shop:instances", "old", &record]);
+    };
+    report();
+    let problem = shop.reports("stranded", &["Only older releases", "2 held-back tasks, 2 delayed tasks."]);
+    report();
+    hand_over(&shop, &problem["command"]);
+    assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 11]);
+    shop.wait_until(|stats| (stats.failing, stats.limited) == (1, 0));
+}
+
+#[test]
+fn a_hand_over_beside_a_current_instance_changes_no_limit_backoff_or_delay() {
+    let shop = Shop::new();
+    strand_tasks(&shop);
+    let _runner = shop.instance().queue(Queue::named("third")).start().expect("it starts");
+    shop.wait_until(|stats| stats.instances == 1);
+    assert!(hand_over(&shop, &"taskrunner queue hand-over --group shop".into()).contains("only due tasks"));
+    shop.wait_until(|stats| (stats.limited, stats.failing, stats.delayed) == (2, 1, 1));
+    assert_eq!(shop.server.command(&["EXISTS", "taskrunner:shop:delayed_tasks"]).int(), 0);
+}
+
+#[test]
+fn schedules_and_delayed_follow_ups_are_reported_while_go_leads() {
+    let shop = Shop::new();
+    let lease = shop.let_go_lead();
+    let follow = |context: &Context, _: u32| {
+        context.then_after(Task::<u32>::new("tick"), &1, Duration::from_millis(1))
+    };
+    let builder = shop.instance().election(|it| it.wait(Duration::from_millis(100))).task("first", follow);
+    let every = Schedule::every(Duration::from_secs(1));
+    let _runner = builder.task("tick", succeed).periodic("tick", &1, every).start().expect("it starts");
+    shop.client.dispatch("first", &1).expect("an id");
+    for what in ["periodic tasks", "delayed tasks"] {
+        shop.reports("overdue", &[what, "A Go instance leads", "restart the Go leader"]);
+    }
+    shop.server.command(&["DEL", &lease]);
+    shop.has_no_problem();
+}

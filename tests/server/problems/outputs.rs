@@ -1,0 +1,84 @@
+//! The command, `queue stats`, the metrics and the guide agree.
+
+use serde_json::Value;
+use taskrunner::election::RedisStore;
+use taskrunner::runner::{Monitor, Queue};
+
+use super::Shop;
+use crate::tasks::metrics::promtool;
+
+const GUIDE: &str = include_str!("../../../src/guide/problems.md");
+
+#[test]
+fn every_output_has_the_same_problem_and_the_exit_status_tells_of_it() {
+    let shop = Shop::new();
+    let runner = shop.instance().start().expect("it starts");
+    shop.wait_until(|stats| stats.leader.is_some());
+    assert_eq!(shop.shell("taskrunner problems"), (0, "no problems in 1 group\n".to_owned(), String::new()));
+    shop.client.inspector().pause("queue").expect("it pauses");
+
+    let stats: Value =
+        serde_json::from_str(&shop.shell("taskrunner queue stats --group shop --format json").1)
+            .expect("JSON");
+    assert_eq!(stats["problems"], Value::from(shop.problems("")));
+    for (line, status) in [("problems", 3), ("problems --group shop", 3), ("queue stats --group shop", 0)] {
+        let (found, out, _) = shop.shell(&format!("taskrunner {line}"));
+        assert!(
+            found == status && out.contains("warning: Queue shop / queue is paused (for "),
+            "{line}: {out}"
+        );
+    }
+    assert!(shop.problems("--critical").is_empty());
+    let monitor = Monitor::new(RedisStore::open(&shop.server.url()).expect("a URL"));
+    for page in [runner.metrics(), monitor.metrics().expect("a page")] {
+        let series = r#"taskrunner_problems{name="shop",queue="queue",kind="paused",severity="warning"} 1"#;
+        assert!(page.contains(series), "{page}");
+        promtool(&["check", "metrics"], &[("stdin", &page)]);
+    }
+    assert_eq!(shop.shell("taskrunner problems --redis redis://127.0.0.1:1").0, 1);
+    assert_eq!(shop.shell("taskrunner problems --group ''").0, 2);
+}
+
+#[test]
+fn a_user_who_may_only_use_one_queue_gets_no_complaints_about_others() {
+    let shop = Shop::new();
+    let _runner = shop.instance().queue(Queue::named("p:q")).start().expect("it starts");
+    shop.client.prepare("mail").queue("p:q").send(&1).expect("it is sent");
+    let commands = "+eval +get +pttl +hmget +time +xlen +xrange +xrevrange +xpending +xinfo +zrange +zscore +zcard +hget +hgetall +exists";
+    let rules = Vec::from_iter(
+        ["-@all", "~taskrunner:*", "~{taskrunner:*", "~p:q*"].into_iter().chain(commands.split(' ')),
+    );
+    crate::logins::set_user(&shop.server, "one", &rules);
+    for command in ["stats --prefix p --queue q", "list --prefix p --queue q", "list"] {
+        let url = format!("redis://one:one@{}", shop.server.address());
+        let (status, out, err) =
+            shop.shell(&format!("taskrunner queue {command} --group shop --redis {url}"));
+        assert!(
+            status == 0 && err.is_empty() && out.contains("p:q") && !out.contains("cannot"),
+            "{command}: {out}{err}"
+        );
+    }
+}
+
+#[test]
+fn the_guide_lists_every_kind() {
+    let source = include_str!("../../../src/runner/diagnosis/problem.rs")
+        .split_once("impl ProblemKind")
+        .expect("it exists")
+        .1;
+    let kinds =
+        Vec::from_iter(source.lines().filter_map(|line| line.split_once("=> \"")?.1.strip_suffix("\",")));
+    assert!(
+        kinds.len() > 20 && kinds.iter().all(|kind| GUIDE.contains(&format!("\n| `{kind}` |"))),
+        "{kinds:?}"
+    );
+}
+
+#[test]
+fn promtool_finds_that_the_guides_alert_fires_for_a_problem_and_for_missing_data() {
+    let rules = GUIDE.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("the rule");
+    promtool(
+        &["test", "rules", "tests.yml"],
+        &[("problems.yml", rules), ("tests.yml", include_str!("alert.yml"))],
+    );
+}

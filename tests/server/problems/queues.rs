@@ -1,0 +1,211 @@
+//! Each place where a task can wait.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use taskrunner::runner::{Context, Queue, Schedule, Task};
+
+use super::{HOUR, Shop, hang_on_zero, succeed};
+use crate::support::{CAP, eventually};
+
+#[test]
+fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {
+    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
+    let runner = shop.instance().host("web-7").task(&sync, hang_on_zero).start().expect("it starts");
+    let hung = sync.dispatch_many(&shop.client, 0..=50).remove(0).expect("an id");
+    let problem = shop.reports("blocked", &["running on web-7", "1 at a time", "holds back 50 tasks"]);
+    assert_eq!((&problem["task_id"], &problem["severity"]), (&hung.clone().into(), &"warning".into()));
+    assert!(shop.problems("").is_empty(), "a minute has not passed");
+
+    let metric = |name: &str| {
+        let page = runner.metrics();
+        page.lines().find_map(|line| line.strip_prefix(name)?.rsplit(' ').next()?.parse::<f64>().ok())
+    };
+    assert!(metric("taskrunner_queue_longest_limited_wait_seconds{") >= Some(1.0));
+    assert_eq!(metric("taskrunner_queue_longest_wait_seconds{"), Some(0.0));
+    let task = shop.client.inspector().task("queue", &hung).expect("a reply").expect("the task");
+    assert!(task.started >= task.since && task.since.is_some());
+    shop.follow(&problem, "");
+    shop.has_no_problem();
+    shop.wait_until(|stats| stats.limited + stats.length == 0);
+}
+
+#[test]
+fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_quick() {
+    let shop = Shop::new();
+    // The key of 0 comes last, after 300 that wait for their rate.
+    let slow = Task::<u32>::new("report").rate_limit_by(1, HOUR, u32::to_string);
+    let sync = Task::<u32>::new("sync").concurrency_by(2, |number| (number % 1000).to_string());
+    let _runner = shop.instance().task(&slow, succeed).task(&sync, hang_on_zero).start().expect("it starts");
+    assert!(slow.dispatch_many(&shop.client, (0..300).chain(0..300)).iter().all(Result::is_ok));
+    assert!(sync.dispatch_many(&shop.client, [1, 0, 0, 1000]).iter().all(Result::is_ok));
+    let problem = shop.reports("blocked", &["critical", "longest recent run", "2 at a time per key"]);
+    assert_eq!(shop.problems("--stuck-after 1s").len(), 1, "a rate's backlog is no problem");
+    shop.follow(&problem, "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_long_run_within_its_timeout_blocks_nothing() {
+    let (shop, export) = (Shop::new(), Task::<u32>::new("export").concurrency(1).timeout(HOUR));
+    let _runner = shop.instance().task(&export, hang_on_zero).start().expect("it starts");
+    let id = export.dispatch_many(&shop.client, [0, 0]).remove(0).expect("an id");
+    eventually(CAP, || {
+        shop.client.inspector().task("queue", &id).expect("a reply").and_then(|it| it.started).ok_or(())
+    });
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_failing_task_that_keeps_its_turn_is_named() {
+    let shop = Shop::new();
+    let sync = Task::<u32>::new("sync").concurrency_by(1, |_| "key".to_owned()).backoff(|_| HOUR);
+    let fail_on_zero = |_: &Context, number: u32| if number == 0 { Err("no route") } else { Ok(()) };
+    let _runner = shop.instance().task(&sync, fail_on_zero).start().expect("it starts");
+    let failed = sync.dispatch_many(&shop.client, 0..3).remove(0).expect("an id");
+    shop.follow(&shop.reports("blocked", &[&failed, "keeps its turn until its retry in 59m"]), "");
+    shop.has_no_problem();
+    shop.wait_until(|stats| stats.limited + stats.length + stats.failing == 0);
+}
+
+#[test]
+fn a_hung_task_is_reported_although_nothing_waits_for_it() {
+    let shop = Shop::new();
+    let builder = shop.instance().hung_after(Duration::from_secs(1));
+    let _runner = builder.task("export", hang_on_zero).start().expect("it starts");
+    let id = shop.client.dispatch("export", &0).expect("an id");
+    shop.follow(&shop.reports("hung", &[&id, "(export)", "give the task a timeout"]), "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn waiting_tasks_are_reported_while_their_queue_is_paused_unserved_or_busy() {
+    let shop = Shop::new();
+    let _main = shop.instance().start().expect("it starts");
+    let (odd, export) = ("a b:-it's; exit 7", Task::<u32>::new("export"));
+    assert!(export.clone().queue(odd).dispatch_many(&shop.client, [0, 1]).iter().all(Result::is_ok));
+    shop.reports("no_workers", &["critical", "2 unfinished tasks", "Start an instance"]);
+
+    shop.client.inspector().pause(odd).expect("it pauses");
+    let instance =
+        || shop.instance().queue(Queue::named(odd)).workers(1).batch(1).task(&export, hang_on_zero).start();
+    let _busy = instance().expect("it starts");
+    shop.follow(&shop.reports("paused", &["2 tasks are waiting"]), "");
+    shop.follow(&shop.reports("backlog", &["1 worker cannot keep up", "Add workers"]), "");
+    let _second = instance().expect("it starts");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_stall_names_a_task_to_cancel() {
+    let shop = Shop::new();
+    for (id, number) in [("1-0", 0), ("2-0", 1)] {
+        let message = format!(r#"{{"task_name":"export","payload":{number}}}"#);
+        shop.server.command(&["XADD", "shop:queue", id, "payload", &message]);
+    }
+    let _runner =
+        shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
+    shop.follow(&shop.reports("stalled", &["critical", "One is export", "cancel 1-0"]), "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_deleted() {
+    let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
+    let works = Arc::clone(&is_fixed);
+    let send = move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or("no route");
+    let _runner = shop
+        .instance()
+        .task(Task::new("sync").backoff(|_| HOUR), send.clone())
+        .task(Task::new("mail").retries(0), send)
+        .start()
+        .expect("it starts");
+    assert!(shop.client.dispatch_many("sync", 0..10).iter().all(Result::is_ok));
+    for task in ["mail", "typo"] {
+        shop.client.dispatch(task, &1).expect("an id");
+    }
+    let failing = shop.reports("failing", &["11 of 11 runs failed", "\"no route\""]);
+    let dead = shop.reports("dead_letters", &["The latest is mail", "\"no route\""]);
+    let unhandled = shop.reports("unhandled", &["1 task without a handler", "such as typo"]);
+    is_fixed.store(true, Ordering::SeqCst);
+    [(failing, ""), (dead, ""), (unhandled, "--yes")]
+        .iter()
+        .for_each(|(problem, more)| shop.follow(problem, more));
+    shop.has_no_problem();
+}
+
+#[test]
+fn delayed_tasks_and_retries_are_reported_while_no_instance_runs() {
+    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").backoff(|_| HOUR));
+    let runner =
+        shop.instance().task(&sync, |_: &Context, _: u32| Err("no route")).start().expect("it starts");
+    sync.dispatch(&shop.client, &1).expect("an id");
+    shop.wait_until(|stats| stats.failing == 1 && stats.leader.is_some());
+    runner.stop(CAP).expect("it stops");
+    shop.client.retry_now(None).expect("a count");
+    sync.dispatch_after(&shop.client, &2, Duration::from_millis(1)).expect("it is stored");
+    shop.reports("overdue", &["overdue delayed tasks", "no leader", "Start an instance"]);
+    shop.reports("no_workers", &["1 unfinished task"]);
+    let _runner = shop.instance().task(&sync, succeed).start().expect("it starts");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_schedule_is_reported_while_it_is_paused_or_redis_is_full() {
+    let (shop, schedule) = (Shop::new(), Schedule::every(Duration::from_secs(1)).name("often"));
+    let _runner =
+        shop.instance().task("tick", succeed).periodic("tick", &1, schedule).start().expect("it starts");
+    eventually(CAP, || shop.client.pause_schedule("often"));
+    shop.follow(&shop.reports("paused_schedule", &["Schedule often adds no tasks"]), "");
+    shop.has_no_problem();
+
+    shop.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    shop.reports("server", &["critical", "Raise maxmemory"]);
+    shop.reports("overdue", &["Schedule often is late. Redis is full."]);
+    assert!(shop.shell("taskrunner queue stats --group shop").1.contains("at or near its memory limit"));
+    shop.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
+    let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
+    let runner = shop.instance().task(&step, succeed).start().expect("it starts");
+    let mut batch = shop.client.batch(&step, &0).expect("a batch");
+    batch.add(step.clone().queue("other"), &1).and(batch.seal()).expect("it is sealed");
+    shop.server.command(&["DEL", "shop:other"]);
+    shop.follow(&shop.reports("stuck_batch", &["critical", "waits for 1 task that no queue has"]), "");
+    shop.has_no_problem();
+    eventually(CAP, || (runner.activity().done == 1).then_some(()).ok_or("the final task has not run"));
+
+    let unsealed = shop.client.batch(&step, &0).expect("a batch");
+    shop.has_no_problem();
+    // Among more results than one look reads.
+    let backdate = "for i = 1, 600 do redis.call('ZADD', KEYS[1], redis.call('TIME')[1] * 1000 + 60000, 'result:' .. i) end \
+        redis.call('ZINCRBY', KEYS[1], -601000, ARGV[1])";
+    shop.server.command(&[
+        "EVAL",
+        backdate,
+        "1",
+        "shop:queue:expiries:shop",
+        &format!("final:{}", unsealed.id()),
+    ]);
+    shop.follow(&shop.reports("stuck_batch", &["warning", unsealed.id(), "was never sealed"]), "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn an_outbox_is_reported_while_its_target_refuses_it() {
+    let shop = Shop::new();
+    shop.server.command(&["SET", "shop:other", "not a stream"]);
+    let follow = |context: &Context, _: u32| context.then(Task::<u32>::new("last").queue("other"), &1);
+    let _runner = shop.instance().task("first", follow).start().expect("it starts");
+    shop.client.dispatch("first", &1).expect("an id");
+    shop.reports("overdue", &["overdue follow-ups or batch counts", "Read its log"]);
+    shop.reports("unreadable", &["shop / other", "no other program uses them"]);
+    shop.server.command(&["DEL", "shop:other"]);
+    let _other =
+        shop.instance().queue(Queue::named("other")).task("last", succeed).start().expect("it starts");
+    shop.has_no_problem();
+}
