@@ -5,7 +5,7 @@
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
 //! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
 //! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers], [Several queues], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
-//! | Operations | [Redis], [Failover], [Dashboard], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
+//! | Operations | [Redis], [Failover], [Problems and alerts], [Dashboard], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
 //!
 #![doc = include_str!("links.md")]
@@ -84,6 +84,10 @@ pub mod workers {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("other_languages.md")]
 pub mod other_languages {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("problems.md")]
+pub mod problems {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("queue_monitoring.md")]
