@@ -343,6 +343,9 @@ impl Trial {
             self.wait(|it| it.outbox == 0);
             drop(runner);
             self.note(operation);
+            if is_delayed {
+                self.command("hand over", "hand-over");
+            }
             self.command("purge", "purge --yes --queue queue");
         }
         let large = Task::<String>::new("large");

@@ -14,7 +14,8 @@ mod server;
 mod system;
 
 use std::convert::Infallible;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -54,6 +55,11 @@ fn main() {
         slowest = slowest.max(median(&times));
     }
 
+    let steps = dashboard.search("nobody@example.com");
+    report::row("one step of a search", [median(&steps), steps[0], percentile(&steps, 100)].map(number));
+    println!("\nThe search read all tasks in {} s.", number(steps.iter().sum::<f64>() / 1000.0));
+    slowest = slowest.max(median(&steps));
+
     let rates = throughput(&server, &dashboard, pairs);
     let ratios = Vec::from_iter(rates.iter().map(|[closed, open]| open / closed));
     let [closed, open] =
@@ -83,7 +89,7 @@ fn pages(system: &System) -> Vec<(String, String)> {
         ("queue, last day", format!("/queue?{big}&span=day")),
         ("confirm a requeue", format!("/requeue?{big}&task=job1&pattern=order+*:+HTTP+501")),
         ("confirm a purge", format!("/purge?{big}&state=waiting")),
-        ("search without a match", format!("/tasks?{big}&state=waiting&task=none")),
+        ("filter by name, no match", format!("/tasks?{big}&state=waiting&task=none")),
         ("a waiting task", format!("/task?{big}&id={}", system.waiting_id)),
         ("a dead task", format!("/task?{big}&id=1-999")),
         ("an ended task", format!("/task?{big}&id={ENDED_ID}")),
@@ -153,6 +159,25 @@ impl Dashboard {
         let (status, page) = http::get(self.port, path).expect("a response");
         assert!(status == 200 || status == 404 && path.ends_with(ENDED_ID), "{path}: {status} {page}");
         began.elapsed().as_secs_f64() * 1000.0
+    }
+
+    /// Requests a search's page until it has finished. Returns the time of each request in milliseconds.
+    fn search(&self, text: &str) -> Vec<f64> {
+        let (mut stream, mut redirect) =
+            (TcpStream::connect(("127.0.0.1", self.port)).expect("it listens"), String::new());
+        write!(stream, "GET /search?q={text} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is sent");
+        stream.read_to_string(&mut redirect).expect("a response");
+        let path = redirect.lines().find_map(|line| line.strip_prefix("Location: .")).expect("a redirect");
+        let mut steps = Vec::new();
+        loop {
+            let began = Instant::now();
+            let (_, page) = http::get(self.port, path).expect("a response");
+            steps.push(began.elapsed().as_secs_f64() * 1000.0);
+            if !page.contains("Searching") {
+                assert!(page.contains("Found 0 among"), "{page}");
+                return steps;
+            }
+        }
     }
 
     fn peak_memory_mb(&self) -> f64 {

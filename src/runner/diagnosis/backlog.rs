@@ -33,7 +33,7 @@ fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
     let ago = |age: Option<_>| queue.ago(age?);
     let (since, allowed, count) = if queue.is_led_by_go() {
         // Go instances do not report their workers, so only a long wait shows that none serves this queue.
-        (ago(stats.longest_wait)?, queue.stuck_after, stats.waiting)
+        (ago(stats.unattended)?, queue.stuck_after, stats.waiting)
     } else {
         let lines = details.lines.iter().map(|line| Some(line.since));
         // The leader forwards the outbox.
@@ -79,7 +79,7 @@ fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
 }
 
 fn backed_up(queue: &QueueView<'_>) -> Option<Problem> {
-    let wait = queue.stats.longest_wait.filter(|wait| *wait >= queue.stuck_after)?;
+    let wait = queue.stats.unattended.filter(|wait| *wait >= queue.stuck_after)?;
     let problem = Problem::warning(ProblemKind::Backlog, format!("{} is backed up", queue.subject));
     Some(too_few_workers(queue, problem.since(queue.ago(wait)), &waiting(queue)))
 }
@@ -106,7 +106,7 @@ fn too_few_workers(queue: &QueueView<'_>, problem: Problem, state: &str) -> Prob
             .advice("Raise maxmemory, or free some memory.");
     }
     problem
-        .cause(format!("{state}. Its {} cannot keep up.", counted(queue.stats.queue_workers, "worker")))
+        .cause(format!("{state}. That is too much for {}.", counted(queue.stats.queue_workers, "worker")))
         .advice("Add workers or instances. See what they are running:")
         .command(queue.command("workers", None))
 }

@@ -19,7 +19,7 @@ pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
 pub(crate) use failures::{NEW_DEAD_LETTER, recent_failures};
-pub(crate) use snapshot::{IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
+pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
 
 use self::queue::QueueView;
 use crate::election::{Finding, Leader};

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::{IdleBatch, STUCK_AFTER};
-use crate::runner::model::ScheduleInfo;
+use crate::runner::model::{Missed, ScheduleInfo};
 use crate::runner::text::{counted, excerpt, instance_name, number, shell_option, task_name};
 
 /// How long a dispatcher may take to seal its batch.
@@ -20,21 +20,24 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
     let delayed = stats.next_due.filter(|due| stranded.is_none() || !hidden.contains(&Some(*due)));
     // Without any instance, the queue has no workers, which is the problem to report.
     let is_moved = stats.instances > 0 && !queue.has_only_older_instances();
+    let delayed = queue.too_late(delayed).map(|due| overdue(queue, "delayed tasks", due));
+    let retries = queue.too_late(details.retries.first_due).filter(|_| is_moved);
+    let outbox = queue.too_late(details.outbox.first_due).filter(|_| is_moved);
     let late = [
-        ("delayed tasks", delayed),
-        ("retries", details.retries.first_due.filter(|_| stats.instances > 0)),
-        ("follow-ups or batch counts", details.outbox.first_due.filter(|_| is_moved)),
+        delayed,
+        retries.map(|due| overdue(queue, "retries", due)),
+        outbox.map(|since| refused(queue, since)),
     ];
-    let late = late.into_iter().filter_map(|(what, due)| Some(overdue(queue, what, queue.too_late(due)?)));
     let others = [unseen_limit(queue), late_schedule(queue), paused_schedule(queue), stuck_batch(queue)];
-    stranded.clone().into_iter().chain(late).chain(others.into_iter().flatten()).collect()
+    [stranded].into_iter().chain(late).chain(others).flatten().collect()
 }
 
 /// What Go instances or older releases cannot see.
 fn stranded(queue: &QueueView<'_>) -> Option<Problem> {
     let (stats, details) = (queue.stats, queue.details);
-    // Release 4f39bc6 moves retries, and Go does not.
-    let retries = Some(details.retries).filter(|_| stats.instances == 0).unwrap_or_default();
+    // Release 4f39bc6 moves retries. Its instances look like those of 39bf2e0, which do not.
+    let is_stuck = stats.instances == 0 || queue.too_late(details.retries.first_due).is_some();
+    let retries = Some(details.retries).filter(|_| is_stuck).unwrap_or_default();
     let counts = [
         (stats.limited, "held-back task"),
         (details.own_delayed.count + details.workflow_delayed.count, "delayed task"),
@@ -87,14 +90,28 @@ fn overdue(queue: &QueueView<'_>, what: &str, due: SystemTime) -> Problem {
             .advice("Start an instance of this version if there is none, and restart the Go leader.")
     } else if Some(due) == queue.details.workflow_delayed.first_due {
         problem
-            .cause(format!("The leader, {name}, has not moved them. Release 9215a0f cannot see these."))
-            .advice("Upgrade that instance, or move them yourself:")
+            .cause(format!(
+                "The leader, {name}, has not moved them. If it is of release 9215a0f, it cannot see them."
+            ))
+            .advice("Check its version and its log, or move them yourself:")
             .command(format!("taskrunner queue hand-over {group}"))
     } else {
         problem
             .cause(format!("The leader, {name}, has not moved them to the queue."))
             .advice("Read its log, or let another instance take over:")
             .command(format!("taskrunner resign {group}"))
+    }
+}
+
+/// Every instance forwards an outbox, so this does not depend on the leader.
+fn refused(queue: &QueueView<'_>, since: SystemTime) -> Problem {
+    let summary = format!("{} has overdue follow-ups or batch counts", queue.subject);
+    let problem = Problem::critical(ProblemKind::Overdue, summary).since(since);
+    match queue.is_server_full {
+        true => problem.cause("Redis is full.").advice("Raise maxmemory, or free some memory."),
+        false => problem
+            .cause("They stay in its outbox, because the queue that they are for does not take them.")
+            .advice("Fix that queue's node, permissions or keys. The log of an instance has the error."),
     }
 }
 
@@ -109,8 +126,15 @@ fn late_schedule(queue: &QueueView<'_>) -> Option<Problem> {
         .min_by_key(|it| it.0)?;
     let mut problem = overdue(queue, "periodic tasks", due);
     problem.cause = format!("Schedule {} is late. {}", excerpt(&schedule.name, 200), problem.cause);
-    if problem.command.is_some() {
-        problem.cause += " A unique task also waits while its last run has not ended.";
+    if problem.command.is_some() && schedule.missed == Missed::All {
+        // The leader works, and a unique task has to wait for the end of its last run.
+        problem = Problem::warning(ProblemKind::Overdue, problem.summary)
+            .since(due)
+            .cause(format!(
+                "Schedule {} is late. It may be catching up on missed runs.",
+                excerpt(&schedule.name, 200)
+            ))
+            .advice("If it stays behind, check whether its last task has ended, and read the leader's log.");
     }
     Some(problem)
 }

@@ -43,7 +43,7 @@ pub struct Problem {
 pub enum Severity {
     /// It may be intended, or pass by itself.
     Warning,
-    /// Work stands still or fails until somebody acts.
+    /// Work stands still or fails, and is unlikely to recover by itself.
     Critical,
 }
 

@@ -2,7 +2,7 @@
 
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::snapshot::Line;
+use super::snapshot::{Holder, Line};
 use crate::runner::model::LongRun;
 use crate::runner::text::{counted, duration, relative, span, task_name};
 
@@ -45,8 +45,8 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
 
 /// Whether a run's length is no surprise: earlier runs of its task took as long, or else its timeout allows it.
 pub(super) fn is_expected(queue: &QueueView<'_>, run: &LongRun) -> bool {
-    let usual =
-        run.usual.as_ref().map(|usual| usual.average.saturating_mul(10).max(usual.longest.saturating_mul(2)));
+    // Only successes count, or one run that hung would hide the next.
+    let usual = run.usual.as_ref().map(|usual| usual.longest.saturating_mul(3));
     !run.report.is_hung && usual.map_or(run.report.has_timeout, |usual| queue.age(run.started) < usual)
 }
 
@@ -57,14 +57,13 @@ fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
         Problem::warning(ProblemKind::Blocked, summary).since(line.since.max(since))
     };
     let held = format!(" The limit is {limit}, and holds back {}.", tasks(limit.limited));
-    if let [(id, Some(retry))] = &line.holders[..]
+    if let [Holder { id, backoff: Some(backoff) }] = &line.holders[..]
         && line.admitted == 1
     {
-        // The line has stood still for too long, or is sure to.
-        let stands_still = queue.too_late(Some(line.since)).is_some()
-            && retry.duration_since(queue.now()).is_ok_and(|left| left >= queue.stuck_after);
+        let is_long = backoff.end.duration_since(backoff.start).is_ok_and(|time| time >= queue.stuck_after);
+        let stands_still = is_long && queue.too_late(Some(line.since)).is_some();
         return stands_still.then(|| {
-            let retry = relative(retry, queue.now());
+            let retry = relative(backoff.end, queue.now());
             problem(line.since)
                 .task(id)
                 .cause(format!("Task {id} has failed, and keeps its turn until its retry {retry}.{held}"))
@@ -73,13 +72,14 @@ fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
         });
     }
     let is_stuck = |run: &&LongRun| {
-        line.holders.iter().any(|(id, _)| *id == run.report.id)
+        line.holders.iter().any(|holder| holder.id == run.report.id)
             && (run.report.is_hung || !is_expected(queue, run) && queue.too_late(Some(run.started)).is_some())
     };
     let stuck = Vec::from_iter(queue.details.runs.iter().filter(is_stuck));
     let run = stuck.first().filter(|_| stuck.len() >= line.admitted)?;
-    // Without an earlier run to compare with, it may just be slow.
-    let problem = problem(stuck.last()?.started).critical_if(run.report.is_hung || run.usual.is_some());
+    // It may just be slow if no earlier run says otherwise, and its timeout will end it.
+    let is_critical = run.report.is_hung || run.usual.is_some() && !run.report.has_timeout;
+    let problem = problem(stuck.last()?.started).critical_if(is_critical);
     Some(caused_by(queue, run, problem, &held))
 }
 
@@ -87,13 +87,16 @@ fn caused_by(queue: &QueueView<'_>, run: &LongRun, problem: Problem, consequence
     let (LongRun { report, host, .. }, age) = (run, span(run.started, queue.now()));
     let usual = match &run.usual {
         _ if report.is_hung && report.has_timeout => ", and ignores its timeout or cancellation".to_owned(),
-        Some(usual) => format!("; its longest recent run took {}", duration(usual.longest)),
+        Some(usual) => format!("; its longest recent success took {}", duration(usual.longest)),
         None => String::new(),
     };
     let name = task_name(Some(&report.task));
     let needs_timeout = !report.has_timeout && (report.is_hung || run.usual.is_none());
-    let advice =
-        if needs_timeout { "If that is normal, give the task a timeout. Otherwise cancel" } else { "Cancel" };
+    let advice = match (needs_timeout, report.has_timeout && !report.is_hung) {
+        (true, _) => "If that is normal, give the task a timeout. Otherwise cancel",
+        (_, true) => "Wait for its end or its timeout, or cancel",
+        _ => "Cancel",
+    };
     problem
         .task(&report.id)
         .cause(format!(

@@ -1,6 +1,7 @@
 //! All that the diagnosis needs to know.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
@@ -115,8 +116,15 @@ pub(crate) struct Line {
     pub(crate) since: SystemTime,
     /// How many tasks have a permit.
     pub(crate) admitted: usize,
-    /// The ids of those among them that are known to take long, each with the time of its retry if it waits for one.
-    pub(crate) holders: Vec<(String, Option<SystemTime>)>,
+    /// Those among them that are known to take long.
+    pub(crate) holders: Vec<Holder>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Holder {
+    pub(crate) id: String,
+    /// If it has failed: from when it last entered the queue until its retry.
+    pub(crate) backoff: Option<Range<SystemTime>>,
 }
 
 /// An unfinished batch.

@@ -43,7 +43,7 @@ pub struct TaskHistory {
     pub failed: u64,
     /// The average time of a run.
     pub average: Duration,
-    /// The time of the longest run.
+    /// The time of the longest run that succeeded, or zero.
     pub longest: Duration,
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct TaskMetrics {
     pub(crate) duration: AtomicHistogram,
     /// How much of the first four [`RunCounts`] has been sent to the queue's history.
     sent: [AtomicU64; 4],
-    /// The longest run since then, in µs.
+    /// The longest successful run since then, in µs.
     longest: AtomicU64,
 }
 
@@ -77,7 +77,7 @@ impl TaskMetrics {
         self.duration.observe(took);
         let micros = took.as_micros().try_into().unwrap_or(u64::MAX);
         // A write for every run would make the workers contend.
-        if micros > self.longest.load(Ordering::Relaxed) {
+        if matches!(outcome, TaskOutcome::Succeeded) && micros > self.longest.load(Ordering::Relaxed) {
             self.longest.fetch_max(micros, Ordering::Relaxed);
         }
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);

@@ -51,7 +51,7 @@ fn fill(server: &Server) -> (TaskRunner, String) {
         .send("SECRET")
         .and(send("mail").queue("bulk").send("SECRET"))
         .expect("they are sent");
-    server.command(&["XADD", "shop:queue", "*", "payload", r#"{"task_name":"mail","payload":"SECRET""#]);
+    server.command(&["XADD", "shop:queue", "*", "payload", r#"{"task_name":"mail","unique":"SECRET"}"#]);
     let ended = echo.dispatch(client, "SECRET").expect("an id");
     eventually(CAP, || {
         let stats = client.stats().expect("stats");
@@ -96,8 +96,20 @@ fn hidden_payloads_are_on_no_page_and_in_no_search() {
             pages.into_iter().filter(|(_, page)| page.text.contains("SECRET")).map(|(path, _)| path);
         (Vec::from_iter(with_secret), dashboard.visit("/search?q=secret").between("Found ", ' ').to_owned())
     });
-    assert!(open.0.len() > 15 && open.0.contains(&starts[1]) && open.1 == "8", "{open:?}");
+    assert!(open.0.len() > 15 && open.0.contains(&starts[1]) && open.1 == "9", "{open:?}");
     assert_eq!(hiding, (Vec::new(), "0".to_owned()));
+}
+
+#[test]
+fn a_search_whose_address_is_edited_starts_again() {
+    let server = Server::start();
+    let _runner = fill(&server);
+    let dashboard = Dashboard::start(&server.url(), None, &["--allow-changes"]);
+    let address = dashboard.get("/search?q=hold").between("Location: .", '\r').to_owned();
+    dashboard.shows(&address, &["Found 2 "]);
+    let edited = address.replace("q=hold", "q=typo");
+    assert_eq!(dashboard.get(&edited).status, 303);
+    assert_eq!(dashboard.get(&edited.replace("/search?", "/cancel-matches?")).status, 404);
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
 }
 
 #[test]
-fn after_a_rollback_the_older_release_keeps_its_retries() {
+fn after_a_rollback_only_the_retries_that_are_due_are_handed_over() {
     let shop = Shop::new();
     strand_tasks(&shop);
     let report = || {
@@ -88,17 +88,57 @@ fn after_a_rollback_the_older_release_keeps_its_retries() {
     hand_over(&shop, &problem["command"]);
     assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 11]);
     shop.wait_until(|stats| (stats.failing, stats.limited) == (1, 0));
+
+    // Release 39bf2e0 does not move them.
+    shop.client.retry_now(None).expect("a count");
+    report();
+    let problem = shop.reports("stranded", &["1 failing task"]);
+    hand_over(&shop, &problem["command"]);
+    assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 10, 11]);
 }
 
 #[test]
-fn a_hand_over_beside_a_current_instance_changes_no_limit_backoff_or_delay() {
+fn a_hand_over_to_nobody_or_beside_a_current_instance_changes_no_limit_backoff_or_delay() {
     let shop = Shop::new();
     strand_tasks(&shop);
+    let changes_nothing = |why: &str| {
+        assert!(hand_over(&shop, &"taskrunner queue hand-over --group shop".into()).contains(why));
+        shop.wait_until(|stats| (stats.limited, stats.failing, stats.delayed) == (2, 1, 1));
+        assert_eq!(shop.server.command(&["EXISTS", "taskrunner:shop:delayed_tasks"]).int(), 0);
+    };
+    changes_nothing("no instance is running");
     let _runner = shop.instance().queue(Queue::named("third")).start().expect("it starts");
     shop.wait_until(|stats| stats.instances == 1);
-    assert!(hand_over(&shop, &"taskrunner queue hand-over --group shop".into()).contains("only due tasks"));
-    shop.wait_until(|stats| (stats.limited, stats.failing, stats.delayed) == (2, 1, 1));
-    assert_eq!(shop.server.command(&["EXISTS", "taskrunner:shop:delayed_tasks"]).int(), 0);
+    changes_nothing("or later is alive");
+}
+
+#[test]
+fn follow_ups_are_handed_over_and_a_later_member_keeps_its_batch() {
+    let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
+    shop.let_go_lead();
+    shop.server.command(&["SET", "shop:other", "not a stream"]);
+    let next = step.clone();
+    let follow = move |context: &Context, _: u32| {
+        context.then(next.clone().queue("other"), &1)?;
+        context.then_after(next.clone().queue("other"), &2, Duration::from_millis(1))?;
+        context.then_after(&next, &3, HOUR)
+    };
+    let runner = shop.instance().task("first", follow).start().expect("it starts");
+    shop.client.dispatch("first", &0).expect("an id");
+    let mut batch = shop.client.batch(&step, &5).expect("a batch");
+    batch.add_after(&step, &4, HOUR).and(batch.seal()).expect("it is sealed");
+    shop.wait_until(|stats| (stats.outbox, stats.delayed, stats.length) == (1, 3, 0));
+    runner.stop(Duration::from_secs(1)).ok();
+    shop.server.command(&["DEL", "shop:other"]);
+    hand_over(&shop, &shop.reports("stranded", &["3 delayed tasks, 1 follow-up"])["command"]);
+    assert_eq!(payloads(&shop, "shop:other"), [1, 2]);
+    for (set, payload) in [("taskrunner:shop:delayed_tasks", 3), ("shop:queue:workflow-delayed:shop", 4)] {
+        let tasks = shop.server.command(&["ZRANGE", set, "0", "-1"]);
+        assert!(
+            matches!(tasks.list(), [only] if only.text().ends_with(&format!(":{payload}}}"))),
+            "{tasks:?}"
+        );
+    }
 }
 
 #[test]

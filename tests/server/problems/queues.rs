@@ -40,9 +40,22 @@ fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_qu
     let _runner = shop.instance().task(&slow, succeed).task(&sync, hang_on_zero).start().expect("it starts");
     assert!(slow.dispatch_many(&shop.client, (0..300).chain(0..300)).iter().all(Result::is_ok));
     assert!(sync.dispatch_many(&shop.client, [1, 0, 0, 1000]).iter().all(Result::is_ok));
-    let problem = shop.reports("blocked", &["critical", "longest recent run", "2 at a time per key"]);
+    let problem = shop.reports("blocked", &["critical", "longest recent success", "2 at a time per key"]);
     assert_eq!(shop.problems("--stuck-after 1s").len(), 1, "a rate's backlog is no problem");
     shop.follow(&problem, "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_hung_run_does_not_make_the_next_one_look_normal() {
+    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
+    let _runner = shop.instance().task(&sync, hang_on_zero).start().expect("it starts");
+    let ids = Vec::from_iter(sync.dispatch_many(&shop.client, [1, 0, 0, 2]).into_iter().flatten());
+    for hung in &ids[1..3] {
+        let problem = shop.reports("blocked", &[hung, "critical"]);
+        assert!(problem["cause"].as_str().is_some_and(|it| it.contains("ms. The limit")), "{problem}");
+        shop.follow(&problem, "");
+    }
     shop.has_no_problem();
 }
 
@@ -92,9 +105,30 @@ fn waiting_tasks_are_reported_while_their_queue_is_paused_unserved_or_busy() {
         || shop.instance().queue(Queue::named(odd)).workers(1).batch(1).task(&export, hang_on_zero).start();
     let _busy = instance().expect("it starts");
     shop.follow(&shop.reports("paused", &["2 tasks are waiting"]), "");
-    shop.follow(&shop.reports("backlog", &["1 worker cannot keep up", "Add workers"]), "");
+    shop.follow(&shop.reports("backlog", &["too much for 1 worker", "Add workers"]), "");
     let _second = instance().expect("it starts");
     shop.has_no_problem();
+}
+
+#[test]
+fn a_long_task_that_a_deploy_has_just_handed_back_is_no_backlog() {
+    let shop = Shop::new();
+    let instance =
+        || shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
+    let _busy = instance();
+    // Their ids make them decades old.
+    let add = |id| {
+        shop.server.command(&["XADD", "shop:queue", id, "payload", r#"{"task_name":"export","payload":0}"#])
+    };
+    add("1-0");
+    shop.wait_until(|stats| stats.running == 1);
+    let old = instance();
+    add("2-0");
+    eventually(CAP, || (old.activity().busy == 1).then_some(()).ok_or("it is idle"));
+    old.stop(CAP).expect("it stops");
+    shop.wait_until(|stats| stats.longest_wait > Some(HOUR));
+    assert!(shop.problems("").iter().all(|problem| problem["kind"] != "backlog"));
+    shop.reports("backlog", &["1 task is waiting"]);
 }
 
 #[test]
@@ -202,7 +236,7 @@ fn an_outbox_is_reported_while_its_target_refuses_it() {
     let follow = |context: &Context, _: u32| context.then(Task::<u32>::new("last").queue("other"), &1);
     let _runner = shop.instance().task("first", follow).start().expect("it starts");
     shop.client.dispatch("first", &1).expect("an id");
-    shop.reports("overdue", &["overdue follow-ups or batch counts", "Read its log"]);
+    shop.reports("overdue", &["overdue follow-ups or batch counts", "does not take them"]);
     shop.reports("unreadable", &["shop / other", "no other program uses them"]);
     shop.server.command(&["DEL", "shop:other"]);
     let _other =

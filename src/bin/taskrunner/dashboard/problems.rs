@@ -45,7 +45,7 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
 impl ProblemRow {
     /// An election and a sharded group can have the same name.
     pub(crate) fn is_about_shards(&self) -> bool {
-        matches!(self.problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance)
+        is_about_shards(&self.problem)
     }
 
     /// Whether it belongs on the page of one group. The server's warnings are only on the overview.
@@ -54,11 +54,16 @@ impl ProblemRow {
     }
 }
 
+fn is_about_shards(problem: &Problem) -> bool {
+    matches!(problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance)
+}
+
 fn link(problem: &Problem) -> Option<Link> {
     let group = problem.group.as_ref().filter(|_| problem.kind != ProblemKind::Unreadable)?;
     let Some(queue) = problem.queue.as_ref().map(|queue| Link::queue(group, queue)) else {
-        let is_sharded = matches!(problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance);
-        return Some(Link::new(if is_sharded { "shards" } else { "election" }).with("group", group));
+        return Some(
+            Link::new(if is_about_shards(problem) { "shards" } else { "election" }).with("group", group),
+        );
     };
     Some(match (problem.kind, &problem.task_id) {
         (_, Some(id)) => queue.to("task").with("id", id),

@@ -33,6 +33,8 @@ const STATES: [TaskState; 7] = {
 pub(crate) struct Searches(Recent<Arc<Mutex<Search>>>);
 
 pub(crate) struct Search {
+    /// The parameters that it was started with.
+    filter: [Option<String>; 6],
     text: Option<SearchText>,
     task: Option<String>,
     pattern: Option<String>,
@@ -71,7 +73,8 @@ impl Searches {
     pub(crate) fn with<T>(&self, link: &Link, body: impl FnOnce(&mut Search) -> T) -> Option<T> {
         let search = self.0.get(link.get("search")?)?;
         let mut search = search.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(body(&mut search))
+        // Somebody may have edited the address.
+        (search.filter == filter_of(link)).then(|| body(&mut search))
     }
 }
 
@@ -89,6 +92,7 @@ impl Search {
             None => source.monitor.groups()?,
         };
         let mut search = Self {
+            filter: filter_of(link),
             text: given("q").map(SearchText::new),
             task: link.get("task").map(str::to_owned),
             pattern: link.get("pattern").map(str::to_owned),
@@ -218,4 +222,8 @@ impl Search {
     pub(crate) fn is_selection_partial(&self) -> bool {
         self.selected.len() == MAX_SELECTED
     }
+}
+
+fn filter_of(link: &Link) -> [Option<String>; 6] {
+    ["q", "group", "queue", "state", "task", "pattern"].map(|name| link.get(name).map(str::to_owned))
 }

@@ -8,8 +8,8 @@ pub(crate) use crate::text::{
     capitalized, duration, excerpt, instance_name, number, relative, span, task_name,
 };
 
-/// What an unreadable payload's error says before it quotes from that payload.
-const UNREADABLE_PAYLOAD: &str = "could not read the payload";
+/// What the runner's own errors say before they quote from a payload or a message.
+const BEFORE_QUOTES: [&str; 2] = ["could not read the payload", "could not read the entry"];
 
 /// With thousands separators.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {
@@ -27,12 +27,12 @@ pub(crate) fn cause(error: &str) -> String {
 
 /// Whether this is an error of the runner's own that can quote a payload.
 pub(crate) fn quotes_payload(error: &str) -> bool {
-    error.contains(UNREADABLE_PAYLOAD)
+    BEFORE_QUOTES.iter().any(|words| error.contains(words))
 }
 
 pub(crate) fn remove_payload(error: &mut String) {
-    if quotes_payload(error) {
-        *error = UNREADABLE_PAYLOAD.to_owned();
+    if let Some(words) = BEFORE_QUOTES.iter().find(|words| error.contains(*words)) {
+        *error = (*words).to_owned();
     }
 }
 

@@ -25,10 +25,12 @@ pub(super) fn run(options: &QueueOptions, console: &mut Console<'_>) -> Result<(
         Format::Json => JsonObject::new("moved", count).field("queue", queue).end(),
         Format::Text => format!("handed over {} in queue {queue:?}", counted(count, "task")),
     }))?;
-    if !target.inspector.instances().map_err(read_error)?.iter().all(|instance| instance.queues.is_empty()) {
-        console.note(
-            "only due tasks were moved, because an instance of 9215a0f or later has run in the last 15 s",
-        );
+    let instances = target.inspector.instances().map_err(read_error)?;
+    let is_led_by_go = target.client.stats().map_err(read_error)?.leader.is_some_and(|it| it.token.is_none());
+    if instances.iter().any(|instance| !instance.queues.is_empty()) {
+        console.note("only due tasks were moved, because an instance of 9215a0f or later is alive");
+    } else if instances.is_empty() && !is_led_by_go {
+        console.note("only due tasks were moved, because no instance is running that could take the others");
     }
     for problem in target.inspector.snapshot().map_err(read_error)?.problems() {
         if let Some(queue) = problem.queue.filter(|_| problem.kind == ProblemKind::Stranded) {

@@ -5,12 +5,13 @@ use redis::cmd;
 use super::due::PlannedMove;
 use super::plan::{entry_fields, plan_task};
 use crate::runner::error::Error;
-use crate::runner::model::{DelayedMessage, TasksByName};
+use crate::runner::model::{DelayedMessage, Tag, TasksByName};
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::script::FenceCheck;
 use crate::runner::store::{BoundedConnection, DelayedSet, InspectedQueue, QueueStore, Script, script};
 
 const READ_DELAYED: Script = script!("delayed/read_at");
+const SHARE: Script = script!("delayed/share");
 
 /// How many bytes of delayed tasks one step reads. A single task can have more.
 const STEP_BYTES: usize = 1 << 20;
@@ -25,8 +26,10 @@ impl InspectedQueue {
             count += store.enqueue_all_due(connection, set)?;
         }
         store.drain_outbox(connection)?;
-        // The remaining steps give up something, and an instance of 9215a0f or later makes them unnecessary.
-        if instances.iter().any(|instance| instance.stream.is_some()) {
+        // The remaining steps give something up, which only helps if instances are left and all are older.
+        let is_led_by_go = store.leader()?.is_some_and(|leader| leader.token.is_none());
+        if instances.iter().any(|instance| instance.stream.is_some()) || instances.is_empty() && !is_led_by_go
+        {
             return Ok(count);
         }
         if self.has_shared_set() && !self.has_other_main {
@@ -34,10 +37,13 @@ impl InspectedQueue {
                 count += store.share_delayed(connection, set)?;
             }
         }
-        if instances.is_empty() && stats.failing > 0 {
-            store.retry_now(connection, None)?;
+        if stats.failing > 0 {
+            // Release 4f39bc6 moves retries when they are due.
+            if instances.is_empty() {
+                store.retry_now(connection, None)?;
+            }
             while store.move_retries(connection)? {}
-            count += stats.failing;
+            count += stats.failing.saturating_sub(store.stats(connection, None)?.failing);
         }
         // Last, since the other steps can add to them.
         match store.has_limits(connection)? {
@@ -76,8 +82,8 @@ impl QueueStore {
         }
     }
 
-    /// Moves delayed tasks to the set that every leader reads. That set can be on another node, so each is added there
-    /// before it is removed here. Follow-ups for another queue stay, since such a leader would move them to this one.
+    /// Moves delayed tasks to the set that every leader reads. An older one would drop a member's batch, and move a follow-up
+    /// for another queue to this one, so those stay.
     fn share_delayed(&self, connection: &mut BoundedConnection, set: DelayedSet) -> Result<u64, Error> {
         let (key, shared, mut moved, mut skipped) = (self.keys.delayed_set(set), &self.keys.delayed, 0, 0);
         let failed = |error| Error::call(format!("move the delayed tasks in {key:?} to {shared:?}"), error);
@@ -89,9 +95,16 @@ impl QueueStore {
                 return Ok(moved);
             }
             tasks.retain(|(_, member)| {
-                DelayedMessage::parse(member).is_ok_and(|task| task.target.is_none_or(|to| to == *self.name))
+                DelayedMessage::parse(member).is_ok_and(|task| {
+                    let is_member =
+                        task.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some());
+                    !is_member && task.target.is_none_or(|to| to == *self.name)
+                })
             });
-            if !tasks.is_empty() {
+            if !self.keys.is_cluster {
+                connection.send(&key, SHARE.eval(&[&key, shared]).arg(&tasks)).map_err(failed)?;
+            } else if !tasks.is_empty() {
+                // The sets can be on different nodes. In this order, a task can be repeated but not lost.
                 connection.send(shared, cmd("ZADD").arg(shared).arg(&tasks)).map_err(failed)?;
                 let members = Vec::from_iter(tasks.iter().map(|(_, member)| member));
                 connection.send(&key, cmd("ZREM").arg(&key).arg(members)).map_err(failed)?;

@@ -3,7 +3,7 @@
 use redis::Value;
 use serde::Deserialize;
 
-use crate::runner::diagnosis::Line;
+use crate::runner::diagnosis::{Holder, Line};
 use crate::runner::error::Error;
 use crate::runner::model::{LimitInfo, due_time, from_unix_ms};
 use crate::runner::store::reply::{pairs, parse_id, text};
@@ -22,7 +22,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         running: &[&str],
     ) -> Result<Vec<Line>, Error> {
-        type Row = (String, Value, String, usize, Vec<(String, Option<f64>)>);
+        type Row = (String, Value, String, usize, Vec<(String, String, Option<f64>)>);
         let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
         let index = keys.retries_index();
         let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
@@ -30,10 +30,13 @@ impl QueueStore {
         let rows: Vec<Row> = connection
             .query(&index, &eval)
             .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
+        let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
         let line = |(lane, limit, first_entry, admitted, holders): Row| {
-            let holders =
-                holders.into_iter().map(|(id, retry)| (id, retry.and_then(|ms| due_time(ms / 1000.0))));
-            let since = from_unix_ms(parse_id(&first_entry)?.0)?;
+            let holders = holders.into_iter().map(|(id, entry, retry)| {
+                let backoff = || Some(added_at(&entry)?..due_time(retry? / 1000.0)?);
+                Holder { backoff: backoff(), id }
+            });
+            let since = added_at(&first_entry)?;
             Some(Line { limit: parse_limit(&lane, &limit)?, since, admitted, holders: holders.collect() })
         };
         Ok(rows.into_iter().filter_map(line).collect())

@@ -2,7 +2,7 @@
 -- KEYS: the index of the retries, the limits' keys.
 -- ARGV: the ids of tasks that have been running for long.
 -- Returns for each line its lane, its limit, its first task's first entry, its number of permits, and a list of some of
--- their holders, each with the time of its retry if it waits for one.
+-- their holders, each with its id, its last entry and the time of its retry if it waits for one.
 --#include "keys.lua"
 --#include "records.lua"
 
@@ -25,7 +25,7 @@ local function add_holder(id)
   seen[id] = true
   for _, name in ipairs(task and task.lanes or {}) do
     local line = line_of(name)
-    if line then table.insert(line[5], {id, redis.call('ZSCORE', retries_index, id)}) end
+    if line then table.insert(line[5], {id, task.entry, redis.call('ZSCORE', retries_index, id)}) end
   end
 end
 

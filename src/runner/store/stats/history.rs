@@ -21,7 +21,7 @@ use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStor
 const RECORD_RUNS: Script = script!("stats/record_runs");
 const SAMPLE_DEPTH: Script = script!("stats/sample_depth");
 
-/// The number of successes, of failures and of all runs, their total time, and the longest. Times are in µs.
+/// The number of successes, of failures and of all runs, their total time, and the longest success. Times are in µs.
 pub(crate) type RunCounts = [u64; 5];
 
 /// The fields of a history.

@@ -144,6 +144,7 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
     let of_last = |index: usize| last_average.get(index).and_then(unsigned).unwrap_or(0);
     let last = TaskTiming { sum_ms: of_last(0), count: of_last(1) };
     let average = own_average.unwrap_or_else(|| timings.values().fold(last, TaskTiming::add).average());
+    let since_return = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
     Some(Stats {
         queue: store.name.to_string(),
         is_paused: pause != [Value::Nil],
@@ -154,6 +155,7 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
         pending,
         waiting: length.saturating_sub(backlog.fetched),
         longest_wait,
+        unattended: since_return.min(longest_wait).max(backlog.oldest_new),
         running: backlog.fetched.saturating_sub(backlog.unhandled),
         unhandled: backlog.unhandled,
         failing: unsigned(&failing)?,
@@ -205,6 +207,10 @@ pub(crate) struct Backlog {
     oldest: Option<Duration>,
     /// The age of the oldest entry that no instance holds.
     longest_wait: Option<Duration>,
+    /// The age of the oldest entry that was never delivered.
+    oldest_new: Option<Duration>,
+    /// The idle time of the first entry that was handed back.
+    returned_idle: Option<Duration>,
     /// The pending entries that wait for an instance that knows their task.
     unhandled: u64,
     pub(crate) has_group: bool,
@@ -245,6 +251,8 @@ fn parse_backlog(reply: Value) -> Option<Backlog> {
         fetched: number(1)?.saturating_sub(number(5).unwrap_or(0)),
         longest_wait: age(6),
         unhandled: number(7).unwrap_or(0),
+        oldest_new: age(8),
+        returned_idle: age(9),
     })
 }
 

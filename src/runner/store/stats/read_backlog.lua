@@ -2,8 +2,9 @@
 -- KEYS: stream.
 -- ARGV: the further arguments of `backlog`.
 -- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
--- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, and how
--- many wait for an instance that knows their task. Ages are in ms.
+-- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, how
+-- many wait for an instance that knows their task, the age of the oldest that was never delivered, and the idle time of the
+-- first that was handed back. Times are in ms.
 --#include "../../../lua/time.lua"
 --#include "backlog.lua"
 
@@ -20,6 +21,7 @@ end
 local function first_pending(...)
   return counts.pending > 0 and redis.call('XPENDING', stream, group, '-', '+', 1, ...)[1]
 end
-local waiting = first_pending(returned_to) or redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
+local returned, new = first_pending(returned_to), redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
+local waiting = returned or new
 return {counts.open, counts.pending, age(first_pending() or waiting), counts.has_group, counts.is_estimate,
-  counts.returned, age(waiting), counts.unhandled}
+  counts.returned, age(waiting), counts.unhandled, age(new), returned and returned[3] or false}

@@ -1,7 +1,7 @@
 -- Adds an instance's latest runs to a queue's history, and replaces its report of the runs that are in progress.
 -- KEYS: history.
 -- ARGV: the host, and its long runs as a JSON list; then for each task its name, how many runs succeeded, how many failed,
--- how many ended in any way, their total time and the longest, both in µs.
+-- how many ended in any way, their total time and that of the longest success, both in µs.
 --#include "../../../lua/time.lua"
 --#include "history.lua"
 

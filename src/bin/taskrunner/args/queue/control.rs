@@ -31,7 +31,7 @@ pub(super) const HAND_OVER_NOTES: &str = "\
 Run it after the last instance of this version has stopped. Held-back tasks then
 run without their limits, failing ones without their backoff, and delayed ones
 when they are due. Go and older releases ignore headers, results and batches.
-While an instance of 9215a0f or later is alive, it only moves what is due.
+Unless such instances are running, and no later ones, it only moves what is due.
 
 Exit status:
   0  success, even if some tasks are left, which it then says

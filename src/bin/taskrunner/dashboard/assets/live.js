@@ -45,6 +45,8 @@ async function refresh() {
   try {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (response.status === 401) return location.reload();
+    // A search that has expired starts again under a new address.
+    if (response.redirected) history.replaceState(null, "", response.url);
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     const content = page.getElementById("content");
     if (!content) throw new Error(`unexpected response with status ${response.status}`);
