@@ -223,7 +223,7 @@ impl Builder {
     /// This instance's name in consumers and records, and its [name in the election](crate::election::Builder::name). Each instance of a group needs its own. At most 256 bytes,
     /// without control characters.
     ///
-    /// Defaults to the machine's name and a part of the instance's id.
+    /// Defaults to the machine's name and a part of the instance's id. The election then has only the machine's name.
     pub fn host(mut self, host: impl Into<String>) -> Self {
         self.settings.host = Some(host.into());
         self

@@ -4,6 +4,9 @@ use std::borrow::{Borrow, Cow};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
+/// How the error of a payload that does not fit its handler begins.
+pub(crate) const UNREADABLE_PAYLOAD: &str = "could not read the payload";
+
 /// With thousands separators.
 pub(crate) fn number(value: impl Display) -> String {
     let mut text = value.to_string();

@@ -231,6 +231,8 @@ fn a_runners_on_demote_keeps_the_lease_through_a_planned_failover() {
     let addresses = Arc::new(Mutex::new(vec![old.address(), new.address()]));
     let start = |gate: Option<Gate>| {
         let builder = TaskRunner::builder(store_by_name(&addresses), "tasks")
+            // The failover holds up the stop's own calls.
+            .call_limit(CAP)
             .task(Task::<u32>::new("note"), noting().0);
         let builder = builder.election(|election| {
             let election = election.ttl(SAFE_TTL).grace_period(CAP).wait_for_callbacks(true);

@@ -83,7 +83,6 @@ pub struct KeptSessions {
     leases: IdleSessions<dyn Session>,
     records: IdleSessions<dyn record::RecordSession>,
     membership: IdleSessions<dyn membership::MembershipSession>,
-    settings: IdleSessions<redis::RedisSession>,
 }
 
 pub(crate) fn lend_session(store: &impl LeaseStore) -> io::Result<LentSession<'_, dyn Session>> {

@@ -23,6 +23,7 @@ pub use check::Finding;
 use eviction::EvictionCheck;
 use redis::{Cmd, Value};
 
+use super::kept::IdleSessions;
 use super::membership::MembershipSession;
 use super::record::{RecordSession, UNUSED};
 use super::strict::{
@@ -114,7 +115,8 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 #[derive(Clone, Debug)]
 pub struct RedisStore {
     endpoint: Endpoint,
-    kept: Option<Arc<KeptSessions>>,
+    /// The second part is for [`check_settings`](Self::check_settings).
+    kept: Option<Arc<(KeptSessions, IdleSessions<RedisSession>)>>,
 }
 
 impl RedisStore {
@@ -301,7 +303,7 @@ impl sealed::Open for RedisStore {
     }
 
     fn kept(&self) -> Option<&KeptSessions> {
-        self.kept.as_deref()
+        self.kept.as_ref().map(|kept| &kept.0)
     }
 
     fn spreads_groups(&self) -> bool {
@@ -310,7 +312,7 @@ impl sealed::Open for RedisStore {
 }
 
 #[derive(Debug)]
-pub(super) struct RedisSession {
+struct RedisSession {
     connection: Connection,
     strict_state: StrictState,
     eviction: EvictionCheck,

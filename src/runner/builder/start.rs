@@ -90,11 +90,11 @@ impl Builder {
         let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting));
 
         let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
-        let elector = match &settings.host {
-            // These names are reserved for parked leases.
-            Some(host) if host.split('/').next() != Some("hold") => elector.name(host),
-            _ => elector,
-        };
+        let name = settings.host.clone().unwrap_or_else(machine_name);
+        // Names that begin with `hold/` are reserved for parked leases.
+        let is_usable =
+            !matches!(name.split('/').next(), Some("" | "hold")) && !name.contains(char::is_control);
+        let elector = if is_usable { elector.name(name) } else { elector };
         let elector = match self.election {
             Some(options) => options(elector),
             None => elector,
@@ -353,8 +353,10 @@ impl Drop for PanicReport {
 /// The machine's name and the beginning of the instance's id, since instances on one machine need different names.
 fn default_host(id: &str) -> String {
     const ID_CHARS: usize = 12;
-    let system = rustix::system::uname();
-    let machine = system.nodename().to_string_lossy();
     let random = id.rsplit('/').next().unwrap_or(id);
-    format!("{machine}-{}", &random[..random.len().min(ID_CHARS)])
+    format!("{}-{}", machine_name(), &random[..random.len().min(ID_CHARS)])
+}
+
+fn machine_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -2,7 +2,7 @@
 
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::runs::is_expected;
+use super::runs::{is_expected, is_surely_stuck, with_advice};
 use super::snapshot::HANDOVER;
 use crate::runner::text::{counted, duration, number, task_name};
 
@@ -43,13 +43,11 @@ fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
         let allowed = if stats.instances > 0 && stats.running > 0 { queue.stuck_after } else { HANDOVER };
         (since, allowed.min(queue.stuck_after), stats.length + stats.limited + stats.failing + stats.outbox)
     };
+    let note = if queue.is_led_by_go() { " Go instances are not counted." } else { "" };
     (since <= queue.now() && queue.age(since) >= allowed).then(|| {
         Problem::critical(ProblemKind::NoWorkers, format!("{} has no workers", queue.subject))
             .since(since)
-            .cause(format!(
-                "It has {}. Go instances are not counted.",
-                counted(number(count), "unfinished task")
-            ))
+            .cause(format!("It has {}.{note}", counted(number(count), "unfinished task")))
             .advice("Start an instance that serves this queue.")
     })
 }
@@ -61,17 +59,17 @@ fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
     if !runs.is_empty() && runs.iter().all(|run| is_expected(queue, run)) {
         return None;
     }
-    let problem = Problem::critical(ProblemKind::Stalled, format!("{} is stalled", queue.subject))
+    let problem = Problem::warning(ProblemKind::Stalled, format!("{} is stalled", queue.subject))
         .since(queue.ago(time));
     let cause =
         format!("{}, and every worker has been on the same task for {}.", waiting(queue), duration(time));
     Some(match runs.iter().find(|run| !is_expected(queue, run)) {
-        Some(run) => problem
-            .task(&run.report.id)
-            .cause(format!("{cause} One is {} on {}.", task_name(Some(&run.report.task)), run.host))
-            .advice("Add workers, give that task a timeout, or cancel it:")
-            .command(queue.command("cancel", Some(&run.report.id))),
+        Some(run) => {
+            let cause = format!("{cause} One is {} on {}.", task_name(Some(&run.report.task)), run.host);
+            with_advice(queue, run, problem.cause(cause).critical_if(runs.iter().any(is_surely_stuck)))
+        }
         None => problem
+            .critical_if(true)
             .cause(cause)
             .advice("Add workers, or cancel a task. See what they are running:")
             .command(queue.command("workers", None)),

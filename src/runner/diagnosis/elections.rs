@@ -19,8 +19,9 @@ pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
     if group.status.name.is_none() || was_stopped && vacant_for > Some(RETIRED_AFTER) {
         return Vec::new();
     }
-    let leaderless = leaderless(group).filter(|_| vacant_for.is_none_or(|time| time >= HANDOVER));
-    [jobs::failed(group), jobs::overdue(group).or(leaderless), jobs::overrunning(group)]
+    let unattended = jobs::overdue(group).or_else(|| leaderless(group));
+    let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
+    [jobs::failed(group), unattended.filter(|_| !is_handover), jobs::overrunning(group)]
         .into_iter()
         .flatten()
         .collect()
@@ -55,6 +56,9 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
         cause += " Delayed and periodic tasks are on hold.";
     }
     let problem = Problem::critical(ProblemKind::NoLeader, format!("Group {} has no leader", group.name()));
-    let advice = "Start an instance, or read the log of those that are running.";
+    let advice = match status.exists {
+        true => "Start an instance, or read the log of those that are running.",
+        false => "Check the name against taskrunner groups, or start an instance.",
+    };
     Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))
 }

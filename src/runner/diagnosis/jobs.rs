@@ -35,9 +35,13 @@ pub(super) fn failed(group: &GroupSnapshot) -> Option<Problem> {
         ),
         _ => return None,
     };
+    let streak = group.runs.iter().take_while(|run| run.outcome != RunOutcome::Succeeded);
+    let first =
+        streak.filter(|run| !matches!(run.outcome, RunOutcome::Running | RunOutcome::Interrupted)).last();
+    let first = first.unwrap_or(run);
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
     let problem = Problem::critical(ProblemKind::JobFailed, summary)
-        .since(run.ended_at.unwrap_or(run.started_at))
+        .since(first.ended_at.unwrap_or(first.started_at))
         .cause(cause)
         .error(&run.detail)
         .advice("Read its output on that machine, and fix the cause. The next success clears this. See its last runs:");

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
-pub(crate) use failures::{NEW_DEAD_LETTER, recent_failures};
+pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER, never_succeeding};
 pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
 
 use self::queue::QueueView;

@@ -83,10 +83,12 @@ pub enum ProblemKind {
     PausedSchedule,
     /// A batch makes no progress.
     StuckBatch,
-    /// No instance has a handler for some tasks.
+    /// No instance has a handler for some tasks, or can read their payloads.
     Unhandled,
-    /// Most runs fail.
+    /// Most runs fail, or all runs of one task.
     Failing,
+    /// The instances that run a task keep dying before it ends.
+    Crashing,
     /// A task has become a dead letter.
     DeadLetters,
     /// A group or a queue cannot be read.
@@ -129,6 +131,7 @@ impl ProblemKind {
             Self::StuckBatch => "stuck_batch",
             Self::Unhandled => "unhandled",
             Self::Failing => "failing",
+            Self::Crashing => "crashing",
             Self::DeadLetters => "dead_letters",
             Self::Unreadable => "unreadable",
             Self::Server => "server",

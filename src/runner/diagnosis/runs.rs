@@ -50,6 +50,11 @@ pub(super) fn is_expected(queue: &QueueView<'_>, run: &LongRun) -> bool {
     !run.report.is_hung && usual.map_or(run.report.has_timeout, |usual| queue.age(run.started) < usual)
 }
 
+/// An unexpected run may just be slow if no earlier one says otherwise, or if its timeout will end it.
+pub(super) fn is_surely_stuck(run: &LongRun) -> bool {
+    run.report.is_hung || run.usual.is_some() && !run.report.has_timeout
+}
+
 fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
     let Line { limit, .. } = line;
     let problem = |since| {
@@ -61,13 +66,18 @@ fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
         && line.admitted == 1
     {
         let is_long = backoff.end.duration_since(backoff.start).is_ok_and(|time| time >= queue.stuck_after);
-        let stands_still = is_long && queue.too_late(Some(line.since)).is_some();
+        // Many short backoffs or postponements add up, too.
+        let runs =
+            queue.details.history.iter().flat_map(|history| &history.tasks).find(|it| it.task == limit.task);
+        let is_futile =
+            runs.is_some_and(|runs| runs.last_success.is_none_or(|at| queue.age(at) >= queue.stuck_after));
+        let stands_still = (is_long || is_futile) && queue.too_late(Some(line.since)).is_some();
         return stands_still.then(|| {
             let retry = relative(backoff.end, queue.now());
             problem(line.since)
                 .task(id)
-                .cause(format!("Task {id} has failed, and keeps its turn until its retry {retry}.{held}"))
-                .advice("Fix the cause of its error and retry it, or cancel it:")
+                .cause(format!("Task {id} has failed or postponed itself, and keeps its turn until its retry {retry}.{held}"))
+                .advice("Read its error with queue show. Fix the cause and retry it, or cancel it:")
                 .command(queue.command("cancel", Some(id)))
         });
     }
@@ -77,32 +87,40 @@ fn blocked(queue: &QueueView<'_>, line: &Line) -> Option<Problem> {
     };
     let stuck = Vec::from_iter(queue.details.runs.iter().filter(is_stuck));
     let run = stuck.first().filter(|_| stuck.len() >= line.admitted)?;
-    // It may just be slow if no earlier run says otherwise, and its timeout will end it.
-    let is_critical = run.report.is_hung || run.usual.is_some() && !run.report.has_timeout;
-    let problem = problem(stuck.last()?.started).critical_if(is_critical);
+    let problem = problem(stuck.last()?.started).critical_if(is_surely_stuck(run));
     Some(caused_by(queue, run, problem, &held))
 }
 
 fn caused_by(queue: &QueueView<'_>, run: &LongRun, problem: Problem, consequence: &str) -> Problem {
     let (LongRun { report, host, .. }, age) = (run, span(run.started, queue.now()));
-    let usual = match &run.usual {
-        _ if report.is_hung && report.has_timeout => ", and ignores its timeout or cancellation".to_owned(),
+    let detail = match &run.usual {
+        _ if report.is_cancelled => ", and ignores its cancellation".to_owned(),
+        _ if report.is_hung && report.has_timeout => ", and ignores its timeout".to_owned(),
         Some(usual) => format!("; its longest recent success took {}", duration(usual.longest)),
         None => String::new(),
     };
     let name = task_name(Some(&report.task));
-    let needs_timeout = !report.has_timeout && (report.is_hung || run.usual.is_none());
-    let advice = match (needs_timeout, report.has_timeout && !report.is_hung) {
-        (true, _) => "If that is normal, give the task a timeout. Otherwise cancel",
-        (_, true) => "Wait for its end or its timeout, or cancel",
+    let cause =
+        format!("Task {} ({name}) has been running on {host} for {age}{detail}.{consequence}", report.id);
+    with_advice(queue, run, problem.cause(cause))
+}
+
+/// Says how to end a run.
+pub(super) fn with_advice(queue: &QueueView<'_>, run: &LongRun, problem: Problem) -> Problem {
+    let LongRun { report, host, usual, .. } = run;
+    let start = match (report.has_timeout, report.is_hung) {
+        _ if report.is_cancelled => {
+            let advice = format!("Restart {host}, and make the task check for cancellation.");
+            return problem.task(&report.id).advice(advice);
+        }
+        (true, false) => "Wait for the task's end or its timeout, or cancel",
+        (false, is_hung) if is_hung || usual.is_none() => {
+            "If that is normal, give the task a timeout. Otherwise cancel"
+        }
         _ => "Cancel",
     };
     problem
         .task(&report.id)
-        .cause(format!(
-            "Task {} ({name}) has been running on {host} for {age}{usual}.{consequence}",
-            report.id
-        ))
-        .advice(format!("{advice} it, and restart {host} if it runs on:"))
+        .advice(format!("{start} it, and restart {host} if it runs on:"))
         .command(queue.command("cancel", Some(&report.id)))
 }

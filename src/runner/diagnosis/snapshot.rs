@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    BatchInfo, DeadLetter, FailingTask, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo,
+    BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo,
 };
 
 /// How long work may stand still by default. A shorter wait is normal while workers are busy.
@@ -52,7 +52,7 @@ pub struct GroupSnapshot {
     pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
     /// Why the group could not be read in full.
     pub(crate) error: Option<String>,
-    /// Read only if nobody leads or a job is running, like `runs`.
+    /// Read only if nobody leads or the last run has not succeeded, like `runs`.
     pub(crate) last_term: Option<TermRecord>,
     /// The newest first.
     pub(crate) runs: Vec<RunRecord>,
@@ -96,7 +96,10 @@ pub(crate) struct QueueDetails {
     pub(crate) batches: Vec<IdleBatch>,
     /// Whether no queue of the group has a task that has yet to end. Known only if there are `batches`.
     pub(crate) is_group_idle: bool,
-    pub(crate) next_retry: Option<FailingTask>,
+    /// Some of the failing tasks: the next ones, and those of a task that never succeeds.
+    pub(crate) failing: Vec<TaskInfo>,
+    /// A running task that has been delivered again and again without an end.
+    pub(crate) crashing: Option<(TaskInfo, u64)>,
     pub(crate) new_dead_letter: Option<DeadLetter>,
     pub(crate) unhandled: Option<TaskInfo>,
 }

@@ -45,6 +45,8 @@ pub struct TaskHistory {
     pub average: Duration,
     /// The time of the longest run that succeeded, or zero.
     pub longest: Duration,
+    /// When a run last succeeded, by the server's clock, to within a few seconds.
+    pub last_success: Option<SystemTime>,
 }
 
 /// A run that is in progress, as its instance reports it.
@@ -54,6 +56,7 @@ pub(crate) struct RunReport {
     pub(crate) task: String,
     pub(crate) age_ms: u64,
     pub(crate) has_timeout: bool,
+    pub(crate) is_cancelled: bool,
     /// It ignores its timeout or cancellation, or has no timeout and has outlasted `hung_after`.
     pub(crate) is_hung: bool,
 }

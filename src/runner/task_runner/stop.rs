@@ -132,7 +132,8 @@ impl TaskRunner {
         }
         let mut errors = Vec::new();
         let mut stop_tasks = || {
-            let fetching = self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
+            // One that still waits for the server, as during a failover, ends with the other threads.
+            self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
             // Before the wait for running tasks, so that other instances can begin these.
             let returned = self.return_entries();
             pool.join(&periods.undisturbed);
@@ -144,7 +145,7 @@ impl TaskRunner {
                 // They run no task, and end as soon as the system lets them.
                 running = pool.join(&GracePeriod::of(settings.call_limit));
             }
-            errors.extend(overrun(fetching + running, pool.busy(), is_worker, waited));
+            errors.extend(overrun(running, pool.busy(), is_worker, waited));
             // One more attempt, whatever is left of the grace period, which is for running tasks only.
             let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
             let flush = |queue: &QueueState| {
@@ -170,7 +171,9 @@ impl TaskRunner {
         exiting.set();
         self.instance.store.close_connections();
         self.instance.callbacks.close();
-        let left = self.threads.keepers.join(&GracePeriod::of(THREAD_END))
+        let period = GracePeriod::of(THREAD_END);
+        let left = self.threads.fetchers.join(&period)
+            + self.threads.keepers.join(&period)
             + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
         if left > 0 {
             let threads = counted(left, "thread");

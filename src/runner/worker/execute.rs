@@ -24,6 +24,7 @@ use crate::runner::model::{
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 use crate::runner::store::{PendingDeadLetter, fits_script};
+use crate::runner::text::UNREADABLE_PAYLOAD;
 use crate::runner::text::counted;
 
 /// Sets the number of worker threads.
@@ -325,7 +326,7 @@ fn explain(
     let failure = if is_interrupted { FailureKind::Interrupted } else { FailureKind::Failed };
     match error {
         RunError::Payload(error) => {
-            let what = format!("could not read the payload of {attempt} as the type that the task takes");
+            let what = format!("{UNREADABLE_PAYLOAD} of {attempt} as the type that the task takes");
             (FailureKind::UnreadablePayload, Error::with(ErrorKind::Payload, what, error))
         }
         RunError::Failed(error, next) => {

@@ -44,6 +44,7 @@ fn long_runs(instance: &Instance, queue: &QueueState) -> Vec<RunReport> {
             task: run.task.to_string(),
             age_ms: millis(run.began.elapsed()),
             has_timeout: run.timeout.is_some(),
+            is_cancelled: fetched.cancelled_at().is_some(),
             is_hung: run.is_hung(instance.settings.hung_after),
         })
     }));

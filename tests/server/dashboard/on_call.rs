@@ -94,7 +94,13 @@ fn hidden_payloads_are_on_no_page_and_in_no_search() {
         assert!(pages.len() > 30 && pages.iter().all(|(_, page)| page.status == 200));
         let with_secret =
             pages.into_iter().filter(|(_, page)| page.text.contains("SECRET")).map(|(path, _)| path);
-        (Vec::from_iter(with_secret), dashboard.visit("/search?q=secret").between("Found ", ' ').to_owned())
+        (
+            Vec::from_iter(with_secret),
+            dashboard
+                .shows(dashboard.get("/search?q=secret").between("Location: .", '\r'), &["Found "])
+                .between("Found ", ' ')
+                .to_owned(),
+        )
     });
     assert!(open.0.len() > 15 && open.0.contains(&starts[1]) && open.1 == "9", "{open:?}");
     assert_eq!(hiding, (Vec::new(), "0".to_owned()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use taskrunner::runner::{Context, Queue, Schedule, Task};
+use taskrunner::runner::{Context, Queue, Retry, Schedule, Task};
 
 use super::{HOUR, Shop, hang_on_zero, succeed};
 use crate::support::{CAP, eventually};
@@ -83,6 +83,74 @@ fn a_failing_task_that_keeps_its_turn_is_named() {
 }
 
 #[test]
+fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
+    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
+    let postpone =
+        |_: &Context, number: u32| if number == 0 { Err(Retry::postpone(HOUR / 1800)) } else { Ok(()) };
+    let _runner = shop.instance().task(&sync, postpone).start().expect("it starts");
+    assert!(sync.dispatch_many(&shop.client, 0..3).iter().all(Result::is_ok));
+    // That is longer than each postponement.
+    let problem = eventually(CAP, || shop.problems("--stuck-after 3s").pop().ok_or("none"));
+    assert_eq!(problem["kind"], "blocked");
+    shop.follow(&problem, "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_task_that_ignores_its_cancellation_needs_a_restart() {
+    let (shop, (release, held)) = (Shop::new(), crossbeam_channel::bounded::<()>(0));
+    let ignore = move |_: &Context, _: u32| held.recv_timeout(4 * CAP);
+    let runner = shop.instance().host("web-7").task("export", ignore).start().expect("it starts");
+    let id = shop.client.dispatch("export", &0).expect("an id");
+    eventually(CAP, || (runner.activity().busy == 1).then_some(()).ok_or("it is idle"));
+    shop.client.cancel(&id).expect("a reply");
+    assert!(shop.reports("hung", &["ignores its cancellation", "Restart web-7"])["command"].is_null());
+    drop(release);
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_task_that_outlives_its_instances_is_named() {
+    let shop = Shop::new();
+    let id = shop.client.dispatch("export", &0).expect("an id");
+    shop.server.command(&["XGROUP", "CREATE", "shop:queue", "shop", "0"]);
+    shop.server.command(&["XREADGROUP", "GROUP", "shop", "shop_dead_1", "STREAMS", "shop:queue", ">"]);
+    shop.server.command(&[
+        "XCLAIM",
+        "shop:queue",
+        "shop",
+        "shop_dead_1",
+        "0",
+        &id,
+        "IDLE",
+        "60000",
+        "RETRYCOUNT",
+        "3",
+    ]);
+    let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
+    shop.follow(&shop.reports("crashing", &[&id, "delivered 4 times"]), "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payload() {
+    let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
+    let works = Arc::clone(&is_fixed);
+    let sync = Task::new("sync").backoff(|attempt| if attempt == 1 { Duration::ZERO } else { HOUR });
+    let send = move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or("no route");
+    let _runner = shop.instance().task(sync, send).task("mail", succeed).start().expect("it starts");
+    for (task, count) in [("mail", 200), ("sync", 30)] {
+        assert!(shop.client.dispatch_many(task, 0..count).iter().all(Result::is_ok));
+    }
+    let unreadable = shop.client.dispatch("mail", "text").expect("an id");
+    shop.follow(&shop.reports("unhandled", &[&unreadable, "does not fit the handler of mail"]), "");
+    let problem = shop.reports("failing", &["every run of sync", "no route"]);
+    is_fixed.store(true, Ordering::SeqCst);
+    shop.follow(&problem, "");
+    shop.has_no_problem();
+}
+
+#[test]
 fn a_hung_task_is_reported_although_nothing_waits_for_it() {
     let shop = Shop::new();
     let builder = shop.instance().hung_after(Duration::from_secs(1));
@@ -140,7 +208,7 @@ fn a_stall_names_a_task_to_cancel() {
     }
     let _runner =
         shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
-    shop.follow(&shop.reports("stalled", &["critical", "One is export", "cancel 1-0"]), "");
+    shop.follow(&shop.reports("stalled", &["warning", "One is export", "cancel 1-0"]), "");
     shop.has_no_problem();
 }
 

@@ -9,7 +9,7 @@ pub(crate) use crate::text::{
 };
 
 /// What the runner's own errors say before they quote from a payload or a message.
-const BEFORE_QUOTES: [&str; 2] = ["could not read the payload", "could not read the entry"];
+const BEFORE_QUOTES: [&str; 2] = [crate::text::UNREADABLE_PAYLOAD, "could not read the entry"];
 
 /// With thousands separators.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {

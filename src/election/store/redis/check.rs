@@ -138,7 +138,7 @@ impl RedisStore {
         let group = Group::new(group)?;
         let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
         let mut session =
-            LentSession::new(self.kept.as_ref().map(|kept| &kept.settings), open).map_err(Error::session)?;
+            LentSession::new(self.kept.as_ref().map(|kept| &kept.1), open).map_err(Error::session)?;
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
         // In a script, so that a cluster redirects it to the group's node.
         let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";

@@ -1,24 +1,31 @@
 //! Reading what the diagnosis needs to know about a queue. An empty queue takes one script beyond its statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use redis::cmd;
 
 use crate::election::{self, Finding, Leader, RedisStore};
 use crate::runner::diagnosis::{
-    IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet, recent_failures,
+    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet, never_succeeding,
 };
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    DeadLetterFilter, HistorySpan, Stats, TaskQuery, TaskState, due_time, from_unix_ms,
+    DeadLetterFilter, HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms,
 };
 use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Registry, Script, is_denied, script};
+use crate::runner::store::reply::parse_id;
+use crate::runner::store::{
+    BoundedConnection, DelayedSet, QueueKeys, QueueStore, Registry, Script, is_denied, script,
+};
 
 const PROBE: Script = script!("inspect/probe");
 
 const DAY: Duration = Duration::from_secs(86400);
 /// How many unfinished batches are read, those that have been idle for longest first.
 const MAX_BATCHES: usize = 5;
+/// How many tasks in a state are read.
+const EXAMPLES: u32 = 20;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 /// On a cluster, the nodes of this many groups have their settings checked.
@@ -136,8 +143,28 @@ impl QueueStore {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        if stats.failing > 0 && details.history.as_ref().and_then(recent_failures).is_some() {
-            details.next_retry = self.failing(connection, 1)?.pop();
+        let list = |connection: &mut BoundedConnection, query: TaskQuery| {
+            let mut tasks =
+                self.inspect_with(connection, registry, &self.options)?.list(connection, &query)?.tasks;
+            tasks.iter_mut().for_each(|task| task.payload = None);
+            Ok::<_, Error>(tasks)
+        };
+        if stats.failing > 0 {
+            let query = TaskQuery::new(TaskState::Failing).limit(EXAMPLES);
+            details.failing = list(connection, query.clone())?;
+            let runs =
+                details.history.as_ref().zip(details.now).and_then(|(all, now)| never_succeeding(all, now));
+            if let Some(runs) = runs.filter(|_| stats.failing > EXAMPLES.into()) {
+                details.failing.extend(list(connection, query.task(&runs.task).limit(10 * EXAMPLES))?);
+            }
+        }
+        if stats.running > 0
+            && let Some((entered, deliveries)) = self.most_delivered(connection)?
+        {
+            let running = list(connection, TaskQuery::new(TaskState::Running).limit(10 * EXAMPLES))?;
+            let is_it =
+                |task: &TaskInfo| task.since == Some(entered) && u64::from(task.attempts) >= deliveries;
+            details.crashing = running.into_iter().find(is_it).map(|task| (task, deliveries));
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             // The statistics include other groups that share the stream.
@@ -145,11 +172,20 @@ impl QueueStore {
             details.new_dead_letter = self.dead_letters(connection, &own, 1)?.pop();
         }
         if stats.unhandled > 0 {
-            let queue = self.inspect_with(connection, registry, &self.options)?;
-            let tasks = queue.list(connection, &TaskQuery::new(TaskState::Unhandled).limit(10))?.tasks;
+            let tasks = list(connection, TaskQuery::new(TaskState::Unhandled).limit(EXAMPLES))?;
             details.unhandled = tasks.into_iter().min_by_key(|task| task.since);
         }
         Ok(())
+    }
+
+    /// Among the oldest pending entries, one that has outlived several instances: when it was added, and its deliveries.
+    fn most_delivered(&self, connection: &mut BoundedConnection) -> Result<Option<(SystemTime, u64)>, Error> {
+        let QueueKeys { stream, group, .. } = &self.keys;
+        let pending: Vec<(String, String, u64, u64)> = connection
+            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(EXAMPLES))
+            .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
+        let most = pending.into_iter().filter(|entry| entry.3 > CRASHES).max_by_key(|entry| entry.3);
+        Ok(most.and_then(|(id, _, _, deliveries)| Some((from_unix_ms(parse_id(&id)?.0)?, deliveries))))
     }
 }
 

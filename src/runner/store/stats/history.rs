@@ -164,19 +164,20 @@ impl StoredHistory {
 
     /// Adds up a task's steps from this Unix second on. `None` if it has had no run.
     fn runs_of(&self, task: &str, from: u64) -> Option<TaskHistory> {
-        let (mut sums, mut longest) = ([0_u64; 4], 0);
+        let (mut sums, mut longest, mut last_success) = ([0_u64; 4], 0, 0);
         for step in self.fields.get(&format!("task:{task}"))?.split(',') {
             let numbers = Vec::from_iter(step.split(' ').map_while(|number| number.parse::<u64>().ok()));
-            if let [start, ref counts @ .., micros] = numbers[..]
+            if let [start, ref counts @ .., micros, succeeded_at] = numbers[..]
                 && start >= from
             {
                 sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
-                longest = longest.max(micros);
+                (longest, last_success) = (longest.max(micros), last_success.max(succeeded_at));
             }
         }
         let [succeeded, failed, runs, micros] = sums;
         let (average, longest) =
             (Duration::from_micros(micros.checked_div(runs)?), Duration::from_micros(longest));
-        Some(TaskHistory { task: task.to_owned(), succeeded, failed, average, longest })
+        let last_success = from_unix_ms(last_success.saturating_mul(1000)).filter(|_| succeeded > 0);
+        Some(TaskHistory { task: task.to_owned(), succeeded, failed, average, longest, last_success })
     }
 }

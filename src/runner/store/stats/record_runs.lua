@@ -16,11 +16,12 @@ local KEPT_FOR = {running = 60000, task = 32 * 86400000}
 local function add_to_task(name, counts)
   local steps, start = {}, math.floor(now / 1000 / STEP) * STEP
   for step in string.gmatch(redis.call('HGET', history, 'task:' .. name) or '', '[^,]+') do steps[#steps + 1] = step end
-  local old = {string.match(steps[1] or '', '^' .. digits(start) .. ' (%d+) (%d+) (%d+) (%d+) (%d+)$')}
+  local old = {string.match(steps[1] or '', '^' .. digits(start) .. string.rep(' (%d+)', 6) .. '$')}
   if not old[1] then table.insert(steps, 1, '') end
   for i = 1, 4 do old[i] = (old[i] or 0) + counts[i] end
   old[5] = math.max(old[5] or 0, counts[5])
-  steps[1] = string.format('%.0f %.0f %.0f %.0f %.0f %.0f', start, unpack(old))
+  old[6] = counts[1] ~= '0' and math.floor(now / 1000) or old[6] or 0
+  steps[1] = string.format('%.0f' .. string.rep(' %.0f', 6), start, unpack(old))
   return redis.call('HSET', history, 'task:' .. name, table.concat(steps, ',', 1, math.min(#steps, STEPS))) == 1
 end
 
