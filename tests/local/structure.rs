@@ -142,12 +142,12 @@ impl Modules {
             if let Item::Mod(child) = item
                 && child.content.is_none()
                 && !is_for_tests(&child.attrs)
-                // The command line includes a file of the library, which is checked there.
-                && !child.attrs.iter().any(|attribute| attribute.path().is_ident("path"))
             {
                 let name = child.ident.to_string();
                 let directory = directory.join(&name);
-                let files: [PathBuf; 2] = [directory.with_extension("rs"), directory.join("mod.rs")];
+                // The command line includes one file of the library.
+                let shared = file.with_file_name("../../runner").join(&name).with_extension("rs");
+                let files: [PathBuf; 3] = [directory.with_extension("rs"), directory.join("mod.rs"), shared];
                 let file = files.iter().find(|file| file.exists()).expect("each module has a file");
                 self.read_file(file, &directory, &[&module[..], &[name]].concat());
             }
