@@ -81,6 +81,8 @@ fn a_cluster_node_that_is_down_hides_no_group_of_the_others() {
     let join = |number| Elector::builder(&url, format!("g{number}")).ttl(4 * CAP).start().expect("it starts");
     let electors = Vec::from_iter((0..12).map(join));
     eventually(CAP, || electors.iter().all(Elector::is_leader).then_some(()).ok_or("some follow"));
+    // Their records stay.
+    drop(electors);
     let on_node = nodes.each_ref().map(|node| node.command(&["KEYS", "*:term"]).list().len());
     let open = || Monitor::new(RedisStore::open(&url).expect("a URL"));
     let used = open();
