@@ -19,7 +19,7 @@ basic_release=4f39bc6
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
 timing       8  deadlines, takeovers, handovers and stops, measured
-failover    11  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
+failover    22  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue

@@ -24,8 +24,10 @@ const PROBE: Script = script!("inspect/probe");
 const DAY: Duration = Duration::from_secs(86400);
 /// How many unfinished batches are read, those that have been idle for longest first.
 const MAX_BATCHES: usize = 5;
-/// How many tasks in a state are read.
-const EXAMPLES: u32 = 20;
+/// How many tasks in a state are read for every queue that has some.
+const EXAMPLES: u32 = 4;
+/// How many are read in a search for one that is known to be there.
+const SEARCHED: u32 = 200;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 /// On a cluster, the nodes of this many groups have their settings checked.
@@ -155,13 +157,13 @@ impl QueueStore {
             let runs =
                 details.history.as_ref().zip(details.now).and_then(|(all, now)| never_succeeding(all, now));
             if let Some(runs) = runs.filter(|_| stats.failing > EXAMPLES.into()) {
-                details.failing.extend(list(connection, query.task(&runs.task).limit(10 * EXAMPLES))?);
+                details.failing.extend(list(connection, query.task(&runs.task).limit(SEARCHED))?);
             }
         }
         if stats.running > 0
             && let Some((entered, deliveries)) = self.most_delivered(connection)?
         {
-            let running = list(connection, TaskQuery::new(TaskState::Running).limit(10 * EXAMPLES))?;
+            let running = list(connection, TaskQuery::new(TaskState::Running).limit(SEARCHED))?;
             let is_it =
                 |task: &TaskInfo| task.since == Some(entered) && u64::from(task.attempts) >= deliveries;
             details.crashing = running.into_iter().find(is_it).map(|task| (task, deliveries));
@@ -182,7 +184,7 @@ impl QueueStore {
     fn most_delivered(&self, connection: &mut BoundedConnection) -> Result<Option<(SystemTime, u64)>, Error> {
         let QueueKeys { stream, group, .. } = &self.keys;
         let pending: Vec<(String, String, u64, u64)> = connection
-            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(EXAMPLES))
+            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(5 * EXAMPLES))
             .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
         let most = pending.into_iter().filter(|entry| entry.3 > CRASHES).max_by_key(|entry| entry.3);
         Ok(most.and_then(|(id, _, _, deliveries)| Some((from_unix_ms(parse_id(&id)?.0)?, deliveries))))
