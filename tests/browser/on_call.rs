@@ -31,7 +31,7 @@ fn one_search_finds_a_customers_task_among_100_000() {
 fn the_slowest_kind_of_task_is_one_click_from_the_overview() {
     let sleep = |context: &Context, ms: u64| context.sleep(Duration::from_millis(ms));
     let shop = Shop::with(None, &[], |it| it.task("fast", sleep).task(Task::new(marked("slow")), sleep));
-    shop.runner.client().dispatch_many("fast", [0; 20]);
+    assert!(shop.runner.client().dispatch_many("fast", [0; 20]).iter().all(Result::is_ok));
     shop.runner.dispatch(marked("slow").as_str(), &1200).expect("an id");
     let browser = Browser::start();
     browser.open(&shop.dashboard.url).click(&format!("{} / ", marked("shop")));

@@ -1,5 +1,7 @@
 //! With its default thresholds, the diagnosis is silent about a healthy system and prompt about a stuck one.
 
+#![allow(clippy::print_stderr, reason = "the tests print their measurements")]
+
 use std::collections::VecDeque;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -76,7 +78,7 @@ fn a_busy_system_has_no_problem_through_rolling_deploys() {
             .ok_or("starting")
     });
     assert!(tasks.crawl.dispatch_many(&client, 0..20_000).iter().all(Result::is_ok));
-    tasks.export.dispatch_many(&client, [90; 10]);
+    assert!(tasks.export.dispatch_many(&client, [90; 10]).iter().all(Result::is_ok));
     let (began, mut looks) = (Instant::now(), 0);
     thread::scope(|scope| {
         for second in 1..=length {
@@ -109,7 +111,7 @@ fn a_busy_system_has_no_problem_through_rolling_deploys() {
         machines.into_iter().for_each(|(runner, ..)| drop(runner.stop(SECOND)));
     });
     assert!(looks > length, "{looks} looks");
-    println!("{looks} looks in {length} s, with {} deploys, found no problem", length / deploy_every);
+    eprintln!("{looks} looks in {length} s, with {} deploys, found no problem", length / deploy_every);
 }
 
 #[test]
@@ -126,6 +128,6 @@ fn a_blocked_limit_is_reported_within_five_seconds_of_its_threshold() {
         snapshot.problems().into_iter().find(|problem| problem.kind == ProblemKind::Blocked).ok_or("none")
     });
     let took = began.elapsed();
-    println!("reported after {took:?}");
+    eprintln!("reported after {took:?}");
     assert!((threshold..threshold + 5 * SECOND).contains(&took), "{took:?}");
 }
