@@ -161,14 +161,17 @@ impl QueueStore {
             // Go instances claim entries that have been idle for the reclaim delay.
             NextInstance::KnowsTask(task) => (keys.waiting_for(task), self.options.reclaim_delay),
         };
-        let mut deleted = Vec::new();
-        for chunk in entries.chunks(MAX_IDS) {
+        let (mut deleted, mut left) = (Vec::new(), entries);
+        while !left.is_empty() {
             let mut eval = RETURN_ENTRIES.eval(&[&keys.stream]);
             eval.arg(&keys.group).arg(consumer).arg(&next).arg(millis(idle)).arg(keys.returned_channel());
-            for (id, deliveries) in chunk {
+            eval.arg(matches!(to, NextInstance::AnyAtOnce));
+            for (id, deliveries) in left.iter().take(MAX_IDS) {
                 eval.arg(&**id).arg(*deliveries);
             }
-            deleted.append(&mut texts(connection.send(&keys.stream, &eval)?));
+            let (count, gone): (usize, Vec<String>) = connection.query(&keys.stream, &eval)?;
+            left = left.get(count.max(1)..).ok_or_else(malformed)?;
+            deleted.extend(gone);
         }
         Ok(deleted)
     }

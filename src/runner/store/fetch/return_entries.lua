@@ -1,13 +1,18 @@
 -- Gives entries that a consumer still has to another consumer, with this idle time and these numbers of deliveries. The
 -- other one can be the same consumer.
 -- KEYS: stream.
--- ARGV: group, consumer, next consumer, idle time in ms, the channel that announces them, (id, deliveries)...
--- Returns the ids of those that were deleted from the stream.
+-- ARGV: group, consumer, next consumer, idle time in ms, the channel that announces them, whether that time is longer than
+-- that of other entries (1 or 0), (id, deliveries)...
+-- Returns how many entries it has handled, and the ids of those that were deleted from the stream.
 local stream = KEYS[1]
-local group, consumer, next_consumer, idle, channel = unpack(ARGV, 1, 5)
+local group, consumer, next_consumer, idle, channel, is_oldest = unpack(ARGV, 1, 6)
 
-local deleted = {}
-for i = 6, #ARGV, 2 do
+local deleted, count = {}, (#ARGV - 6) / 2
+if is_oldest == '1' then
+  -- Redis 8.8 keeps pending entries in a list by time, and walks past all newer ones to place each of these.
+  count = math.min(count, math.ceil(1000000 / math.max(redis.call('XPENDING', stream, group)[1], 1)))
+end
+for i = 7, 5 + 2 * count, 2 do
   local id, deliveries = unpack(ARGV, i, i + 1)
   if redis.call('XPENDING', stream, group, id, id, 1, consumer)[1] then
     local given = redis.call('XCLAIM', stream, group, next_consumer, 0, id, 'IDLE', idle, 'RETRYCOUNT', deliveries, 'JUSTID')
@@ -16,4 +21,4 @@ for i = 6, #ARGV, 2 do
 end
 -- If the user may not publish, the instances find the entries at their next poll.
 redis.pcall('PUBLISH', channel, '')
-return deleted
+return {count, deleted}
