@@ -33,7 +33,7 @@ const STATES: [&str; 7] = ["waiting", "delayed", "limited", "failing", "unhandle
 type Payload = (usize, String);
 
 fn main() -> ExitCode {
-    let scale = if report::is_quick() { 10 } else { 1 };
+    let scale = if is_quick() { 10 } else { 1 };
     let wanted =
         |name: &str| env::args().skip(1).filter(|it| !it.starts_with("--")).all(|it| name.contains(&it));
     report::setup(&Server::start());
@@ -62,6 +62,11 @@ fn main() -> ExitCode {
         is_within &= print(name, &counts.map(|count| run(Trial::new(), count)));
     }
     if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// The other benchmarks refuse any other argument.
+fn is_quick() -> bool {
+    env::args().any(|it| it == "--quick")
 }
 
 /// By operation: the ms of its slowest command, and that command.
@@ -273,7 +278,7 @@ impl Trial {
             self.command("operate", line);
         }
         // Each instance declares again after a minute.
-        self.wait(|_| ticks(if report::is_quick() { 6 } else { 65 }));
+        self.wait(|_| ticks(if is_quick() { 6 } else { 65 }));
         self.note("tick");
         // A deploy changes every payload.
         let changed = instance(1).start().expect("it starts");
