@@ -13,12 +13,12 @@ use crate::record::table;
 use crate::status::whole_ms;
 
 pub(super) struct Summary {
-    queues: Vec<QueueRow>,
+    queues: Vec<QueueSummary>,
     problems: Vec<Problem>,
     now: SystemTime,
 }
 
-struct QueueRow {
+struct QueueSummary {
     queue: QueueSnapshot,
     status: &'static str,
 }
@@ -35,7 +35,7 @@ impl Summary {
         for queue in snapshot.groups.into_iter().flat_map(|group| group.queues.into_values()) {
             match queue {
                 Ok(queue) if is_listed(&queue.stats) => {
-                    queues.push(QueueRow { status: status(&queue.stats, &problems, stuck_after), queue });
+                    queues.push(QueueSummary { status: status(&queue.stats, &problems, stuck_after), queue });
                 }
                 Ok(queue) => problems.retain(|problem| problem.queue.as_ref() != Some(&queue.stats.queue)),
                 Err(error) => console.note(&format!("skipping a queue: {error}")),
@@ -55,7 +55,8 @@ impl Summary {
             "QUEUE", "STATUS", "WAITING", "RUNNING", "LIMITED", "DELAYED", "FAILING", "DEAD", "WORKERS",
             "WAITED",
         ];
-        let rows = (!self.queues.is_empty()).then(|| table(header, self.queues.iter().map(QueueRow::cells)));
+        let rows =
+            (!self.queues.is_empty()).then(|| table(header, self.queues.iter().map(QueueSummary::cells)));
         let problems = (!self.problems.is_empty()).then(|| problems::text(&self.problems, self.now));
         [rows, problems]
             .into_iter()
@@ -65,7 +66,7 @@ impl Summary {
     }
 
     pub(super) fn queues_json(&self) -> Vec<JsonObject> {
-        self.queues.iter().map(QueueRow::json).collect()
+        self.queues.iter().map(QueueSummary::json).collect()
     }
 
     pub(super) fn problems_json(&self) -> Vec<JsonObject> {
@@ -73,7 +74,7 @@ impl Summary {
     }
 }
 
-impl QueueRow {
+impl QueueSummary {
     fn json(&self) -> JsonObject {
         let QueueSnapshot { stats, longest_limited_wait, .. } = &self.queue;
         JsonObject::new("queue", &stats.queue)

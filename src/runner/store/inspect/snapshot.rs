@@ -41,7 +41,7 @@ impl QueueStore {
         registry: &Registry,
         leader: Option<Leader>,
     ) -> Result<QueueSnapshot, Error> {
-        type Part = fn(
+        type DetailReader = fn(
             &QueueStore,
             &mut BoundedConnection,
             &Registry,
@@ -51,7 +51,7 @@ impl QueueStore {
         let stats = self.read_stats(connection, registry, leader)?;
         let (mut details, mut failure) =
             (QueueDetails { now: registry.read_at(), ..QueueDetails::default() }, None);
-        for read in [Self::probe as Part, Self::read_runs, Self::read_examples] {
+        for read in [Self::probe as DetailReader, Self::read_runs, Self::read_examples] {
             // A server that does not answer would cost the call limit again.
             if let Err(error) = read(self, connection, registry, &stats, &mut details)
                 && !is_denied(&error)
@@ -74,7 +74,7 @@ impl QueueStore {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        type Reply = (u64, [(u64, Option<f64>); 4], Vec<(String, u64)>, Option<Vec<String>>);
+        type ProbeReply = (u64, [(u64, Option<f64>); 4], Vec<(String, u64)>, Option<Vec<String>>);
         let keys = &self.keys;
         let (retries, workflow) = (keys.retries(), keys.delayed_set(DelayedSet::Workflow));
         let eval = PROBE.eval(&[
@@ -85,7 +85,7 @@ impl QueueStore {
             &keys.expiries(),
             &keys.schedules(),
         ]);
-        let (now, [retries, own, workflow, outbox], batches, schedules): Reply = connection
+        let (now, [retries, own, workflow, outbox], batches, schedules): ProbeReply = connection
             .query(&retries, &eval)
             .map_err(|error| Error::call(format!("inspect queue {:?}", self.name), error))?;
         let set = |(count, first): (u64, Option<f64>), per_second: f64| WaitingSet {

@@ -22,16 +22,16 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         running: &[&str],
     ) -> Result<Vec<Line>, Error> {
-        type Row = (String, Value, String, usize, Vec<(String, String, Option<f64>)>);
+        type LineReply = (String, Value, String, usize, Vec<(String, String, Option<f64>)>);
         let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
         let index = keys.retries_index();
         let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
         let eval = LINES.eval_with(&all, &running[..running.len().min(MAX_RUNNING)]);
-        let rows: Vec<Row> = connection
+        let rows: Vec<LineReply> = connection
             .query(&index, &eval)
             .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
         let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
-        let line = |(lane, limit, first_entry, admitted, holders): Row| {
+        let line = |(lane, limit, first_entry, admitted, holders): LineReply| {
             let holders = holders.into_iter().map(|(id, entry, retry)| {
                 let backoff = || Some(added_at(&entry)?..due_time(retry? / 1000.0)?);
                 Holder { backoff: backoff(), id }
