@@ -9,7 +9,7 @@
 --#include "../delayed/add.lua"
 
 -- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
-local workflow = {tags = {}, counts = {}, results = {}, follow_ups = {}, runs = {}, swept = {}, elsewhere = {}}
+local workflow = {tags = {}, counts = {}, results = {}, expiries = {}, follow_ups = {}, runs = {}, swept = {}, elsewhere = {}}
 
 -- Fails now if `workflow.commit` would.
 function workflow.check()
@@ -79,7 +79,9 @@ function workflow.ended(task)
   end
   if lasts > 0 and id then
     workflow.is_used = true
-    table.insert(workflow.results, {'result:' .. id, math.min(lasts, 365 * records.DAY), outcome .. ' ' .. (task.detail or '')})
+    local name = 'result:' .. id
+    push_pair(workflow.results, name, outcome .. ' ' .. (task.detail or ''))
+    push_pair(workflow.expiries, math.min(lasts, 365 * records.DAY), name)
   end
   if outcome ~= 'succeeded' or not task.follow_ups then return end
   if counts then counts.added = (counts.added or 0) + task.follow_ups[1] end
@@ -140,10 +142,8 @@ function workflow.commit()
     end)
   end
   for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
-  for _, result in ipairs(workflow.results) do
-    records.put(unpack(result))
-    records.announce(result[1])
-  end
+  if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
+  for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end
   if workflow.runs[1] then records.delete(unpack(workflow.runs)) end
   outbox.commit()
   records.commit()

@@ -1,4 +1,5 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
 
 -- A queue's records: named values that expire one by one, such as results and batches. They share one hash, since a
 -- script must know its keys in advance. A sorted set has the time at which each expires.
@@ -16,13 +17,21 @@ function records.get(name)
   return value and tonumber(redis.call('ZSCORE', records.expiries, name) or 0) > records.now() and value
 end
 
--- Keeps a record for this many ms from now. Without a value, it only extends that time.
-function records.put(name, lasts, value)
+-- Takes two lists of pairs: for how many ms from now to keep each record and its name, and the names and new values.
+function records.put_all(expiries, values)
   if records.was_empty == nil then records.was_empty = redis.call('EXISTS', records.expiries) == 0 end
-  redis.call('ZADD', records.expiries, digits(records.now() + lasts), name)
-  if value then redis.call('HSET', records.hash, name, value) end
+  local lasts, score
+  for i = 1, #expiries, 2 do
+    if expiries[i] ~= lasts then lasts, score = expiries[i], digits(records.now() + expiries[i]) end
+    expiries[i] = score
+  end
+  call_in_parts('ZADD', records.expiries, expiries)
+  call_in_parts('HSET', records.hash, values)
   records.has_changed = true
 end
+
+-- Keeps a record for this many ms from now. Without a value, it only extends that time.
+function records.put(name, lasts, value) records.put_all({lasts, name}, value and {name, value} or {}) end
 
 function records.delete(...)
   if redis.call('HDEL', records.hash, ...) == 0 then return end
@@ -31,7 +40,10 @@ function records.delete(...)
 end
 
 -- Wakes those who wait for a record. If the user may not publish, they find it a few seconds later.
-function records.announce(name) redis.pcall('PUBLISH', 'taskrunner:ended:' .. records.hash, name) end
+function records.announce(name)
+  records.channel = records.channel or 'taskrunner:ended:' .. records.hash
+  redis.pcall('PUBLISH', records.channel, name)
+end
 
 function records.request_upkeep() redis.pcall('PUBLISH', 'taskrunner:upkeep:' .. records.hash, '') end
 
