@@ -11,9 +11,16 @@ impl SearchText {
         Self(text.trim().to_lowercase())
     }
 
-    /// Looks at the task's ids, name, payload, error and header values.
+    /// Looks at the task's ids, idempotency key, name, payload, error and header values.
     pub(crate) fn is_in(&self, task: &TaskInfo) -> bool {
-        let optional = [&task.dead_letter_id, &task.batch, &task.task, &task.payload, &task.error];
+        let optional = [
+            &task.dead_letter_id,
+            &task.batch,
+            &task.idempotency_key,
+            &task.task,
+            &task.payload,
+            &task.error,
+        ];
         let mut texts =
             [&task.id].into_iter().chain(optional.into_iter().flatten()).chain(task.headers.values());
         texts.any(|text| self.is_in_text(text))

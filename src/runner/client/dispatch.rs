@@ -136,7 +136,8 @@ impl Client {
         payload: &B,
         due: DueTime,
     ) -> Result<DelayedTask, Error> {
-        Dispatcher::new(self, task, &SendOptions::default())?.later::<B>(due, [payload]).swap_remove(0)
+        let dispatcher = Dispatcher::new(self, task, &SendOptions::default())?;
+        dispatcher.later::<B>(due, [payload]).swap_remove(0).map(Dispatched::into_delayed)
     }
 }
 

@@ -13,30 +13,48 @@ use serde_json::value::RawValue;
 use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, DelayedDraft, LaneList, PreparedTask, Tag, UniqueLock, millis};
+use crate::runner::model::{
+    AnyTask, DelayedDraft, Fingerprint, IdempotencyKey, LaneList, PreparedTask, Tag, TaskMessage, UniqueLock,
+    millis,
+};
 
 const MAX_HEADERS: usize = 32;
 /// Of all names and values together.
 const MAX_HEADER_BYTES: usize = 8 << 10;
+
+/// The options of a dispatch that go into its messages.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MessageOptions {
+    pub(super) key: Option<IdempotencyKey>,
+    /// Whether the key stands for each different payload.
+    pub(super) is_bulk: bool,
+}
 
 /// Prepares tasks of one name for a client's queue. The messages of those without a lock differ only in their payloads.
 pub(super) struct Preparer<'a> {
     client: &'a Client,
     task: &'a AnyTask,
     headers: Option<Arc<str>>,
+    options: MessageOptions,
     before_payload: String,
 }
 
 impl<'a> Preparer<'a> {
-    pub(super) fn new(client: &'a Client, task: &'a AnyTask, headers: Option<Arc<str>>) -> Self {
-        let mut before_payload = task.message(None, RawValue::NULL).to_json();
-        before_payload.truncate(before_payload.len() - "null}".len());
-        Self { client, task, headers, before_payload }
+    pub(super) fn new(
+        client: &'a Client,
+        task: &'a AnyTask,
+        headers: Option<Arc<str>>,
+        options: MessageOptions,
+    ) -> Self {
+        let mut preparer = Self { client, task, headers, options, before_payload: String::new() };
+        preparer.before_payload = preparer.message(None, RawValue::NULL);
+        preparer.before_payload.truncate(preparer.before_payload.len() - "null}".len());
+        preparer
     }
 
     pub(super) fn prepare(&self, payload: &(impl Serialize + ?Sized)) -> Result<PreparedTask, Error> {
         let (task, name) = (self.task, self.task.name());
-        if !task.is_unique() && task.limits().is_empty() {
+        if !task.is_unique() && task.limits().is_empty() && self.options.key.is_none() {
             return Ok(self.with_message(write_between(name, &self.before_payload, payload, "}")?));
         }
         let payload = to_json(name, payload)?;
@@ -44,7 +62,8 @@ impl<'a> Preparer<'a> {
             Some(lock) => self.with_lock(lock, &payload)?,
             None => self.with_message(check_size(name, format!("{}{payload}}}", self.before_payload))?),
         };
-        Ok(PreparedTask { lanes: task.limits().lanes(name, &payload)?, ..prepared })
+        let (lanes, fingerprint) = (task.limits().lanes(name, &payload)?, self.fingerprint(&payload));
+        Ok(PreparedTask { lanes, fingerprint, ..prepared })
     }
 
     /// A task that needs a unique lock with this name, for this long.
@@ -53,16 +72,27 @@ impl<'a> Preparer<'a> {
         (name, lasts): (String, Duration),
         payload: &RawValue,
     ) -> Result<PreparedTask, Error> {
-        let task = self.task;
-        let lock = UniqueLock::new(self.client.stream(), task.name(), name, &random_bytes()?);
-        let message =
-            check_size(task.name(), task.message(Some((&lock.name, &lock.value)), payload).to_json())?;
+        let task = self.task.name();
+        // On a cluster, a repeat has to recognise the lock that an interrupted dispatch has taken.
+        let nonce = self.fingerprint(payload).map_or_else(random_bytes, |it| Ok(it.digest))?;
+        let lock = UniqueLock::new(self.client.stream(), task, name, &nonce);
+        let message = check_size(task, self.message(Some((&lock.name, &lock.value)), payload))?;
         Ok(PreparedTask { lock: Some((lock, lasts)), ..self.with_message(message) })
     }
 
     pub(super) fn with_message(&self, message: String) -> PreparedTask {
-        let queue = Arc::clone(self.client.shared_queue_name());
-        PreparedTask { message, lock: None, queue, headers: self.headers.clone(), lanes: LaneList::default() }
+        let (queue, headers) = (Arc::clone(self.client.shared_queue_name()), self.headers.clone());
+        PreparedTask { message, lock: None, queue, headers, lanes: LaneList::default(), fingerprint: None }
+    }
+
+    fn message(&self, lock: Option<(&str, &str)>, payload: &RawValue) -> String {
+        let idempotency_key = self.options.key.as_ref().map(|key| key.text.clone());
+        TaskMessage { idempotency_key, ..self.task.message(lock, payload) }.to_json()
+    }
+
+    fn fingerprint(&self, payload: &RawValue) -> Option<Fingerprint> {
+        let MessageOptions { key, is_bulk, .. } = &self.options;
+        Some(key.as_ref()?.fingerprint(self.task.name(), is_bulk.then(|| payload.get())))
     }
 
     /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock. A
@@ -75,16 +105,19 @@ impl<'a> Preparer<'a> {
     ) -> Result<DelayedDraft, Error> {
         let name = &**self.task.name();
         let payload = to_json(name, payload)?;
-        let headers =
-            self.headers.as_ref().map(|headers| format!(r#","headers":{headers}"#)).unwrap_or_default();
         let lock = match with_lock.then(|| self.task.lock(&payload)) {
             Some(Err(error)) if waits_in.is_some() => return Err(error),
             // If the key's closure fails, the leader calls it again and reports that.
             lock => lock.and_then(Result::ok).flatten(),
         };
-        let lock = lock
-            .map(|(lock, lasts)| format!(r#","lock":{}"#, json!([lock, millis(lasts)])))
-            .unwrap_or_default();
+        let optional = [
+            ("headers", self.headers.as_deref().map(str::to_owned)),
+            ("lock", lock.map(|(lock, lasts)| json!([lock, millis(lasts)]).to_string())),
+            ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
+        ];
+        let optional = String::from_iter(
+            optional.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))),
+        );
         let queue = match waits_in.filter(|name| *name != self.client.queue_name()) {
             Some(name) => format!(r#"{},"target":{}"#, json!(name), json!(self.client.queue_name())),
             None => json!(self.client.queue_name()).to_string(),
@@ -93,13 +126,11 @@ impl<'a> Preparer<'a> {
         Ok(DelayedDraft {
             before_time: format!(
                 r#"{}","task":{},"time":"#,
-                &uuid["00000000-0000-0000-".len()..],
+                &uuid[uuid.len() - DelayedDraft::RANDOM_CHARS..],
                 json!(name)
             ),
-            after_time: check_size(
-                name,
-                format!(r#","queue":{queue}{headers}{lock},"payload":{payload}}}"#),
-            )?,
+            after_time: check_size(name, format!(r#","queue":{queue}{optional},"payload":{payload}}}"#))?,
+            fingerprint: self.fingerprint(&payload),
         })
     }
 }

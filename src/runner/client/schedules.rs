@@ -4,7 +4,7 @@ use std::iter;
 use std::time::Duration;
 
 use super::handle::Client;
-use super::prepare::Preparer;
+use super::prepare::{MessageOptions, Preparer};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, ScheduleInfo, StoredSchedule, Task};
 
@@ -34,7 +34,7 @@ impl Client {
         let heartbeats = Duration::from_nanos(message.reservation_timeout.try_into().unwrap_or(0));
         let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
         let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
-        let preparer = Preparer::new(self, &task, None);
+        let preparer = Preparer::new(self, &task, None, MessageOptions::default());
         let prepared = match message.unique {
             true => preparer.with_lock((message.unique_key.into_owned(), lasts), message.payload),
             false => Ok(preparer.with_message(schedule.message.clone())),

@@ -15,15 +15,19 @@ use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, PreparedTask, Tag, TaskMessage,
+    AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, Fingerprint, PreparedTask, Tag,
+    TaskMessage,
 };
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{DueTime, duplicate};
 
-/// Every task that was dispatched, in order. None is ever removed, so an index identifies a task. Then every
-/// batch; lock those first.
 #[derive(Debug, Default)]
-pub(super) struct TestQueue(Mutex<Vec<DispatchedTask>>, Mutex<Vec<TestBatch>>);
+pub(super) struct TestQueue {
+    /// Every task that was dispatched, in order. None is ever removed, so an index identifies a task.
+    tasks: Mutex<Vec<DispatchedTask>>,
+    /// Lock these first.
+    batches: Mutex<Vec<TestBatch>>,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct DispatchedTask {
@@ -42,6 +46,8 @@ pub(super) struct DispatchedTask {
     /// How its last attempt ended.
     completion: Option<Completion<String>>,
     due: SystemTime,
+    /// The digest of its idempotency key, and the end of the window.
+    remembered: Option<([u8; 16], Instant)>,
     lock: Option<TestLock>,
     state: State,
     is_cancelled: bool,
@@ -83,6 +89,7 @@ impl DispatchedTask {
             run: TestRun::default(),
             completion: None,
             due: SystemTime::now(),
+            remembered: None,
             lock: None,
             state: State::Waiting,
             is_cancelled: false,
@@ -128,6 +135,9 @@ impl TestQueue {
         let message = TaskMessage::parse(prepared.message.as_bytes()).expect("it was just written");
         let lock = prepared.lock.as_ref().map(|(lock, lasts)| TestLock::new((lock.name.clone(), *lasts)));
         let mut tasks = self.tasks();
+        if let Some(id) = first_id(&tasks, &prepared.queue, prepared.fingerprint) {
+            return Ok(id);
+        }
         if let Some(lock) = lock.as_ref().filter(|lock| is_held(&tasks, &prepared.queue, task, lock)) {
             return Err(duplicate(task, &lock.name));
         }
@@ -137,6 +147,7 @@ impl TestQueue {
                 .expect("they were just written");
         tasks.push(DispatchedTask {
             lock,
+            remembered: prepared.fingerprint.map(|it| (it.digest, Instant::now() + it.window)),
             tag: headers.remove(Tag::HEADER).unwrap_or_default(),
             headers,
             ..DispatchedTask::new(&prepared.queue, &id, task.name(), message.payload)
@@ -144,18 +155,24 @@ impl TestQueue {
         Ok(id)
     }
 
-    /// Returns when the task is due in Unix µs, and its entry.
-    pub(super) fn add_delayed(&self, due: DueTime, draft: &DelayedDraft) -> (u64, String) {
+    /// Adds a delayed task, and returns its id.
+    pub(super) fn add_delayed(&self, due: DueTime, draft: &DelayedDraft) -> String {
         let (time, delay) = match due {
             DueTime::At(time) => (time, None),
             DueTime::After(delay) => (UNIX_EPOCH.elapsed().unwrap_or_default() + delay, Some(delay)),
         };
         let micros = u64::try_from(time.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
-        let entry = draft.entry(micros);
+        let id = draft.id(micros);
+        let (_, entry) = draft.entry(&id).expect("it is the id of a delayed task");
         let mut message = DelayedMessage::parse(entry.as_bytes()).expect("it was just written");
         let queue = message.target.as_deref().unwrap_or(&message.queue);
         let task = DispatchedTask::new(queue, &message.id, &message.task, message.payload);
-        self.tasks().push(DispatchedTask {
+        let mut tasks = self.tasks();
+        if let Some(id) = first_id(&tasks, queue, draft.fingerprint) {
+            return id;
+        }
+        tasks.push(DispatchedTask {
+            remembered: draft.fingerprint.map(|it| (it.digest, Instant::now() + it.window)),
             due: UNIX_EPOCH + time,
             delay,
             tag: message.headers.remove(Tag::HEADER).unwrap_or_default(),
@@ -163,7 +180,7 @@ impl TestQueue {
             state: State::Delayed,
             ..task
         });
-        (micros, entry)
+        id
     }
 
     pub(super) fn cancel(&self, queue: &str, id: &str) -> Cancellation {
@@ -251,10 +268,19 @@ impl TestQueue {
     }
 
     fn tasks(&self) -> MutexGuard<'_, Vec<DispatchedTask>> {
-        locked(&self.0)
+        locked(&self.tasks)
     }
 }
 
 fn is_held(tasks: &[DispatchedTask], queue: &str, task: &AnyTask, lock: &TestLock) -> bool {
     tasks.iter().any(|other| other.queue == queue && other.holds(task, lock))
+}
+
+/// The id of the task that a dispatch repeats.
+fn first_id(tasks: &[DispatchedTask], queue: &str, fingerprint: Option<Fingerprint>) -> Option<String> {
+    let (wanted, now) = (fingerprint?.digest, Instant::now());
+    let is_first = |task: &&DispatchedTask| {
+        task.queue == queue && task.remembered.is_some_and(|(digest, until)| digest == wanted && now < until)
+    };
+    tasks.iter().find(is_first).map(|task| task.id.clone())
 }

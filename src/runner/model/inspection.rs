@@ -95,6 +95,8 @@ pub struct TaskInfo {
     pub payload: Option<String>,
     /// The headers that it was dispatched with.
     pub headers: BTreeMap<String, String>,
+    /// Its [idempotency key](crate::runner::Dispatch::idempotency_key).
+    pub idempotency_key: Option<String>,
     /// The number of attempts so far, including a running one.
     pub attempts: u32,
     /// Why a failing or dead task failed.

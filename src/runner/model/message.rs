@@ -11,6 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use sha1::{Digest, Sha1};
 
+use super::idempotency::Fingerprint;
+
 /// The field of a stream's entry that has the task. Most entries have no other.
 pub(crate) const FIELD: &str = "payload";
 /// The field that a periodic task has in addition: when it was due, in Unix ms.
@@ -68,6 +70,9 @@ pub(crate) struct TaskMessage<'a> {
     pub(crate) reservation_timeout: i64,
     #[serde(borrow, default, deserialize_with = "or_empty")]
     pub(crate) task_name: Cow<'a, str>,
+    /// Only for people to see. Go and older releases ignore it.
+    #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
+    pub(crate) idempotency_key: Option<String>,
     /// The payload's own text. Parsing it would change numbers that fit no Rust type.
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
@@ -167,6 +172,8 @@ pub(crate) struct DelayedMessage<'a> {
     /// The queue of a follow-up that waits in another one.
     #[serde(default, deserialize_with = "or_ignored")]
     pub(crate) target: Option<String>,
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) idempotency_key: Option<String>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
 }
@@ -192,15 +199,26 @@ pub(crate) struct DelayedDraft {
     /// From the random part of the id up to the value of `time`.
     pub(crate) before_time: String,
     pub(crate) after_time: String,
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 impl DelayedDraft {
-    /// The entry, as the script writes it. The id is a version 8 UUID that begins with the due time, so that the task
-    /// can be found without a scan.
-    pub(crate) fn entry(&self, due_micros: u64) -> String {
-        let (ms, Self { before_time, after_time }) = (due_micros / 1000, self);
-        let head = format!(r#"{{"id":"{:08x}-{:04x}-8{:03x}-"#, ms >> 16, ms & 0xffff, due_micros % 1000);
-        format!("{head}{before_time}{}{after_time}", due_micros.div_ceil(1_000_000))
+    /// The length of the random part of an id.
+    pub(crate) const RANDOM_CHARS: usize = 17;
+
+    /// Its id, as the script writes it: a version 8 UUID that begins with the due time, so that the task can be found
+    /// without a scan.
+    pub(crate) fn id(&self, due_micros: u64) -> String {
+        let (ms, random) = (due_micros / 1000, &self.before_time[..Self::RANDOM_CHARS]);
+        format!("{:08x}-{:04x}-8{:03x}-{random}", ms >> 16, ms & 0xffff, due_micros % 1000)
+    }
+
+    /// The due time in Unix µs and the entry, if this is the id of a delayed task.
+    pub(crate) fn entry(&self, id: &str) -> Option<(u64, String)> {
+        let (high, low, micros, _) = uuid::Uuid::try_parse(id).ok()?.as_fields();
+        let due = (u64::from(high) << 16 | u64::from(low)) * 1000 + u64::from(micros & 0xfff);
+        let before_time = &self.before_time[Self::RANDOM_CHARS..];
+        Some((due, format!(r#"{{"id":"{id}{before_time}{}{}"#, due.div_ceil(1_000_000), self.after_time)))
     }
 }
 
@@ -245,6 +263,7 @@ pub(crate) struct PreparedTask {
     /// As a JSON object.
     pub(crate) headers: Option<Arc<str>>,
     pub(crate) lanes: super::lanes::LaneList,
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 #[cfg(test)]
@@ -276,6 +295,7 @@ mod tests {
             unique_lock_value: "".into(),
             reservation_timeout: 1,
             task_name: "hello".into(),
+            idempotency_key: None,
             payload: &payload,
         };
         let expected = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":1,"task_name":"hello","payload":[1,"two",null]}"#;

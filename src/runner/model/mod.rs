@@ -7,6 +7,7 @@ mod ending;
 mod entry;
 mod error_pattern;
 mod history;
+mod idempotency;
 mod inspection;
 mod lanes;
 mod lifecycle;
@@ -41,6 +42,7 @@ pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use error_pattern::error_pattern;
 pub(crate) use history::{LongRun, RunReport};
+pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
     FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, belongs_to_other_group,

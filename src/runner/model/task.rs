@@ -318,6 +318,7 @@ impl AnyTask {
             unique_lock_value: unique_lock_value.into(),
             reservation_timeout: i64::try_from(self.reservation_timeout.as_nanos()).unwrap_or(i64::MAX),
             task_name: (&*self.name).into(),
+            idempotency_key: None,
             payload,
         }
     }

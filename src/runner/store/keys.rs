@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use crate::redis::slot;
 use crate::runner::error::Error;
+use crate::runner::model::Fingerprint;
 use crate::runner::text::{queue_options, shell_option};
 
 /// What the key of a unique lock has in front of its name.
@@ -158,6 +159,11 @@ impl QueueKeys {
     /// The sorted set of the locks of ended tasks that a script could not release. It is in the stream's slot.
     pub(super) fn ended_locks(&self) -> String {
         self.beside_stream("ended-locks")
+    }
+
+    /// The key with the id of the first task that had this fingerprint. It is in the stream's slot, and all groups share it.
+    pub(super) fn idempotency_key(&self, fingerprint: &Fingerprint) -> String {
+        self.beside_key(&self.stream, format!("sent:{}", fingerprint.name()))
     }
 
     /// The hash of the group's queues.

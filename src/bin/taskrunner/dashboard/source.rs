@@ -97,6 +97,7 @@ impl Source {
     pub(crate) fn hide_payload(&self, task: &mut TaskInfo) {
         if self.hides_payloads {
             (task.payload, task.checkpoint, task.limit_key) = (None, None, None);
+            task.idempotency_key = None;
             task.headers.clear();
             self.hide_quoted_payload(task.error.as_mut());
         }

@@ -40,6 +40,9 @@ fn prepare<'a>(
         let (name, value) = parts.ok_or_else(|| usage("--header must have the form NAME=VALUE"))?;
         dispatch = dispatch.header(name, value);
     }
+    if let Some(key) = &options.idempotency_key {
+        dispatch = dispatch.idempotency_key(key, options.idempotency_window);
+    }
     Ok(match (options.delay, options.at) {
         (Some(delay), _) => dispatch.delay(delay),
         (_, Some(time)) => dispatch.at(time),

@@ -76,6 +76,7 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("waits_for", task.waits_for.as_deref())
         .field("limit_key", task.limit_key.as_deref())
         .field("batch", task.batch.as_deref())
+        .field("idempotency_key", task.idempotency_key.as_deref())
         .field("headers", &task.headers)
         .json("payload", task.payload.as_deref())
 }
@@ -104,6 +105,7 @@ fn rows(task: &TaskInfo) -> Rows {
         ("host", task.host.clone()),
         ("dead letter", task.dead_letter_id.clone()),
         ("batch", task.batch.clone()),
+        ("idempotency", task.idempotency_key.clone()),
         ("progress", task.progress.map(workflow::progress)),
         ("checkpoint", task.checkpoint.clone()),
     ];

@@ -1,4 +1,4 @@
-//! The options of one dispatch: its queue, its time and its headers.
+//! The options of one dispatch: its queue, its time, its headers and its idempotency key.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,7 +11,7 @@ use super::receipt::Dispatched;
 use super::send::{Dispatcher, SendOptions, due_at, fail_all};
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, Task};
+use crate::runner::model::{AnyTask, IdempotencyKey, Task};
 use crate::runner::store::DueTime;
 
 /// A dispatch with options, from [`Task::prepare`] or [`Client::prepare`]. It can send any number of tasks.
@@ -86,6 +86,33 @@ impl<'a, T> Dispatch<'a, T> {
         self
     }
 
+    /// Makes the dispatch safe to repeat. For `window` after the first one, a dispatch of the same task to the same queue
+    /// with this key adds nothing and returns the first task's id, even if that has ended. The key has 1 to 255 bytes,
+    /// and the window is from 1 s to a year.
+    ///
+    /// The client itself then repeats a call whose outcome is [unknown](crate::runner::ErrorKind::Unknown), and so can
+    /// take two call limits.
+    ///
+    /// `send` goes by the key alone. `send_many` goes by the key and each payload, so it adds one task for each different
+    /// payload, in whatever order or number of calls they arrive.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let (charge, client) = (Task::<u64>::new("charge"), TestClient::new());
+    /// let send = || charge.prepare(&client).idempotency_key("order-17", Duration::from_secs(86_400)).send(&17);
+    /// assert_eq!(send()?.id(), send()?.id());
+    /// assert_eq!(client.dispatched(&charge), [17]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    pub fn idempotency_key(mut self, key: impl Into<String>, window: Duration) -> Self {
+        self.options.message.key = Some(IdempotencyKey { text: key.into(), window });
+        self
+    }
+
     fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
         Self { client, task, options: SendOptions::default(), due: None, kind: PhantomData }
     }
@@ -93,13 +120,13 @@ impl<'a, T> Dispatch<'a, T> {
     fn send_all<B: Serialize + ?Sized>(
         &self,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
+        is_bulk: bool,
     ) -> Vec<Result<Dispatched, Error>> {
         let task = self.task.as_ref().map_err(Error::clone);
-        match (task.and_then(|task| Dispatcher::new(self.client, task, &self.options)), self.due) {
+        let dispatcher = task.and_then(|task| Dispatcher::new(self.client, task, &self.options));
+        match (dispatcher.map(|dispatcher| dispatcher.in_bulk(is_bulk)), self.due) {
             (Err(error), _) => fail_all(payloads, &error),
-            (Ok(dispatcher), Some(due)) => {
-                dispatcher.later(due, payloads).into_iter().map(|task| task.map(Dispatched::later)).collect()
-            }
+            (Ok(dispatcher), Some(due)) => dispatcher.later(due, payloads),
             (Ok(dispatcher), None) => dispatcher
                 .now(payloads)
                 .into_iter()
@@ -115,13 +142,14 @@ impl<P> Dispatch<'_, Task<P>> {
     /// # Errors
     ///
     /// Those of [`Task::dispatch`] or [`Task::dispatch_after`]; [`Payload`](crate::runner::ErrorKind::Payload) for
-    /// invalid headers, and [`Permanent`](crate::runner::ErrorKind::Permanent) for an invalid queue name.
+    /// invalid headers, and [`Permanent`](crate::runner::ErrorKind::Permanent) for an invalid queue name or
+    /// idempotency key.
     pub fn send<B>(&self, payload: &B) -> Result<Dispatched, Error>
     where
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        self.send_all::<B>([payload]).swap_remove(0)
+        self.send_all::<B>([payload], false).swap_remove(0)
     }
 
     /// Dispatches a task for each payload in bulk, like [`Task::dispatch_many`].
@@ -133,7 +161,7 @@ impl<P> Dispatch<'_, Task<P>> {
     where
         P: Serialize,
     {
-        self.send_all::<P>(payloads)
+        self.send_all::<P>(payloads, true)
     }
 }
 
@@ -144,7 +172,7 @@ impl Dispatch<'_, AnyTask> {
     ///
     /// The same as for a typed task, and [`UnknownTask`](crate::runner::ErrorKind::UnknownTask) if it was not declared.
     pub fn send<B: Serialize + ?Sized>(&self, payload: &B) -> Result<Dispatched, Error> {
-        self.send_all::<B>([payload]).swap_remove(0)
+        self.send_all::<B>([payload], false).swap_remove(0)
     }
 
     /// Dispatches a task for each payload in bulk, like [`Client::dispatch_many`].
@@ -153,7 +181,7 @@ impl Dispatch<'_, AnyTask> {
         &self,
         payloads: impl IntoIterator<Item = B>,
     ) -> Vec<Result<Dispatched, Error>> {
-        self.send_all::<B>(payloads)
+        self.send_all::<B>(payloads, true)
     }
 }
 

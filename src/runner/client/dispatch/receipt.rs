@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[cfg(doc)]
 use crate::runner::Client;
+use crate::runner::model::DelayedDraft;
 
 /// A task that was dispatched. Its queue and its id together identify it for life.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +39,17 @@ impl Dispatched {
         Self { queue: Arc::clone(queue), id, delayed: None }
     }
 
-    pub(super) fn later(task: DelayedTask) -> Self {
-        Self { queue: Arc::clone(&task.queue), id: task.id.clone(), delayed: Some(task) }
+    /// A repeat can have the id of a task that was not delayed.
+    pub(super) fn later(queue: &Arc<str>, id: String, draft: &DelayedDraft) -> Self {
+        let delayed = draft.entry(&id).map(|(micros, entry)| {
+            let due = UNIX_EPOCH + Duration::from_micros(micros);
+            DelayedTask { queue: Arc::clone(queue), id: id.clone(), due, entry }
+        });
+        Self { delayed, ..Self::now(queue, id) }
+    }
+
+    pub(super) fn into_delayed(self) -> DelayedTask {
+        self.delayed.expect("without an idempotency key, a delayed dispatch adds a delayed task")
     }
 }
 
@@ -75,11 +85,6 @@ impl DelayedTask {
     #[must_use]
     pub fn queue(&self) -> &str {
         &self.queue
-    }
-
-    pub(super) fn new(queue: &Arc<str>, due_micros: u64, entry: String) -> Self {
-        let id = entry[r#"{"id":""#.len()..][..uuid::fmt::Hyphenated::LENGTH].to_owned();
-        Self { queue: Arc::clone(queue), id, due: UNIX_EPOCH + Duration::from_micros(due_micros), entry }
     }
 }
 

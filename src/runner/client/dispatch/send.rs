@@ -7,11 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-use super::receipt::DelayedTask;
+use super::receipt::Dispatched;
 use crate::clock::Instant;
 use crate::runner::client::handle::{Backend, Client};
-use crate::runner::client::prepare::{Preparer, encode_headers};
-
+use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedDraft, PreparedTask, Tag};
 use crate::runner::store::{DelayedSet, DueTime};
@@ -28,6 +27,7 @@ pub(in crate::runner::client) struct SendOptions {
     pub(in crate::runner::client) headers: BTreeMap<String, String>,
     /// The id of the batch that the tasks join.
     pub(in crate::runner::client) batch: Option<String>,
+    pub(in crate::runner::client) message: MessageOptions,
 }
 
 /// Dispatches tasks of one name to one queue.
@@ -37,6 +37,7 @@ pub(in crate::runner::client) struct Dispatcher<'a> {
     task: &'a AnyTask,
     headers: Option<Arc<str>>,
     is_member: bool,
+    message: MessageOptions,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -46,6 +47,7 @@ impl<'a> Dispatcher<'a> {
         options: &SendOptions,
     ) -> Result<Self, Error> {
         task.check()?;
+        options.message.key.iter().try_for_each(|key| key.check(task.name()))?;
         let client_for = |queue: Option<&str>| match queue {
             Some(name) => client.for_queue(name).map(Cow::Owned),
             None => Ok(Cow::Borrowed(client)),
@@ -68,7 +70,13 @@ impl<'a> Dispatcher<'a> {
             task,
             headers: encode_headers(task, &options.headers, tag)?,
             is_member: options.batch.is_some(),
+            message: options.message.clone(),
         })
+    }
+
+    pub(super) fn in_bulk(mut self, is_bulk: bool) -> Self {
+        self.message.is_bulk = is_bulk;
+        self
     }
 
     pub(super) fn queue(&self) -> &Arc<str> {
@@ -101,25 +109,24 @@ impl<'a> Dispatcher<'a> {
         &self,
         due: DueTime,
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
-    ) -> Vec<Result<DelayedTask, Error>> {
+    ) -> Vec<Result<Dispatched, Error>> {
         let (client, preparer, mut payloads) = (&*self.client, self.preparer(), payloads.into_iter());
         let waits_in = self.is_member.then(|| client.queue_name());
         if let Err(error) = self.check(due) {
             return fail_all(payloads, &error);
         }
+        let receipt = |(id, draft): (String, DelayedDraft)| Dispatched::later(self.queue(), id, &draft);
         if let Backend::Test(queue) = client.backend() {
             let drafts = payloads.map(|payload| preparer.draft(payload.borrow(), self.is_member, waits_in));
-            let added = drafts.map(|draft| Ok(queue.add_delayed(due, &draft?)));
-            return added
-                .map(|added| added.map(|(micros, entry)| DelayedTask::new(self.queue(), micros, entry)))
-                .collect();
+            return drafts.map(|draft| draft.map(|it| receipt((queue.add_delayed(due, &it), it)))).collect();
         }
         let added = client.with_store(|store, connection| {
             let limit = connection.call_limit();
             // A single dispatch shares its call limit with the registration.
             let is_single = payloads.size_hint().1 == Some(1);
             let (began, registry) = (Instant::now(), client.registry(store, connection, limit));
-            let left = limit.saturating_sub(began.elapsed());
+            let has_key = self.message.key.is_some();
+            let left = (limit * (1 + u32::from(has_key))).saturating_sub(began.elapsed());
             // The leader may not know the task. Only a group with a single queue is spared the call of the key's closure.
             let is_only_queue = registry.as_ref().is_ok_and(|it| it.names().eq([&*store.name]));
             let with_lock =
@@ -129,9 +136,11 @@ impl<'a> Dispatcher<'a> {
                 .map(|payload| preparer.draft(payload.borrow(), with_lock, waits_in))
                 .peekable();
             let set = match (registry, &self.headers) {
-                (Ok(registry), None) => store.set_for_plain_tasks(&registry, client.is_main_queue()),
+                (Ok(registry), None) if !has_key => {
+                    store.set_for_plain_tasks(&registry, client.is_main_queue())
+                }
                 (Ok(_), Some(_)) if self.is_member => DelayedSet::Workflow,
-                (Ok(_), Some(_)) => DelayedSet::Own,
+                (Ok(_), _) => DelayedSet::Own,
                 (Err(error), _) => {
                     let error = error.and(&format!(", so task {:?} was not dispatched", self.task.name()));
                     return Ok(drafts.map(|draft| draft.and(Err(error.clone()))).collect());
@@ -142,10 +151,8 @@ impl<'a> Dispatcher<'a> {
             }
             Ok(store.dispatch_delayed(connection, client.replicas(), self.task, (set, due), drafts))
         });
-        let added = added.unwrap_or_else(|error| fail_all(payloads, &error)).into_iter();
-        added
-            .map(|added| added.map(|(micros, entry)| DelayedTask::new(self.queue(), micros, entry)))
-            .collect()
+        let added = added.unwrap_or_else(|error| fail_all(payloads, &error));
+        added.into_iter().map(|added| added.map(receipt)).collect()
     }
 
     /// A follow-up of a task in queue `from`.
@@ -173,7 +180,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     pub(in crate::runner::client) fn preparer(&self) -> Preparer<'_> {
-        Preparer::new(&self.client, self.task, self.headers.clone())
+        Preparer::new(&self.client, self.task, self.headers.clone(), self.message.clone())
     }
 }
 

@@ -164,6 +164,6 @@ impl TestQueue {
     }
 
     fn batches(&self) -> MutexGuard<'_, Vec<TestBatch>> {
-        locked(&self.1)
+        locked(&self.batches)
     }
 }

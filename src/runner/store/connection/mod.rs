@@ -135,11 +135,25 @@ impl BoundedConnection {
 
     /// Lets all the calls of `body` share one call limit.
     pub(in crate::runner::store) fn as_one_call<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        self.until(Instant::now() + self.call_limit, body)
+    }
+
+    /// Ends all the calls of `body` by this time.
+    pub(in crate::runner::store) fn until<T>(
+        &mut self,
+        end: Instant,
+        body: impl FnOnce(&mut Self) -> T,
+    ) -> T {
         let before = self.deadline;
-        self.set_deadline(Instant::now() + self.remaining());
+        self.set_deadline(before.min(end));
         let result = body(self);
         self.deadline = before;
         result
+    }
+
+    /// Pauses between two calls. Returns false if no call could follow: after a stop, or at once if it would be past `end`.
+    pub(in crate::runner::store) fn pause_before(&self, pause: Duration, end: Instant) -> bool {
+        Instant::now() + pause < end.min(self.deadline) && !self.stop.wait(pause)
     }
 
     pub(crate) fn call_limit(&self) -> Duration {

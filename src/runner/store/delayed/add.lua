@@ -1,12 +1,12 @@
 --#include "../../../lua/time.lua"
 
 -- Adds a delayed task that is due at this time in Unix µs, with which its id begins. `DelayedDraft` has the two parts.
--- Returns its score.
+-- Returns its score and its id.
 local function add_delayed(set, due, before_time, after_time)
   local ms, fraction = (due - math.fmod(due, 1000)) / 1000, math.fmod(due, 1000000)
   local seconds = (due - fraction) / 1000000
   local score = string.format('%.0f.%06d', seconds, fraction)
   local head = string.format('{"id":"%08x-%04x-8%03x-', math.floor(ms / 65536), ms % 65536, fraction % 1000)
   redis.call('ZADD', set, score, head .. before_time .. digits(seconds + math.min(fraction, 1)) .. after_time)
-  return score
+  return score, string.match(head .. before_time, '^{"id":"([^"]+)')
 end

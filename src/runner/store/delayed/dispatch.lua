@@ -2,16 +2,21 @@
 -- KEYS: delayed tasks.
 -- ARGV: 'at' or 'after', Unix time or delay in µs, the entry from the rest of its id to its time, the remainder, channel,
 -- whether that channel wakes the chores of all queues (1 or 0).
--- Returns the due time in µs.
+-- Returns its id.
 --#include "../../../lua/time.lua"
+--#include "../dispatch/idempotency.lua"
 --#include "add.lua"
 
 local delayed = KEYS[1]
 local mode, micros, before_time, after_time, channel, wakes_all = unpack(ARGV, 1, 6)
 
+local first_id = idempotency.first_id(1)
+if first_id then return first_id end
 local now = server_micros()
 local due = micros + (mode == 'after' and now or 0)
-local score = add_delayed(delayed, due, before_time, after_time)
+local score, id = add_delayed(delayed, due, before_time, after_time)
+idempotency.remember(1, id)
+idempotency.commit()
 -- Without a notification the leader finds the task at its next poll, which is soon enough for one that is due in 10 s.
 if wakes_all == '0' or due - now < 10000000 then redis.pcall('PUBLISH', channel, score) end
-return digits(due)
+return id

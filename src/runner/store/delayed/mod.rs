@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::dispatch::dispatching;
 use super::dispatch::parts::{MAX_TASKS_IN_PART, send_in_parts};
 use super::registry::Registry;
-use super::reply::{unexpected, unsigned};
+use super::reply::decode;
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
@@ -71,7 +71,7 @@ impl QueueStore {
         self.is_nonzero(connection, "EXISTS", &[self.keys.own_delayed()])
     }
 
-    /// Adds delayed tasks of one name. Returns for each its due time in Unix µs and its entry, or why it was not added.
+    /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added.
     pub(crate) fn dispatch_delayed(
         &self,
         connection: &mut BoundedConnection,
@@ -79,7 +79,7 @@ impl QueueStore {
         task: &AnyTask,
         (set, due): (DelayedSet, DueTime),
         drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
-    ) -> Vec<Result<(u64, String), Error>> {
+    ) -> Vec<Result<(String, DelayedDraft), Error>> {
         let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
         let (mode, micros) = match due {
             DueTime::At(time) => ("at", micros_of(time)),
@@ -87,18 +87,20 @@ impl QueueStore {
         };
         let command = |drafts: &[&DelayedDraft]| {
             let arguments = [mode, &micros, &drafts[0].before_time, &drafts[0].after_time, &channel];
-            DISPATCH_DELAYED.eval_with(&[&key], &arguments).arg(set != DelayedSet::Shared).take()
+            self.keys.eval_idempotent([drafts[0].fingerprint], &[&key], |keys| {
+                DISPATCH_DELAYED.eval_with(keys, &arguments).arg(set != DelayedSet::Shared).take()
+            })
         };
         let read = |draft: DelayedDraft, reply: Reply| {
-            let due = reply.and_then(|reply| unsigned(&reply).ok_or_else(|| unexpected(&reply)));
-            due.map(|due| (due, draft.entry(due))).map_err(|error| Error::call(dispatching(task), error))
+            let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;
+            Ok((id, draft))
         };
         let limits = (MAX_TASKS_IN_PART, (|draft| draft.after_time.len()) as fn(&DelayedDraft) -> usize);
         send_in_parts(
             (connection, replicas, &key),
             (task, drafts),
             limits,
-            |sender, drafts| sender.send(drafts, 1, command),
+            |sender, drafts| sender.send_repeating(drafts, 1, |draft| draft.fingerprint.is_some(), command),
             read,
         )
     }

@@ -6,7 +6,7 @@ use sha1::{Digest, Sha1};
 
 use super::due::MoveTarget;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TasksByName, UniqueLock};
+use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TaskMessage, TasksByName, UniqueLock};
 
 /// The values of the fields `retry` and `headers`. The second is empty if there are none.
 pub(crate) fn entry_fields(delayed: &DelayedMessage<'_>) -> (String, String) {
@@ -45,5 +45,9 @@ pub(crate) fn plan_task(
     let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
     let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
     let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
-    Ok(MoveTarget::Stream { message: task.message(named, delayed.payload).to_json(), lock })
+    let message = TaskMessage {
+        idempotency_key: delayed.idempotency_key.clone(),
+        ..task.message(named, delayed.payload)
+    };
+    Ok(MoveTarget::Stream { message: message.to_json(), lock })
 }

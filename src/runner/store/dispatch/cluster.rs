@@ -1,14 +1,17 @@
 //! Dispatching a unique task on a cluster.
 
-use super::parts::{error_of_later, split_reply};
+use redis::Value;
+
+use super::parts::{PartSender, error_of_later, is_unknown};
 use super::{duplicate, entry_id};
 use crate::clock::Instant;
-use crate::redis::{CallError, Outcome, Reply, Request};
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, PreparedTask};
 use crate::runner::store::locks::LockRequest;
-use crate::runner::store::script::id_seed;
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+
+const RECALL: Script = script!("dispatch/recall");
 
 impl QueueStore {
     pub(super) fn dispatch_unique_on_cluster(
@@ -37,15 +40,30 @@ impl QueueStore {
         mut prepared: PreparedTask,
     ) -> Result<String, Error> {
         let (keys, (lock, lasts)) = (&self.keys, &prepared.lock.take().expect("a unique task has a lock"));
-        let deadline = Instant::now() + connection.call_limit();
+        let has_key = prepared.fingerprint.is_some();
+        let deadline = Instant::now() + connection.call_limit() * (1 + u32::from(has_key));
         // Each step leaves time for those after it.
         let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
+        if has_key {
+            // Otherwise the first task's lock would make its repeat a duplicate.
+            let recall = |_: &[()]| keys.eval_idempotent([prepared.fingerprint], &[], |it| RECALL.eval(it));
+            let mut first = connection.until(Instant::now() + quarters(2), |connection| {
+                PartSender::new(connection, replicas, &keys.stream).send_repeating(
+                    &[()],
+                    1,
+                    |()| true,
+                    recall,
+                )
+            });
+            if !matches!(first[0], Ok(Value::Nil)) {
+                return entry_id(task, &prepared, first.swap_remove(0));
+            }
+        }
         let lock_keys = keys.lock_keys(&lock.name, lock.scope());
         let request =
             LockRequest { keys: lock_keys, value: &lock.value, lasts: *lasts, ignores_maxmemory: false };
-        let is_unknown = |error: &CallError| error.outcome() == Outcome::Unknown;
         let mut taken = request.take(connection, quarters(2));
-        let may_be_taken = taken.as_ref().is_err_and(is_unknown);
+        let may_be_taken = taken.as_ref().is_err_and(|error: &CallError| error.outcome() == Outcome::Unknown);
         if may_be_taken {
             // If the first attempt has taken the lock, the script recognises its value.
             taken = request.take(connection, quarters(2));
@@ -63,10 +81,11 @@ impl QueueStore {
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        let add = Request::one(&keys.stream, &self.dispatch_script(&[&prepared], id_seed()));
-        let split = |mut replies: Vec<Reply>| split_reply(replies.swap_remove(0), 1);
-        let added = connection.send_durably(quarters(3), &add, replicas, split).swap_remove(0);
-        if added.as_ref().is_err_and(|error| !is_unknown(error)) {
+        let add = |connection: &mut BoundedConnection| {
+            self.send_by_rules(&mut PartSender::new(connection, replicas, &keys.stream), &[&prepared], 1)
+        };
+        let added = connection.until(Instant::now() + quarters(3), add).swap_remove(0);
+        if added.is_err() && !is_unknown(&added) {
             // If this fails, the lock expires.
             request.release(connection, quarters(4)).ok();
         }

@@ -1,6 +1,7 @@
 //! Adding tasks to the queue, one or many at once.
 
 pub(super) mod cluster;
+mod idempotency;
 pub(super) mod ids;
 pub(super) mod parts;
 
@@ -19,7 +20,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
 
 const DISPATCH_PLAIN: Script = script!("dispatch/plain");
-const DISPATCH_UNIQUE: Script = script!("dispatch/unique");
+const DISPATCH_ONCE: Script = script!("dispatch/once");
 pub(crate) const ADD_MOVED: Script = script!("dispatch/moved");
 
 /// How many tasks one script adds. Redis 6.2 hashes only a part of each string, so the time that it takes for similar
@@ -49,10 +50,12 @@ impl QueueStore {
             (MAX_TASKS_IN_PART, MAX_TASKS_IN_SCRIPT)
         };
         let size = |task: &PreparedTask| task.message.len() + task.headers.as_deref().map_or(0, str::len);
-        let send = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| match is_limited || task.is_unique()
+        let send = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| match tasks
+            .iter()
+            .all(|task| task.is_plain())
         {
-            true => sender.send(tasks, per_script, |tasks| self.dispatch_script(tasks, id_seed())),
-            false => self.send_plain(sender, tasks),
+            true => self.send_plain(sender, tasks),
+            false => self.send_by_rules(sender, tasks, per_script),
         };
         send_in_parts(
             (connection, replicas, &self.keys.stream),
@@ -61,6 +64,16 @@ impl QueueStore {
             send,
             |prepared, reply| entry_id(task, &prepared, reply),
         )
+    }
+
+    fn send_by_rules(
+        &self,
+        sender: &mut PartSender<'_>,
+        tasks: &[&PreparedTask],
+        count: usize,
+    ) -> Vec<Reply> {
+        let script = |tasks: &[&PreparedTask]| self.dispatch_script(tasks, id_seed());
+        sender.send_repeating(tasks, count, |task| task.fingerprint.is_some(), script)
     }
 
     /// Adds tasks under ids that are chosen here if that is possible, and otherwise by a script.
@@ -124,17 +137,23 @@ impl QueueStore {
         if !first.lanes.is_empty() {
             return keys.add_limited(tasks);
         }
+        let headers = first.headers.as_deref().unwrap_or_default();
+        if first.is_plain() {
+            let mut eval = DISPATCH_PLAIN.eval(&[&keys.stream]).arg(seed).arg(headers).take();
+            tasks.iter().for_each(|task| _ = eval.arg(&task.message));
+            return eval;
+        }
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let locks = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
-        let script = if locks.is_empty() { DISPATCH_PLAIN } else { DISPATCH_UNIQUE };
-        let mut eval =
-            script.eval(&Vec::from_iter([&keys.stream].into_iter().chain(&locks).map(String::as_str)));
-        eval.arg(seed).arg(first.headers.as_deref().unwrap_or_default());
-        for task in tasks {
-            eval.arg(&task.message)
-                .arg(task.lock.as_ref().map(|(lock, lasts)| (&lock.value, millis(*lasts))));
-        }
-        eval
+        let own = Vec::from_iter([&keys.stream].into_iter().chain(&locks).map(String::as_str));
+        keys.eval_idempotent(tasks.iter().map(|task| task.fingerprint), &own, |keys| {
+            let mut eval = DISPATCH_ONCE.eval(keys).arg(seed).arg(headers).take();
+            for task in tasks {
+                let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));
+                eval.arg(&task.message).arg(lock.unwrap_or_default());
+            }
+            eval
+        })
     }
 }
 
@@ -147,6 +166,10 @@ pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) ->
 }
 
 impl PreparedTask {
+    fn is_plain(&self) -> bool {
+        self.lock.is_none() && self.lanes.is_empty() && self.fingerprint.is_none()
+    }
+
     /// The fields and values of its entry, with the message first.
     pub(crate) fn fields(&self) -> Vec<&str> {
         let headers = self.headers.iter().flat_map(|headers| [Entry::HEADERS_FIELD, headers]);

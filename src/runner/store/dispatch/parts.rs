@@ -1,10 +1,13 @@
 //! Sending any number of tasks, in parts of a bounded size.
 
 use std::iter;
+use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::redis::{Reply, Request};
+use crate::clock::Instant;
+use crate::redis::{Outcome, Reply, Request};
+use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::AnyTask;
 use crate::runner::store::BoundedConnection;
@@ -22,7 +25,7 @@ pub(crate) struct PartSender<'a> {
     pub(crate) replicas: u32,
     pub(crate) key: &'a str,
     /// Prepares the next part while the server works. It is safe to call again.
-    meanwhile: &'a mut dyn FnMut(),
+    meanwhile: Option<&'a mut dyn FnMut()>,
 }
 
 /// Returns a result for each task, and stops after a failure that would affect the rest. `send` gets up to `most` tasks,
@@ -51,7 +54,7 @@ pub(crate) fn send_in_parts<T, R>(
         let mut next = None;
         let meanwhile = &mut || _ = next.get_or_insert_with(&mut next_part);
         let replies = send(
-            &mut PartSender { connection, replicas, key, meanwhile },
+            &mut PartSender { connection, replicas, key, meanwhile: Some(meanwhile) },
             &Vec::from_iter(part.iter().flatten()),
         );
         let (first, mut replies, next) =
@@ -81,7 +84,44 @@ pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
     Some(Error::with(kind, what, error.clone()))
 }
 
-impl PartSender<'_> {
+impl<'a> PartSender<'a> {
+    pub(super) fn new(connection: &'a mut BoundedConnection, replicas: u32, key: &'a str) -> Self {
+        Self { connection, replicas, key, meanwhile: None }
+    }
+
+    /// Like [`send`](Self::send). Tasks that are `repeatable` are sent again while their outcome is unknown, for two call
+    /// limits in all.
+    pub(crate) fn send_repeating<T: Copy>(
+        &mut self,
+        tasks: &[T],
+        count: usize,
+        is_repeatable: impl Fn(T) -> bool,
+        mut command: impl FnMut(&[T]) -> Cmd,
+    ) -> Vec<Reply> {
+        let end = Instant::now() + 2 * self.connection.call_limit();
+        let mut replies = self.send(tasks, count, &mut command);
+        let (mut backoff, mut pause) = (Backoff::default(), Duration::ZERO);
+        loop {
+            let (unknown, tasks): (Vec<_>, Vec<T>) = (replies.iter_mut().zip(tasks))
+                .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
+                .unzip();
+            if tasks.is_empty() || !self.connection.pause_before(pause, end) {
+                return replies;
+            }
+            let (replicas, key) = (self.replicas, self.key);
+            let again = self.connection.until(end, |connection| {
+                PartSender::new(connection, replicas, key).send(&tasks, count, &mut command)
+            });
+            // A repeat that fails says nothing about the first attempt.
+            unknown
+                .into_iter()
+                .zip(again)
+                .filter(|(_, again)| again.is_ok())
+                .for_each(|(it, again)| *it = again);
+            pause = backoff.next();
+        }
+    }
+
     /// Sends a command for each `count` tasks, whose reply is a list with a value for each, or just the value for one.
     pub(crate) fn send<T>(
         &mut self,
@@ -102,14 +142,18 @@ impl PartSender<'_> {
                 .collect()
         };
         match self.replicas {
-            0 => split(self.connection.send_and(&request, &mut self.meanwhile)),
+            0 => split(self.connection.send_and(&request, || self.meanwhile.iter_mut().for_each(|it| it()))),
             replicas => self.connection.send_durably(self.connection.call_limit(), &request, replicas, split),
         }
     }
 }
 
+pub(super) fn is_unknown(reply: &Reply) -> bool {
+    reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
+}
+
 /// One reply for each of a command's tasks.
-pub(super) fn split_reply(reply: Reply, count: usize) -> Vec<Reply> {
+fn split_reply(reply: Reply, count: usize) -> Vec<Reply> {
     let of_task =
         |value| if let Value::ServerError(error) = &value { Err(USAGE.refused(error)) } else { Ok(value) };
     match reply {

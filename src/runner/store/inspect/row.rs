@@ -134,6 +134,7 @@ impl InspectedQueue {
             id: entry.task_id().to_owned(),
             state,
             task: task_name(entry),
+            idempotency_key: message.as_ref().and_then(|message| message.idempotency_key.clone()),
             payload: message.map(|message| message.payload.get().to_owned()),
             headers: entry.headers(),
             attempts: entry.attempt(),
@@ -160,6 +161,7 @@ impl InspectedQueue {
             }
             task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
             (task.id, task.headers) = (message.id.into_owned(), message.headers);
+            task.idempotency_key = message.idempotency_key;
             task.batch =
                 task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
         }

@@ -3,25 +3,28 @@
 -- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
 -- unique, the value of its lock and for how many ms that lasts.
 -- Returns each task's id, or nil if its lock is held.
+--#include "../dispatch/idempotency.lua"
 --#include "../locks/rules.lua"
 --#include "rules.lua"
 
 local stream = KEYS[1]
 local packed = ARGV[1]
 
-local limits, tasks, lock_at = open_limits(stream), cmsgpack.unpack(packed), 2
+local limits, tasks = open_limits(stream), cmsgpack.unpack(packed)
 -- First, so that a server that is out of memory refuses the tasks.
 check_access(limits.keys.held, 'ZADD')
--- Reserving the last id reserves those before it.
-local ids = {}
-for i = 1, #tasks do ids[i] = i < #tasks and limits.entry_id() or limits.reserve_id() end
+local ids = limits.reserve_ids(#tasks)
 for i, task in ipairs(tasks) do
-  local fields, lanes, value, lasts = unpack(task)
-  local lock = value and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
-  if lock and lock ~= KEYS[lock_at] then fields[2] = with_lock(fields[2], lock) end
-  ids[i] = (lock or not value) and limits.add(fields, lanes, ids[i])
-  if lock then redis.call('SET', lock, value, 'PX', lasts) end
-  if value then lock_at = lock_at + 2 end
+  local shared_lock, scoped_lock, fields, lanes, value, lasts = KEYS[2 * i], KEYS[2 * i + 1], unpack(task)
+  local first_id = idempotency.first_id(i)
+  local lock = value and not first_id and choose_lock(shared_lock, scoped_lock, value)
+  if lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) or not (first_id or value) then
+    if lock and lock == scoped_lock then fields[2] = with_lock(fields[2], lock) end
+    idempotency.remember(i, limits.add(fields, lanes, ids[i]))
+  else
+    ids[i] = first_id
+  end
 end
 limits.commit()
+idempotency.commit()
 return ids

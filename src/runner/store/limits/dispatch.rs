@@ -23,6 +23,9 @@ impl QueueKeys {
                 keys.extend(self.lock_keys(&lock.name, lock.scope()));
             }
         }
-        self.eval_limits(DISPATCH, &Vec::from_iter(keys.iter().map(String::as_str))).arg(values.0).take()
+        let keys = Vec::from_iter(keys.iter().map(String::as_str));
+        self.eval_idempotent(tasks.iter().map(|task| task.fingerprint), &keys, |keys| {
+            self.eval_limits(DISPATCH, keys).arg(values.0).take()
+        })
     }
 }

@@ -182,6 +182,13 @@ local function open_limits(stream)
     return next_id()
   end
 
+  -- Reserving the last id reserves those before it.
+  function self.reserve_ids(count)
+    local ids = {}
+    for i = 1, count do ids[i] = i < count and self.entry_id() or self.reserve_id() end
+    return ids
+  end
+
   -- Other scripts expect the message first and `retry` last.
   function self.append(entry, id, fields, permit)
     if type(fields) == 'string' then return redis.call('XADD', stream, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end

@@ -8,7 +8,7 @@ use redis::{Value, cmd};
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, millis, queue_of_batch};
+use crate::runner::model::{Cancellation, DelayedMessage, millis, queue_of_batch};
 use crate::runner::store::reply::{bytes, malformed, parse_id};
 use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 
@@ -22,8 +22,7 @@ const SCANNED_BYTES: usize = 4 << 20;
 
 impl QueueStore {
     pub(crate) fn cancel(&self, connection: &mut BoundedConnection, id: &str) -> Result<Cancellation, Error> {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-        if id.is_empty() || queue_of_batch(id).is_some() || id.len() > 100 || !id.bytes().all(is_plain) {
+        if !is_id(id) {
             return Ok(Cancellation::NotFound);
         }
         let store = self.with_registered_options(connection)?;
@@ -47,10 +46,7 @@ impl QueueStore {
         // First, because a delayed task goes from here to the queue. Its id is never that of an entry.
         for key in DelayedSet::ALL.map(|set| keys.delayed_set(set)).iter().filter(|_| parse_id(id).is_none())
         {
-            let member = scan_for(connection, key, &format!(r#"{{"id":"{id}"*"#), 1)?.pop();
-            if let Some(member) = member.filter(|member| !self.is_for_other_queue(member))
-                && self.cancel_member(connection, key, &member)?
-            {
+            if self.cancel_by_id(connection, key, id)? {
                 return Ok(Cancellation::Removed);
             }
         }
@@ -76,19 +72,48 @@ impl QueueStore {
         entry: &str,
     ) -> Result<bool, Error> {
         let store = self.with_registered_options(connection)?;
-        for key in DelayedSet::ALL.map(|set| self.keys.delayed_set(set)) {
-            let was_there = store.cancel_member(connection, &key, entry.as_bytes());
-            if was_there.map_err(|error| Error::call("cancel a delayed task", error))? {
-                if store.is_awaited(entry.as_bytes())
-                    && let Err(error) = store.clean_up_for_client(connection)
-                {
-                    log::warn!("{error}");
+        let mut cancel = || {
+            for key in DelayedSet::ALL.map(|set| self.keys.delayed_set(set)) {
+                if store.cancel_member(connection, &key, entry.as_bytes())? {
+                    return Ok(true);
                 }
-                return Ok(true);
             }
+            // The entry that a repeat has returned can differ from the first one in all but its id.
+            match DelayedMessage::parse(entry.as_bytes()).ok().filter(|it| it.idempotency_key.is_some()) {
+                Some(task) if is_id(&task.id) => {
+                    store.cancel_by_id(connection, &self.keys.own_delayed(), &task.id)
+                }
+                _ => Ok(false),
+            }
+        };
+        let was_there = cancel().map_err(|error| Error::call("cancel a delayed task", error))?;
+        if was_there
+            && store.is_awaited(entry.as_bytes())
+            && let Err(error) = store.clean_up_for_client(connection)
+        {
+            log::warn!("{error}");
         }
-        Ok(false)
+        Ok(was_there)
     }
+
+    /// Searches a set of delayed tasks. Returns whether the task was there.
+    fn cancel_by_id(
+        &self,
+        connection: &mut BoundedConnection,
+        set: &str,
+        id: &str,
+    ) -> Result<bool, CallError> {
+        match scan_for(connection, set, &format!(r#"{{"id":"{id}"*"#), 1)?.pop() {
+            Some(member) if !self.is_for_other_queue(&member) => self.cancel_member(connection, set, &member),
+            _ => Ok(false),
+        }
+    }
+}
+
+/// Whether a task can have this id. It then has no character that is special in a pattern.
+fn is_id(id: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    (1..=100).contains(&id.len()) && id.bytes().all(is_plain) && queue_of_batch(id).is_none()
 }
 
 /// Scans a sorted set until at least `enough` members match.

@@ -237,7 +237,7 @@ impl QueueStore {
             match count.map_err(|error| Error::call(format!("read {key:?}"), error))? {
                 0 => break,
                 count if count < least => (least, shrank_at) = (count, Instant::now()),
-                _ if shrank_at.elapsed() < SKIP_FOR => std::thread::sleep(Duration::from_millis(20)),
+                _ if connection.pause_before(Duration::from_millis(20), shrank_at + SKIP_FOR) => {}
                 count => {
                     return Err(Error::new(
                         ErrorKind::Transient,

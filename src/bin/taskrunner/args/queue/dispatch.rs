@@ -46,6 +46,17 @@ pub(crate) struct DispatchOptions {
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pub(crate) headers: Vec<String>,
 
+    /// Make the command safe to repeat: with the same key, it adds nothing and prints the same ids
+    ///
+    /// From standard input, each different payload is added once.
+    #[arg(long, value_name = "KEY")]
+    pub(crate) idempotency_key: Option<String>,
+
+    /// How long the idempotency key is remembered
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
+    #[arg(requires = "idempotency_key")]
+    pub(crate) idempotency_window: Duration,
+
     #[command(flatten)]
     pub(crate) target: QueueOptions,
 }

@@ -1,0 +1,5 @@
+-- Looks up an idempotency key.
+-- Returns the id of its first task, or nil.
+--#include "idempotency.lua"
+
+return idempotency.first_id(1)
