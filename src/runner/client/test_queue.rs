@@ -48,6 +48,8 @@ pub(super) struct DispatchedTask {
     due: SystemTime,
     /// The digest of its idempotency key, and the end of the window.
     remembered: Option<([u8; 16], Instant)>,
+    /// The lane in which a later task replaces it.
+    lane: Option<String>,
     lock: Option<TestLock>,
     state: State,
     is_cancelled: bool,
@@ -90,6 +92,7 @@ impl DispatchedTask {
             completion: None,
             due: SystemTime::now(),
             remembered: None,
+            lane: None,
             lock: None,
             state: State::Waiting,
             is_cancelled: false,
@@ -152,6 +155,8 @@ impl TestQueue {
             headers,
             ..DispatchedTask::new(&prepared.queue, &id, task.name(), message.payload)
         });
+        let index = tasks.len() - 1;
+        coalesce(&mut tasks, index, prepared.lanes.coalescing_lane());
         Ok(id)
     }
 
@@ -237,6 +242,14 @@ impl TestQueue {
         Ok(())
     }
 
+    /// Applies a task's coalescing key, which its producer may not have known.
+    pub(super) fn coalesce(&self, index: usize, lane: Option<String>) {
+        if lane.is_some() {
+            coalesce(&mut self.tasks(), index, lane);
+            self.update_batches();
+        }
+    }
+
     /// Begins an attempt. Returns false if the task no longer waits.
     pub(super) fn begin(&self, index: usize, entry: &FetchedEntry) -> bool {
         let task = &mut self.tasks()[index];
@@ -259,6 +272,9 @@ impl TestQueue {
             tasks[index].lock = Some(TestLock { expires: Instant::now() + backoff + lock.lasts, ..lock });
         }
         tasks[index].state = State::Waiting;
+        if waiting_in_lane(&tasks, index).is_some() {
+            tasks[index].cancel();
+        }
     }
 
     /// Ends a run without using an attempt.
@@ -283,4 +299,24 @@ fn first_id(tasks: &[DispatchedTask], queue: &str, fingerprint: Option<Fingerpri
         task.queue == queue && task.remembered.is_some_and(|(digest, until)| digest == wanted && now < until)
     };
     tasks.iter().find(is_first).map(|task| task.id.clone())
+}
+
+/// Another task that waits with the coalescing key of this one.
+fn waiting_in_lane(tasks: &[DispatchedTask], index: usize) -> Option<usize> {
+    let DispatchedTask { queue, lane, .. } = &tasks[index];
+    (0..tasks.len()).filter(|_| lane.is_some()).find(|&other| {
+        let task = &tasks[other];
+        other != index && matches!(task.state, State::Waiting) && (&task.queue, &task.lane) == (queue, lane)
+    })
+}
+
+/// Puts a waiting task into its lane, where the later of two stays.
+fn coalesce(tasks: &mut [DispatchedTask], index: usize, lane: Option<String>) {
+    if matches!(tasks[index].state, State::Waiting) {
+        tasks[index].lane = lane;
+        if let Some(other) = waiting_in_lane(tasks, index) {
+            let earlier = std::cmp::min_by_key(index, other, |&it| (tasks[it].due, it));
+            tasks[earlier].cancel();
+        }
+    }
 }

@@ -110,8 +110,8 @@ impl TestClient {
         self
     }
 
-    /// The payloads with which this task was dispatched, in this order, whether it has run or not. Cancelled tasks are left
-    /// out.
+    /// The payloads with which this task was dispatched, in this order, whether it has run or not. Cancelled and
+    /// [replaced](Task::coalesce_by) tasks are left out.
     ///
     /// # Panics
     ///
@@ -204,7 +204,7 @@ impl TestClient {
     /// Returns how many there were. What is dispatched meanwhile waits for the next call.
     ///
     /// So does a task that [postpones](crate::runner::Retry::postpone) itself, which is not counted, and any behind it under
-    /// a concurrency limit of 1. Rate limits are ignored.
+    /// a concurrency limit of 1. Rate limits and debouncing are ignored.
     ///
     /// # Errors
     ///
@@ -225,10 +225,16 @@ impl TestClient {
     {
         let task = AnyTask::from(task.into());
         let (mut count, mut postponed) = (0, Vec::new());
+        let lanes = |waiting: &DispatchedTask| task.limits().lanes(task.name(), &waiting.payload);
+        for (index, waiting) in self.queue.waiting(&task).into_iter().filter(|_| task.limits().coalesces()) {
+            self.queue.coalesce(index, lanes(&waiting)?.coalescing_lane());
+        }
         for (index, waiting) in self.queue.waiting(&task) {
             let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
             self.queue.make_due(index, &task)?;
-            let lane = task.limits().lanes(task.name(), &waiting.payload)?.ordered_lane();
+            let lanes = lanes(&waiting)?;
+            self.queue.coalesce(index, lanes.coalescing_lane());
+            let lane = lanes.ordered_lane().filter(|_| !lanes.is_coalescing());
             if lane.as_ref().is_some_and(|lane| postponed.contains(lane)) {
                 continue;
             }

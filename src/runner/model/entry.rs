@@ -66,6 +66,11 @@ impl Entry {
         self.retried().map_or(0, |retried| retried.attempts)
     }
 
+    /// Whether an earlier entry of the task was delivered. It may have failed, postponed itself, or been requeued.
+    pub(crate) fn has_run(&self) -> bool {
+        self.retried().is_some_and(|retried| !retried.group.is_empty())
+    }
+
     /// The number of this attempt, from 1.
     pub(crate) fn attempt(&self) -> u32 {
         self.counts().attempts
@@ -93,7 +98,7 @@ impl Entry {
 
     /// Whether this very entry was admitted under exactly these limits.
     pub(crate) fn is_admitted(&self, lanes: &LaneList) -> bool {
-        self.admitted_lanes() == Some(lanes.as_str().as_bytes())
+        self.admitted_lanes() == Some(lanes.lines().as_bytes())
     }
 
     /// The name of the lane that has admitted this very entry, if there is just one.

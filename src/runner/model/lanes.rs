@@ -3,7 +3,8 @@
 /// The lanes that a task must pass, in order. A *lane* is one key under one limit.
 ///
 /// Each is a line: `<count> <period in µs, or 0> <burst> <task><tab><position><key as JSON>`. From `<task>` on, that is the
-/// lane's name, and without the key, the limit's name.
+/// lane's name, and without the key, the limit's name. For a task that coalesces, the line
+/// `coalesce <quiet time in ms>,<its maximum>` comes first, which the scripts of 9215a0f skip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneList(pub(super) String);
 
@@ -16,9 +17,23 @@ impl LaneList {
         self.0.is_empty()
     }
 
+    pub(crate) fn is_coalescing(&self) -> bool {
+        self.0.starts_with("coalesce ")
+    }
+
+    /// The lines of the lanes alone.
+    pub(crate) fn lines(&self) -> &str {
+        self.0.split_once('\n').filter(|_| self.is_coalescing()).map_or(&self.0, |(_, lines)| lines)
+    }
+
+    /// The lane within which tasks replace each other.
+    pub(crate) fn coalescing_lane(&self) -> Option<String> {
+        self.ordered_lane().filter(|_| self.is_coalescing())
+    }
+
     /// The lane within which tasks keep their order: the first one, if it runs one at a time.
     pub(crate) fn ordered_lane(&self) -> Option<String> {
-        Some(self.0.lines().next()?.strip_prefix("1 0 1 ")?.to_owned())
+        Some(self.lines().lines().next()?.strip_prefix("1 0 1 ")?.to_owned())
     }
 
     /// The key in a lane's name.

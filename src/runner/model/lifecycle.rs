@@ -42,6 +42,8 @@
 //! | dead | deleted, or past the retention limits | ended |
 //! | held | its queue is paused before it starts | idle |
 //! | delayed, limited, waiting, failing | cancelled | ended |
+//! | limited, waiting, failing | replaced by a task with the same coalescing key | ended |
+//! | held | it fails while such a task waits | ended |
 //! | any but held | purged | ended |
 
 use std::time::Duration;

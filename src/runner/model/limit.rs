@@ -1,6 +1,9 @@
 //! Rate and concurrency limits, as a task declares them. `store/limits` enforces them.
 
+mod coalesce;
+
 use std::fmt;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +13,7 @@ use sha1::{Digest, Sha1};
 
 use super::lanes::LaneList;
 use super::task::{KeyFunction, Task, call_key_function, key_function};
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 
 const SHORTEST_PERIOD: Duration = Duration::from_millis(1);
 const LONGEST_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -104,6 +107,10 @@ pub struct LimitInfo {
     pub period: Option<Duration>,
     /// The burst of a rate limit.
     pub burst: Option<u32>,
+    /// Whether a new task [replaces](Task::coalesce_by) the one that waits with its key.
+    pub coalesces: bool,
+    /// The quiet time and the maximum of its [debounce](Task::debounce).
+    pub debounce: Option<(Duration, Duration)>,
     /// How many tasks it holds back.
     pub limited: u64,
     /// How many tasks it has let through that have not ended or, for a rate limit, started.
@@ -114,10 +121,11 @@ pub struct LimitInfo {
 }
 
 impl LimitInfo {
-    /// The method of [`Task`] that sets it: `concurrency`, `concurrency_by`, `rate_limit` or `rate_limit_by`.
+    /// The method of [`Task`] that sets it: `concurrency`, `concurrency_by`, `coalesce_by`, `rate_limit` or
+    /// `rate_limit_by`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
-        KINDS[position(self.per_key, self.period) - 1]
+        if self.coalesces { "coalesce_by" } else { KINDS[position(self.per_key, self.period) - 1] }
     }
 
     /// Reads a limit's name and numbers, as a line of a [`LaneList`] has them.
@@ -137,6 +145,8 @@ impl LimitInfo {
             count: count.parse().ok()?,
             period,
             burst: period.and(burst.parse().ok()),
+            coalesces: false,
+            debounce: None,
             limited,
             admitted,
             declared_at,
@@ -147,9 +157,20 @@ impl LimitInfo {
 impl fmt::Display for LimitInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (count, scope) = (self.count, if self.per_key { " per key" } else { "" });
-        let Some(period) = self.period else { return write!(f, "{count} at a time{scope}") };
-        let period = jiff::SignedDuration::try_from(period).unwrap_or(jiff::SignedDuration::MAX);
-        write!(f, "{count} per {period:#}{scope}")
+        let time = |time| jiff::SignedDuration::try_from(time).unwrap_or(jiff::SignedDuration::MAX);
+        match (self.period, self.debounce) {
+            (Some(period), _) => write!(f, "{count} per {:#}{scope}", time(period)),
+            (_, Some((quiet, at_most))) => {
+                write!(
+                    f,
+                    "the latest task per key, after {:#} of quiet or {:#} at most",
+                    time(quiet),
+                    time(at_most)
+                )
+            }
+            _ if self.coalesces => f.write_str("the latest task per key"),
+            _ => write!(f, "{count} at a time{scope}"),
+        }
     }
 }
 
@@ -200,6 +221,9 @@ fn shorten(key: String) -> String {
 pub(crate) struct Limits {
     all: Vec<Limit>,
     has_stray_burst: bool,
+    /// Whether the concurrency limit per key is that of `coalesce_by`.
+    coalesces: bool,
+    debounce: Option<(Duration, Duration)>,
 }
 
 impl Limits {
@@ -211,8 +235,11 @@ impl Limits {
         self.all.iter().any(|limit| limit.period.is_some())
     }
 
-    pub(super) fn check(&self, task: &str) -> Result<(), Error> {
+    pub(super) fn check(&self, task: &str, is_unique: bool) -> Result<(), Error> {
         let refuse = |problem: &str| Err(Error::options(format!("task {task:?} has {problem}")));
+        if let Some(problem) = self.coalescing_problem(is_unique) {
+            return refuse(&problem);
+        }
         if self.has_stray_burst {
             return refuse(
                 "a burst without a rate limit; call burst() after rate_limit() or rate_limit_by()",
@@ -241,16 +268,32 @@ impl Limits {
 
     /// The lanes of a task with this payload. Calls the user's key functions.
     pub(crate) fn lanes(&self, task: &str, payload: &RawValue) -> Result<LaneList, Error> {
-        let line = |limit: &Limit| {
-            let key = limit.key.as_deref().map(|key| call_key_function(key, "limit", task, payload));
-            Ok(limit.line(task, key.transpose()?.unwrap_or_default()))
-        };
-        self.in_order().map(line).collect::<Result<_, _>>().map(LaneList)
+        let line = |limit: &Limit| Ok(limit.line(task, self.key(limit, task, payload)?.unwrap_or_default()));
+        once(Ok(self.coalescing_line()))
+            .chain(self.in_order().map(line))
+            .collect::<Result<_, _>>()
+            .map(LaneList)
     }
 
     /// The limits with empty keys.
     pub(crate) fn declaration(&self, task: &str) -> LaneList {
-        LaneList(self.in_order().map(|limit| limit.line(task, String::new())).collect())
+        let lines = self.in_order().map(|limit| limit.line(task, String::new()));
+        LaneList(once(self.coalescing_line()).chain(lines).collect())
+    }
+
+    fn key(&self, limit: &Limit, task: &str, payload: &RawValue) -> Result<Option<String>, Error> {
+        let coalesces = self.coalesces && limit.position() == 1;
+        let purpose = if coalesces { "coalescing" } else { "limit" };
+        let key =
+            limit.key.as_deref().map(|key| call_key_function(key, purpose, task, payload)).transpose()?;
+        if coalesces && key.as_ref().is_some_and(String::is_empty) {
+            // More likely a missing id than a wish to merge all such tasks.
+            let what = format!(
+                "the coalescing key of task {task:?} is empty; to coalesce all its tasks, use a constant"
+            );
+            return Err(Error::new(ErrorKind::Payload, what));
+        }
+        Ok(key)
     }
 
     fn in_order(&self) -> impl Iterator<Item = &Limit> {

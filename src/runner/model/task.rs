@@ -238,7 +238,7 @@ impl AnyTask {
                 self.name,
             )));
         }
-        self.limits.check(&self.name)?;
+        self.limits.check(&self.name, self.is_unique())?;
         let Some(unique) = &self.unique else { return Ok(()) };
         if unique.lasts < Duration::from_secs(1) || unique.lasts > LONGEST_UNIQUE {
             return Err(Error::options(format!(

@@ -7,6 +7,7 @@
 //! [`QueueStore`] has the operations that anyone may run, and [`FencedStore`] those of the leader. Neither owns a
 //! connection: each thread passes its own.
 
+mod coalesce;
 mod connection;
 mod dead;
 mod delayed;

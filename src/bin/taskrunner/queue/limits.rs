@@ -11,6 +11,8 @@ pub(super) fn json(limit: &LimitInfo) -> JsonObject {
         .field("count", limit.count)
         .field("period_ms", limit.period.map(whole_ms))
         .field("burst", limit.burst)
+        .field("debounce_ms", limit.debounce.map(|(quiet, _)| whole_ms(quiet)))
+        .field("debounce_max_ms", limit.debounce.map(|(_, at_most)| whole_ms(at_most)))
         .field("limited", limit.limited)
         .field("admitted", limit.admitted)
 }

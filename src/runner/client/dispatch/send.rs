@@ -192,11 +192,22 @@ impl Client {
         mut tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
         if let Backend::Test(queue) = self.backend() {
-            return tasks.map(|prepared| queue.add(task, &prepared?)).collect();
+            let added = tasks.map(|prepared| queue.add(task, &prepared?)).collect();
+            if task.limits().coalesces() {
+                queue.update_batches();
+            }
+            return added;
         }
         let added = self.with_store(|store, connection| {
             let began = Instant::now();
-            let added = store.dispatch(connection, self.replicas(), task, tasks.by_ref());
+            // A replaced task may have a result that only the runners know of.
+            let registry = task
+                .limits()
+                .coalesces()
+                .then(|| self.registry(store, connection, connection.call_limit() / 4));
+            let served = registry.and_then(|it| store.sibling(&it.ok()?.served(&store.name)?).ok());
+            let added =
+                served.as_ref().unwrap_or(store).dispatch(connection, self.replicas(), task, tasks.by_ref());
             if added.iter().any(Result::is_ok) {
                 let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
                 // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.

@@ -119,7 +119,7 @@ impl TestQueue {
     }
 
     /// Cancels the members of cancelled batches, and finishes the batches whose members have all ended.
-    pub(super) fn update_batches(&self) {
+    pub(in crate::runner::client) fn update_batches(&self) {
         for batch in self.batches().iter_mut().filter(|batch| !batch.info.is_finished) {
             if batch.info.is_cancelled {
                 self.tasks()

@@ -213,9 +213,13 @@ impl<P> Dispatch<'_, Task<P>> {
         B: Serialize + ?Sized,
     {
         let task = self.task.as_ref().map_err(Error::clone)?;
-        if task.is_unique() || self.due.is_some() || self.options.message.key.is_some() {
+        if task.is_unique()
+            || task.limits().coalesces()
+            || self.due.is_some()
+            || self.options.message.key.is_some()
+        {
             let what = format!(
-                "task {:?} is the final task of a batch, so it cannot be unique or delayed, or have an idempotency key",
+                "task {:?} is the final task of a batch, so it cannot be unique, coalescing or delayed, or have an idempotency key",
                 task.name()
             );
             return Err(Error::options(what));

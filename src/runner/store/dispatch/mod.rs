@@ -135,7 +135,7 @@ impl QueueStore {
     fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
         let (keys, first) = (&self.keys, tasks[0]);
         if !first.lanes.is_empty() {
-            return keys.add_limited(tasks);
+            return self.add_limited(tasks);
         }
         let headers = first.headers.as_deref().unwrap_or_default();
         if first.is_plain() {

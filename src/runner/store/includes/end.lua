@@ -4,6 +4,7 @@
 --#include "lists.lua"
 --#include "messages.lua"
 --#include "queue_keys.lua"
+--#include "../coalesce/rules.lua"
 --#include "../limits/hand_over.lua"
 --#include "../limits/opened.lua"
 --#include "../workflow/effects.lua"
@@ -84,6 +85,8 @@ local function end_task(task)
   end
 end
 
+coalescing.end_task = end_task
+
 -- Fails now if `commit_endings` would, so that a script which is repeated has written nothing.
 local function check_endings(is_committing)
   if endings.is_checked then return end
@@ -118,16 +121,17 @@ end
 -- Returns whether the queue needs upkeep.
 local function commit_endings()
   check_endings(true)
-  local has_listed = endings.locks[1] and commit_locks()
+  -- First, since a follow-up can end the task that it replaces.
   workflow.commit()
+  local has_listed = endings.locks[1] and commit_locks()
   if opened_limits then
     if holder_ids[1] then hand_over(opened_limits, holder_lanes, holder_entries, holder_ids, endings.limited) end
     for _, id in ipairs(endings.limited) do opened_limits.task_ended(id) end
     opened_limits.commit()
   end
-  if endings.acknowledged[1] then redis.call('XACK', queue_keys.stream, queue_options.group, unpack(endings.acknowledged)) end
+  in_parts(endings.acknowledged, function(...) redis.call('XACK', queue_keys.stream, queue_options.group, ...) end)
   call_in_parts('XDEL', queue_keys.stream, endings.deleted)
   -- An index of another type is of no use, and holds up no task.
-  for key, members in pairs(endings.members) do redis.pcall('ZREM', key, unpack(members)) end
+  for key, members in pairs(endings.members) do in_parts(members, function(...) redis.pcall('ZREM', key, ...) end) end
   return has_listed or records.has_changed or false
 end

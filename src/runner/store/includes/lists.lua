@@ -20,6 +20,10 @@ local function size_of(fields)
 end
 
 -- Lua cannot pass more than a few thousand values to one command.
+local function in_parts(values, call)
+  for i = 1, #values, 2000 do call(unpack(values, i, math.min(i + 1999, #values))) end
+end
+
 local function call_in_parts(command, key, values)
   for i = 1, #values, 2000 do redis.call(command, key, unpack(values, i, math.min(i + 1999, #values))) end
 end

@@ -4,7 +4,9 @@
 --#include "append.lua"
 
 local queue_keys = {}
-for _, name in ipairs({'workflow_delayed', 'ended_locks', 'outbox', 'expiries', 'records', 'cancelled', 'index', 'stream'}) do
+for _, name in ipairs({
+  'retries_index', 'retries', 'workflow_delayed', 'ended_locks', 'outbox', 'expiries', 'records', 'cancelled', 'index', 'stream',
+}) do
   queue_keys[name] = table.remove(KEYS)
 end
 -- `results` is a JSON object with the ms for which each task's result is kept, or empty.

@@ -20,6 +20,7 @@ pub(crate) enum Admission {
     Run,
     /// It is held back, or another instance has taken it over.
     Gone,
+    /// It was cancelled, or a later task with its coalescing key has replaced it.
     Cancelled,
     /// A copy of the task, with the same id, has not ended.
     Duplicate,
@@ -44,13 +45,10 @@ impl QueueStore {
     ) -> Result<(Admission, Option<Duration>), Error> {
         let (keys, counts) = (&self.keys, entry.counts().without_attempt());
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
-        let mut eval = keys.eval_limits(START, &[&keys.stream, &keys.cancelled(), &keys.stream_index()]);
-        eval.arg(&keys.group)
-            .arg(self.options.delete_on_ack)
-            .arg(&*entry.id)
-            .arg(consumer)
-            .arg(entry.deliveries);
+        let mut eval = self.eval_ending(START, &[]);
+        eval.arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(entry.task_id())
+            .arg(entry.has_run())
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());

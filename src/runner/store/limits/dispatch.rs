@@ -4,14 +4,14 @@ use redis::Cmd;
 
 use crate::runner::model::{PreparedTask, millis};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::{QueueKeys, Script, script};
+use crate::runner::store::{QueueStore, Script, coalesce, script};
 
 const DISPATCH: Script = script!("limits/dispatch");
 
-impl QueueKeys {
+impl QueueStore {
     /// The command that adds these tasks, and takes their unique locks.
     pub(crate) fn add_limited(&self, tasks: &[&PreparedTask]) -> Cmd {
-        let (mut values, mut keys) = (Packer::default(), vec![self.stream.clone()]);
+        let (mut values, mut keys) = (Packer::default(), vec![self.keys.stream.clone()]);
         values.list(tasks.len());
         for task in tasks {
             values
@@ -20,12 +20,18 @@ impl QueueKeys {
                 .text(task.lanes.as_str());
             if let Some((lock, lasts)) = &task.lock {
                 values.text(&lock.value).text(millis(*lasts).to_string());
-                keys.extend(self.lock_keys(&lock.name, lock.scope()));
+                keys.extend(self.keys.lock_keys(&lock.name, lock.scope()));
             }
         }
-        let keys = Vec::from_iter(keys.iter().map(String::as_str));
-        self.eval_idempotent(tasks.iter().map(|task| task.fingerprint), &keys, |keys| {
-            self.eval_limits(DISPATCH, keys).arg(values.0).take()
-        })
+        let (keys, fingerprints) =
+            (Vec::from_iter(keys.iter().map(String::as_str)), tasks.iter().map(|it| it.fingerprint));
+        match tasks[0].lanes.is_coalescing() {
+            true => self.keys.eval_idempotent(fingerprints, &[], |keys| {
+                self.eval_ending(coalesce::DISPATCH, keys).arg(values.0).take()
+            }),
+            false => self.keys.eval_idempotent(fingerprints, &keys, |keys| {
+                self.keys.eval_limits(DISPATCH, keys).arg(values.0).take()
+            }),
+        }
     }
 }

@@ -21,7 +21,7 @@ local function hand_over(limits, names, entries, ids, others)
         when_full = ' ' .. limit.burst .. ' '
       end
       rests[i], limits_of[i] = sub(lane, (find(lane, ' ', first_end + 1, true))), limit
-      if find(rests[i], when_full, 1, true) == 1 then firsts[i] = sub(lane, #entry + 2, first_end - 1) end
+      if find(rests[i], when_full, 1, true) == 1 and not limit.coalescing then firsts[i] = sub(lane, #entry + 2, first_end - 1) end
     end
   end
 

@@ -50,6 +50,7 @@ struct StoredLimit {
     admitted: u64,
     /// In Unix ms.
     declared: u64,
+    coalescing: Option<String>,
 }
 
 impl StoredLimit {
@@ -62,7 +63,8 @@ impl StoredLimit {
 pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
     let stored = StoredLimit::parse(record)?;
     let declared_at = from_unix_ms(stored.declared)?;
-    LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted, declared_at)
+    let limit = LimitInfo::parse(name, &stored.numbers, stored.waiting, stored.admitted, declared_at)?;
+    Some(limit.with_coalescing(stored.coalescing.as_deref()))
 }
 
 /// Reads the hash of limits. Returns the number of held-back tasks, and the limits that are in force.

@@ -31,8 +31,9 @@ local function connect(limits, lane, before, after)
 end
 
 -- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
-function line.add(limits, lane, task)
-  local before, after = lane.last, nil
+-- With `ahead`, it goes right behind that task.
+function line.add(limits, lane, task, ahead)
+  local before, after = ahead and ahead.id or lane.last, ahead and ahead.after
   if task.passed == 0 then before, after = find_place(limits, lane, task) end
   connect(limits, lane, before, task.id)
   connect(limits, lane, task.id, after)

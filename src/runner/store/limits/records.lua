@@ -19,6 +19,9 @@ end
 -- The two lanes in the name of a pair's lane. Nothing for any other.
 local function split_pair(name) return string.match(name, '^([^\t]*\t[^\t]*)\t(.*)$') end
 
+-- The quiet time and its maximum in ms, as `quiet,maximum`, if the task with this lane list coalesces.
+local function coalescing_rule(list) return string.match(list, '^coalesce (%S+)') end
+
 local function is_rate(lane) return lane.position % 2 == 0 end
 
 -- Returns the µs between two starts (0 for concurrency) and the burst. A removed limit has no numbers.
@@ -66,19 +69,24 @@ local function limit_records(keys)
   -- `first` and `last` are the ends of the lane's line, and `latest` is the task that got its last permit. If that
   -- task is the lane's holder, `entry` is its entry's id.
   -- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
+  -- coalesce/mod.rs explains `quiet_until`, which cannot go past `deadline`, and `place`.
   function self.lane(name)
     if lanes[name] then return lanes[name] end
     local limit_name, position = limit_of_lane(name)
     local limit, stored = self.limit(limit_name), redis.call('HGET', keys.lanes, name)
     if not stored then limit.users = limit.users + 1 end
-    local entry, first, latest, admitted, last, timer, spent, at =
-      string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)')
+    local entry, first, latest, admitted, last, timer, spent, at, rest =
+      string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)(.*)')
     local lane = {name = name, limit = limit, position = position, admitted = tonumber(admitted), spent = 0,
       entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last,
       latest = latest ~= '' and latest, timer = tonumber(timer) or 0, was_listed = first ~= '',
       is_pair = string.find(name, '\t', #limit_name, true)}
     if at ~= '' and limit.interval > 0 then
       lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
+    end
+    if rest ~= '' then
+      local quiet_until, deadline, place = string.match(rest, ' (%d*) (%d*) (%S*)')
+      lane.quiet_until, lane.deadline, lane.place = tonumber(quiet_until), tonumber(deadline), place ~= '' and place
     end
     lanes[name] = lane
     table.insert(self.lanes_at[position], lane)
@@ -156,9 +164,10 @@ local function limit_records(keys)
   end
 
   local function encode_lane(lane)
-    local times = (lane.timer > 0 or lane.spent > 0) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
+    local rest = lane.quiet_until and string.format(' %.0f %.0f ', lane.quiet_until, lane.deadline) or lane.place and '   '
+    local times = (lane.timer > 0 or lane.spent > 0 or rest) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
     return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '')
-      .. string.format(' %d ', lane.admitted) .. (lane.last or '') .. (times or '')
+      .. string.format(' %d ', lane.admitted) .. (lane.last or '') .. (times or '') .. (rest or '') .. (lane.place or '')
   end
 
   function self.save()

@@ -25,12 +25,14 @@ local function open_limits(stream)
     local burst, interval = lane.limit.burst, lane.limit.interval
     return burst - lane.spent + (burst == 1 and interval <= 100000 and 0.5 or 1e-9)
   end
-  local function room(lane) return self.allowance(lane) - lane.admitted end
+  local function is_debouncing(lane) return lane.quiet_until and lane.quiet_until > now end
+  local function room(lane) return is_debouncing(lane) and 0 or self.allowance(lane) - lane.admitted end
 
   -- The strictest declaration of a live instance wins. A producer's counts until an instance has made one. A looser one
   -- has to be repeated, since an expiry would let it win after every outage.
-  function self.declare(name, numbers, source)
+  function self.declare(name, numbers, source, rule)
     local limit = self.limit(name)
+    if string.sub(name, -1) == '1' and (rule or source == 'worker') then limit.coalescing = rule end
     if source == 'producer' and limit.source then return end
     local ms, interval, burst = math.floor(now / 1000), read_numbers(numbers)
     local is_looser = interval < limit.interval or interval == limit.interval and burst > limit.burst
@@ -46,9 +48,9 @@ local function open_limits(stream)
 
   -- Declares the limits of a lane list, and returns the lanes' names.
   function self.declare_all(list, source)
-    local names = {}
+    local names, rule = {}, coalescing_rule(list)
     for numbers, name in string.gmatch(list, '(%d+ %d+ %d+) ([^\n]+)') do
-      self.declare(limit_of_lane(name), numbers, source)
+      self.declare(limit_of_lane(name), numbers, source, rule)
       names[#names + 1] = name
     end
     return names
@@ -86,6 +88,17 @@ local function open_limits(stream)
     if lane.entry then self.task(lane.latest) end
     count_admitted(lane, 1)
     task.passed, lane.latest, lane.entry = task.passed + 1, task.id, nil
+    lane.quiet_until, lane.place = nil, nil
+  end
+
+  -- Gives a new task the permits of one with the same first lane, which the caller then removes. Returns whether it has also
+  -- got its place in a line.
+  function self.inherit(task, old)
+    local is_alike = table.concat(task.lanes, '\n') == table.concat(old.lanes, '\n')
+    for i = 1, is_alike and old.passed or 1 do grant(self.lane(task.lanes[i]), task) end
+    local held_by = is_alike and old.fields and task.lanes[task.passed + 1]
+    if held_by then line.add(self, self.lane(held_by), task, old) end
+    return held_by
   end
 
   -- A task that is first in the line of `turn` need not wait behind the others there.
@@ -146,7 +159,8 @@ local function open_limits(stream)
   -- Returns the fields of a task that was held back.
   function self.remove(task)
     local fields = task.fields and self.take_fields(task)
-    if fields then line.remove(self, self.lane(task.lanes[task.passed + 1]), task) end
+    local held_by = fields and task.lanes[task.passed + 1]
+    if held_by then line.remove(self, self.lane(held_by), task) end
     self.rewind(task, 0)
     count_users(task.lanes, -1)
     self.tasks[task.id], checks[task.id] = false, false
@@ -164,7 +178,7 @@ local function open_limits(stream)
     if not task or task.fields then return end
     if self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
     self.rewind(task, 1)
-    task.entry = entry or task.entry
+    task.entry, self.lane(task.lanes[1]).place = entry or task.entry, nil
     self.check_after(task, due_ms * 1000)
   end
 
@@ -196,14 +210,14 @@ local function open_limits(stream)
     redis.call('XADD', stream, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
   end
 
-  -- Adds a new task, whose message is its first field, and returns its id.
-  function self.add(fields, list, id)
+  -- Adds a new task, whose message is its first field, and returns its id. `enter` replaces `advance`.
+  function self.add(fields, list, id, enter)
     id = id or self.reserve_id()
     local task = self.new_task(id, id)
     if fields[3] then push_pair(fields, 'retry', id .. ' 0 ') end
     task.fields = fields[3] and fields or fields[2]
     self.set_lanes(task, self.declare_all(list, 'producer'))
-    if self.advance(task) then admitted[#admitted + 1] = task end
+    if (enter or self.advance)(task) then admitted[#admitted + 1] = task end
     return id
   end
 
@@ -222,28 +236,28 @@ local function open_limits(stream)
     end
   end
 
-  -- Returns the arguments of `append` for each admitted task.
-  local function make_entries()
-    local entries = {}
-    for i, task in ipairs(admitted) do
-      task.entry = self.entry_id()
-      local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
-      for _, name in ipairs(task.lanes) do
-        local numbers = self.limit_of(name).numbers
-        if numbers ~= '' then permit = permit .. numbers .. ' ' .. name .. '\n' end
-      end
-      entries[i] = {task.entry, task.id, self.take_fields(task), permit}
-      local is_holder = #task.lanes == 1 and not is_rate(lane) and lane.latest == task.id
-      if is_holder then lane.entry = task.entry end
-      checks[is_holder and lane.name or task.id] = self.first_check
+  -- Returns the arguments of `append` for an admitted task.
+  local function make_entry(task)
+    task.entry = self.entry_id()
+    local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
+    for _, name in ipairs(task.lanes) do
+      local numbers = self.limit_of(name).numbers
+      if numbers ~= '' then permit = permit .. numbers .. ' ' .. name .. '\n' end
     end
-    return entries
+    local is_holder = #task.lanes == 1 and not is_rate(lane) and lane.latest == task.id
+    if is_holder then lane.entry = task.entry end
+    checks[is_holder and lane.name or task.id] = self.first_check
+    return {task.entry, task.id, self.take_fields(task), permit}
   end
 
   -- When a lane needs a visit: to admit a task, or to delete its record. 0 if a start or an end will see to it.
   local function timer_of(lane)
     local interval = lane.limit.interval
-    if lane.first and lane.admitted < lane.limit.burst then return now + math.max(1 - room(lane), 0) * interval end
+    if lane.first and lane.admitted < lane.limit.burst then
+      if not is_debouncing(lane) then return now + math.max(1 - room(lane), 0) * interval end
+      -- An earlier timer stays, since an instance that wakes for nothing takes it that another one keeps the time.
+      return lane.timer > now and math.min(lane.timer, lane.quiet_until) or lane.quiet_until
+    end
     if lane.admitted > 0 or lane.spent == 0 then return 0 end
     return math.ceil((now + lane.spent * interval) / 1000000) * 1000000
   end
@@ -290,7 +304,11 @@ local function open_limits(stream)
         for _, lane in ipairs(self.lanes_at[position]) do admit_from(lane) end
       end
     until tasks_left == before
-    local entries = make_entries()
+    local entries = {}
+    for _, task in ipairs(admitted) do
+      -- Unless a later one has replaced it.
+      if self.tasks[task.id] then entries[#entries + 1] = make_entry(task) end
+    end
     set_timers(is_quiet)
     self.save()
     for _, entry in ipairs(entries) do self.append(unpack(entry)) end

@@ -1,22 +1,25 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
--- KEYS: stream, cancelled tasks, the stream's index, the limits' keys.
--- ARGV: group, whether to delete entries (1 or 0), the entry's id, consumer and number of deliveries, the task's id, its
--- batch (or nothing), its lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
+-- KEYS: the queue's keys.
+-- ARGV: the entry's id, consumer and number of deliveries, the task's id, whether it has run before (1 or 0), its batch (or
+-- nothing), its lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "records.lua"
---#include "rules.lua"
+--#include "opened.lua"
+--#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
+--#include "../includes/end.lua"
 
-local stream, cancelled, index = unpack(KEYS, 1, 3)
-local group, deletes, entry, consumer, deliveries, id = ARGV[1], ARGV[2] == '1', ARGV[3], ARGV[4], ARGV[5], ARGV[6]
-local batch, lane_list, kept_values = unpack(ARGV, 7, 9)
+local stream, cancelled, group, deletes = queue_keys.stream, queue_keys.cancelled, queue_options.group, queue_options.deletes
+local entry, consumer, deliveries, id, has_run, batch, lane_list, kept_values = unpack(ARGV, 1, 8)
 
 check_access(stream, 'XACK')
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return {'gone', false} end
 if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
-local limits = open_limits(stream)
+opened_limits = open_limits(stream)
+local limits = opened_limits
+local rule = not limits.task(id) and coalescing_rule(lane_list)
 local task = limits.task(id) or limits.new_task(id, entry)
 local function is_open(other)
   return redis.call('XPENDING', stream, group, other, other, 1)[1]
@@ -44,10 +47,14 @@ local valid = 0
 while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
-if limits.advance(task) then
+local may_run
+if rule then may_run = coalescing.enter(limits, task, rule, has_run == '1') else may_run = limits.advance(task) end
+if may_run == nil then return {'cancelled', false} end
+local function commit() if rule then commit_endings() else limits.commit(true) end end
+if may_run then
   limits.start(task)
   limits.check_after(task, limits.now)
-  limits.commit(true)
+  commit()
   return {'run', limits.next_timer()}
 end
 
@@ -58,10 +65,10 @@ task.fields = {}
 for i = 1, tonumber(kept_values), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
-for i = 10, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
+for i = 9, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
 limits.checks[id] = false
-limits.commit(true)
+commit()
 redis.call('XACK', stream, group, entry)
 if deletes then redis.call('XDEL', stream, entry) end
-redis.pcall('ZREM', index, id .. ' ' .. entry)
+redis.pcall('ZREM', queue_keys.index, id .. ' ' .. entry)
 return {'gone', limits.next_timer()}

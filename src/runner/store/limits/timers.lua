@@ -15,7 +15,7 @@ for i = 1, #stored, 2 do
   local name = stored[i]
   local list, limit = declared[string.sub(name, 1, -3)], limits.limit(name)
   local numbers = list and string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2))
-  if list then limits.declare(name, numbers or '', 'worker') end
+  if list then limits.declare(name, numbers or '', 'worker', coalescing_rule(list)) end
   while limit.revisit_from and visited < MOST do
     local lane = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
     limit.revisit_from, visited = lane and limits.lane(lane).name, visited + 1

@@ -87,7 +87,7 @@ impl QueueStore {
         // On a cluster the locks can be on other nodes.
         let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
         let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
-        let own = Vec::from_iter([keys.retries(), keys.retries_index()].into_iter().chain(locks));
+        let own = Vec::from_iter(locks);
         let mut eval = self.eval_ending(SCHEDULE_RETRIES, &Vec::from_iter(own.iter().map(String::as_str)));
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         let channel = if is_soon { keys.retries_channel() } else { String::new() };

@@ -1,16 +1,17 @@
 -- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due. One
 -- without a delay goes straight back to the stream.
--- KEYS: retries, their index, the lock of each unique task, and the queue's keys.
+-- KEYS: the lock of each unique task, and the queue's keys.
 -- ARGV: the channel on which to notify the leader (empty if no task is due soon), then for each entry: its id; its consumer
 -- and its number of deliveries, which show that nobody else has it; after how many ms it is due; its member of the set; how
 -- many of the entry's values the server has to copy into that member; the value of its lock, and for how many ms that lasts
 -- from now on (both empty if it has no lock).
 -- Returns the ids of the entries that were deleted from the stream before.
 --#include "../../../lua/time.lua"
+--#include "../coalesce/rules.lua"
 --#include "../includes/end.lua"
 --#include "../includes/index.lua"
 
-local retries, retries_index = KEYS[1], KEYS[2]
+local retries, retries_index = queue_keys.retries, queue_keys.retries_index
 local channel, first_entry = ARGV[1], ARGV[2]
 
 local stream, group, deletes = queue_keys.stream, queue_options.group, queue_options.deletes
@@ -20,7 +21,7 @@ local now, limits = math.ceil(server_micros() / 1000), used_limits()
 local known = {}
 for _, row in ipairs(redis.call('XPENDING', stream, group, first_entry, '+', (#ARGV - 1) / 8)) do known[row[1]] = row end
 
-local failed, deleted, next_lock = {}, {}, 3
+local failed, deleted, next_lock = {}, {}, 1
 for i = 2, #ARGV, 8 do
   local entry, consumer, deliveries, delay, member, copied, value, lasts = unpack(ARGV, i, i + 7)
   local lock = value ~= '' and KEYS[next_lock]
@@ -38,12 +39,13 @@ for i = 2, #ARGV, 8 do
     elseif copied ~= '0' then
       deleted[#deleted + 1], member = entry, nil
     end
-    -- The instance may not have heard of a cancellation in time.
-    if not member or key_exists(queue_keys.cancelled) and is_cancelled(id, workflow.tag_of(fields)) then
+    local lane = coalescing.lane_of(limits, id)
+    -- A waiting task may replace it, or the instance may not have heard of a cancellation in time.
+    if not member or lane and lane.first or key_exists(queue_keys.cancelled) and is_cancelled(id, workflow.tag_of(fields)) then
       end_task({id = id, fields = fields, entry = entry, is_deleted = deletes})
     else
       leave_stream(id, entry, deletes)
-      failed[#failed + 1] = {id, fields, member, delay, lock and {lock, value, lasts}}
+      failed[#failed + 1] = {id, fields, member, delay, lock and {lock, value, lasts}, lane or false}
     end
   end
 end
@@ -52,14 +54,14 @@ check_access(retries, 'ZADD')
 
 local added, indexed, appended, scores = {}, {}, {}, {}
 for _, task in ipairs(failed) do
-  local id, fields, member, delay, lock = unpack(task)
+  local id, fields, member, delay, lock, coalesces = unpack(task)
   local entry = delay == '0' and try_append(stream, unpack(fields))
   if type(entry) == 'string' then
     push_pair(appended, id, entry)
   else
     entry, scores[delay] = nil, scores[delay] or digits(now + delay)
     push_pair(added, scores[delay], member)
-    if tonumber(delay) >= SHORT_DELAY then push_pair(indexed, scores[delay], id) end
+    if coalesces or tonumber(delay) >= SHORT_DELAY then push_pair(indexed, scores[delay], id) end
   end
   if limits then limits.task_failed(id, now + delay, entry) end
   -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.

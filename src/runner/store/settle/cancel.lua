@@ -1,6 +1,6 @@
 -- Cancels a task that is in the queue, is held back, waits for a retry, or runs. Searches one step, and is called again for
 -- the rest.
--- KEYS: retries, their index, and the queue's keys.
+-- KEYS: the queue's keys.
 -- ARGV: the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and the cursor
 -- (empty at first).
 -- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
@@ -10,7 +10,7 @@
 --#include "../includes/streams.lua"
 --#include "places.lua"
 
-local retries, retries_index = KEYS[1], KEYS[2]
+local retries, retries_index = queue_keys.retries, queue_keys.retries_index
 local id, channel, kept_for, cursor = unpack(ARGV, 1, 4)
 
 local cancelled, stream = queue_keys.cancelled, queue_stream(queue_keys.stream, queue_options.group)

@@ -52,7 +52,7 @@ impl QueueStore {
         }
         let mut cursor = String::new();
         loop {
-            let mut eval = self.eval_ending(CANCEL, &[&keys.retries(), &keys.retries_index()]);
+            let mut eval = self.eval_ending(CANCEL, &[]);
             eval.arg(id).arg(keys.cancel_channel()).arg(millis(KEPT_FOR)).arg(&cursor);
             cursor = connection.query(&keys.stream, &eval)?;
             match &*cursor {

@@ -1,7 +1,6 @@
 //! Ending tracked tasks: those from whose end something follows. Unlike a plain acknowledgement, it takes effect only
 //! for the delivery that still holds the entry, and so once.
 
-use std::collections::BTreeMap;
 use std::slice;
 
 use redis::Value;
@@ -126,7 +125,7 @@ impl QueueStore {
         }
         let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
         let lock_keys = Vec::from_iter(lock_keys.iter().map(String::as_str));
-        let mut eval = self.eval_ending_by(|keys| END_RUNS.eval(keys), &lock_keys, &BTreeMap::new());
+        let mut eval = self.eval_ending(END_RUNS, &lock_keys);
         eval.arg(values.0).arg(needs_memory);
         locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
         Ok(RunsEnded { needs_upkeep: connection.send(&keys.stream, &eval)? == Value::Int(1), unreleased })

@@ -5,8 +5,6 @@ pub(super) mod cancel;
 pub(super) mod cancelled;
 pub(super) mod end_runs;
 
-use std::collections::BTreeMap;
-
 use redis::{Cmd, cmd};
 use serde_json::json;
 
@@ -26,17 +24,12 @@ const RELEASE_CALL_LIMITS: u32 = 10;
 impl QueueStore {
     /// The command that runs a script which includes `end.lua`. All keys that it adds are in the stream's slot.
     pub(crate) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
-        self.eval_ending_by(|keys| script.eval(keys), own, &self.options.results)
+        self.eval_ending_by(|keys| script.eval(keys), own)
     }
 
-    /// The same, where `eval` can add a fence. A script that is told about each task's result needs no `results`.
-    pub(crate) fn eval_ending_by(
-        &self,
-        eval: impl FnOnce(&[&str]) -> Cmd,
-        own: &[&str],
-        results: &BTreeMap<String, u64>,
-    ) -> Cmd {
-        let keys = &self.keys;
+    /// The same, where `eval` can add a fence.
+    pub(crate) fn eval_ending_by(&self, eval: impl FnOnce(&[&str]) -> Cmd, own: &[&str]) -> Cmd {
+        let (keys, results) = (&self.keys, &self.options.results);
         let shared = [
             keys.stream_index(),
             keys.cancelled(),
@@ -45,6 +38,8 @@ impl QueueStore {
             keys.outbox(),
             keys.ended_locks(),
             keys.delayed_set(DelayedSet::Workflow),
+            keys.retries(),
+            keys.retries_index(),
         ];
         let (limits, results) =
             (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));

@@ -1,6 +1,6 @@
 -- What `end_task` needs to cancel a task, for each place in which one can wait.
---#include "../includes/end.lua"
 --#include "../includes/messages.lua"
+--#include "../includes/queue_keys.lua"
 --#include "../includes/sets.lua"
 
 -- Without a set, the member has been removed already.

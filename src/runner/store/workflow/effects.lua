@@ -144,7 +144,7 @@ function workflow.commit()
   for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
   if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
   for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end
-  if workflow.runs[1] then records.delete(unpack(workflow.runs)) end
+  in_parts(workflow.runs, records.delete)
   outbox.commit()
   records.commit()
 end

@@ -1,3 +1,4 @@
+--#include "../coalesce/rules.lua"
 --#include "../includes/queue_keys.lua"
 --#include "../limits/opened.lua"
 
@@ -7,5 +8,5 @@ local function enqueue(task)
   local lanes = table.remove(task)
   if lanes == '' then return append(queue_keys.stream, unpack(task)) end
   opened_limits = opened_limits or open_limits(queue_keys.stream)
-  return opened_limits.add(task, lanes)
+  return coalescing.add(opened_limits, task, lanes, nil, true)
 end

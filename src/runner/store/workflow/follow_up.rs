@@ -1,6 +1,5 @@
 //! The form in which scripts get the tasks that they enqueue, and enqueuing those that were delayed.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redis::Cmd;
@@ -47,7 +46,7 @@ impl QueueStore {
         set: &str,
         moves: &[PlannedMove],
     ) -> Cmd {
-        let mut eval = self.eval_ending_by(|keys| fenced(ENQUEUE_DUE, keys), &[set], &BTreeMap::new());
+        let mut eval = self.eval_ending_by(|keys| fenced(ENQUEUE_DUE, keys), &[set]);
         for planned in moves {
             let MoveTarget::Stream { message, lock } = &planned.target else { continue };
             let (mut packer, to) =

@@ -1,0 +1,78 @@
+-- How a task replaces the one that waits with the same key. mod.rs has the design.
+--#include "../includes/ids.lua"
+--#include "../includes/queue_keys.lua"
+--#include "../includes/sets.lua"
+--#include "../includes/streams.lua"
+--#include "../settle/places.lua"
+
+-- end.lua sets `end_task`.
+local coalescing = {}
+
+-- The lane of an admitted task, if it coalesces.
+function coalescing.lane_of(limits, id)
+  local task = limits and limits.task(id)
+  local lane = task and not task.fields and limits.lane(task.lanes[1])
+  return lane and lane.limit.coalescing and lane
+end
+
+-- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
+local function find_retry(id)
+  local score, prefix, low, high = redis.call('ZSCORE', queue_keys.retries_index, id), cmsgpack.pack(id), 0, 4096
+  while score and low < high do
+    local middle = math.floor((low + high) / 2)
+    local member = redis.call('ZRANGE', queue_keys.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
+    if member and string.sub(member, 1, #prefix) == prefix then return member end
+    if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
+  end
+end
+
+-- What `end_task` needs to end an admitted task, and the place that its successor keeps. Nothing if its turn has come.
+local function find_admitted(task, place)
+  coalescing.stream = coalescing.stream or queue_stream(queue_keys.stream, queue_options.group)
+  local stream = coalescing.stream
+  local pending = stream.open(task.entry)
+  if not pending then
+    local member = find_retry(task.id)
+    return member and failing_task(queue_keys.retries, queue_keys.retries_index, member)
+  end
+  place = not pending[1] and (place or task.entry)
+  if stream.state(pending[2]) == 'running' or place and not is_before(stream.delivered, place) then return nil end
+  local entry = redis.call('XRANGE', stream.key, task.entry, task.entry)[1]
+  return entry and entry_task(task.id, task.entry, entry[2], pending), place
+end
+
+-- Starts or extends the quiet time of a lane.
+local function debounce(lane, rule, now, is_extended)
+  local quiet, at_most = string.match(rule, '(%d+),(%d+)')
+  if not (is_extended and lane.quiet_until) then lane.deadline = now + 1000 * at_most end
+  lane.quiet_until = quiet ~= '0' and math.min(now + 1000 * quiet, lane.deadline) or nil
+end
+
+-- Takes the place of `advance` for a new task. Returns whether it has all its permits, or nil, without a change, if it is
+-- outdated. A task that `has_run` before replaces no other. A script that `has_written` must not fail.
+function coalescing.enter(limits, task, rule, has_run, has_written)
+  local lane = limits.lane(task.lanes[1])
+  local last = lane.last or lane.admitted > 0 and lane.latest
+  local old = last and limits.task(last)
+  if old and not task.fields and is_before(task.first_entry, old.first_entry) then return nil end
+  local is_read, ending, place = true, old and {id = old.id}, lane.place
+  if old and not old.fields then is_read, ending, place = pcall(find_admitted, old, place) end
+  if not (is_read or has_written) then error(type(ending) == 'table' and ending.err or ending, 0) end
+  ending = is_read and ending
+  if ending and has_run then return nil end
+
+  local inherits = ending and not ending.set and old.passed > 0
+  local is_in_line = inherits and limits.inherit(task, old)
+  if inherits then lane.place = place else debounce(lane, rule, limits.now, ending and old.passed == 0) end
+  if ending then
+    ending.fields = limits.remove(old) or ending.fields
+    coalescing.end_task(ending)
+  end
+  return not is_in_line and limits.advance(task)
+end
+
+-- Like `limits.add`, for a task that may coalesce.
+function coalescing.add(limits, fields, list, id, has_written)
+  local rule = coalescing_rule(list)
+  return limits.add(fields, list, id, rule and function(task) return coalescing.enter(limits, task, rule, false, has_written) end)
+end
