@@ -24,6 +24,8 @@ pub struct Context {
     /// Parsed on first use.
     pub(crate) headers: OnceLock<BTreeMap<String, String>>,
     pub(crate) workflow: Mutex<RunWorkflow>,
+    /// Whether a failure leads to another attempt.
+    pub(crate) has_retry: bool,
 }
 
 /// What a run has added to its workflow.
@@ -32,6 +34,8 @@ pub(crate) struct RunWorkflow {
     pub(crate) effects: Effects,
     /// Takes the server's place in a test.
     pub(super) test: Option<Box<TestRun>>,
+    /// In a test, the retries of the task.
+    pub(super) test_retries: u32,
 }
 
 /// What the contexts of one queue have in common.
@@ -89,6 +93,13 @@ impl Context {
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.entry.entry().attempt()
+    }
+
+    /// Whether the task has no [retry](crate::runner::Task::retries) left, so that an error gives it up. It can still run
+    /// again after a crash, a stop or a [postponement](crate::runner::Retry::postpone).
+    #[must_use]
+    pub fn is_last_attempt(&self) -> bool {
+        !self.has_retry
     }
 
     /// When a [periodic task](crate::runner::Builder::periodic) was due, by the server's clock. If it makes up for

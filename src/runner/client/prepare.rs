@@ -28,6 +28,14 @@ pub(super) struct MessageOptions {
     pub(super) key: Option<IdempotencyKey>,
     /// Whether the key stands for each different payload.
     pub(super) is_bulk: bool,
+    /// In Unix ms.
+    pub(super) expires_at: Option<u64>,
+}
+
+impl MessageOptions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.key.is_none() && self.expires_at.is_none()
+    }
 }
 
 /// Prepares tasks of one name for a client's queue. The messages of those without a lock differ only in their payloads.
@@ -87,7 +95,12 @@ impl<'a> Preparer<'a> {
 
     fn message(&self, lock: Option<(&str, &str)>, payload: &RawValue) -> String {
         let idempotency_key = self.options.key.as_ref().map(|key| key.text.clone());
-        TaskMessage { idempotency_key, ..self.task.message(lock, payload) }.to_json()
+        TaskMessage {
+            idempotency_key,
+            expires_at: self.options.expires_at,
+            ..self.task.message(lock, payload)
+        }
+        .to_json()
     }
 
     fn fingerprint(&self, payload: &RawValue) -> Option<Fingerprint> {
@@ -114,6 +127,7 @@ impl<'a> Preparer<'a> {
             ("headers", self.headers.as_deref().map(str::to_owned)),
             ("lock", lock.map(|(lock, lasts)| json!([lock, millis(lasts)]).to_string())),
             ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
+            ("expires_at", self.options.expires_at.map(|ms| ms.to_string())),
         ];
         let optional = String::from_iter(
             optional.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))),

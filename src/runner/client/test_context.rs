@@ -37,8 +37,18 @@ impl Context {
         let client = Client::for_test(Arc::default());
         let queue = task.queue().unwrap_or(client.queue_name()).into();
         let scope = Arc::new(TaskScope { queue, client, elector: None, stopping: Arc::default() });
-        let workflow = RunWorkflow { test: Some(Box::default()), ..RunWorkflow::default() };
-        Self { entry, scope, headers: OnceLock::new(), workflow: workflow.into() }
+        let workflow = RunWorkflow {
+            test: Some(Box::default()),
+            test_retries: task.retries(),
+            ..RunWorkflow::default()
+        };
+        Self {
+            entry,
+            scope,
+            headers: OnceLock::new(),
+            workflow: workflow.into(),
+            has_retry: task.retries() > 0,
+        }
     }
 
     /// Adds a [header](Self::header). For unit tests.
@@ -67,7 +77,8 @@ impl Context {
     /// With another number of the [attempt](Self::attempt). For unit tests.
     #[must_use]
     pub fn with_attempt(self, attempt: u32) -> Self {
-        self.with(|entry| entry.deliveries = attempt)
+        let has_retry = attempt <= self.workflow().test_retries;
+        Self { has_retry, ..self }.with(|entry| entry.deliveries = attempt)
     }
 
     /// With the time at which a periodic task was [due](Self::due). For unit tests.

@@ -16,7 +16,7 @@ use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, Fingerprint, PreparedTask, Tag,
-    TaskMessage,
+    TaskMessage, from_unix_ms,
 };
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{DueTime, duplicate};
@@ -46,6 +46,7 @@ pub(super) struct DispatchedTask {
     /// How its last attempt ended.
     completion: Option<Completion<String>>,
     due: SystemTime,
+    expires_at: Option<SystemTime>,
     /// The digest of its idempotency key, and the end of the window.
     remembered: Option<([u8; 16], Instant)>,
     /// The lane in which a later task replaces it.
@@ -91,6 +92,7 @@ impl DispatchedTask {
             run: TestRun::default(),
             completion: None,
             due: SystemTime::now(),
+            expires_at: None,
             remembered: None,
             lane: None,
             lock: None,
@@ -150,6 +152,7 @@ impl TestQueue {
                 .expect("they were just written");
         tasks.push(DispatchedTask {
             lock,
+            expires_at: message.expires_at.and_then(from_unix_ms),
             remembered: prepared.fingerprint.map(|it| (it.digest, Instant::now() + it.window)),
             tag: headers.remove(Tag::HEADER).unwrap_or_default(),
             headers,
@@ -177,6 +180,7 @@ impl TestQueue {
             return id;
         }
         tasks.push(DispatchedTask {
+            expires_at: message.expires_at.and_then(from_unix_ms),
             remembered: draft.fingerprint.map(|it| (it.digest, Instant::now() + it.window)),
             due: UNIX_EPOCH + time,
             delay,
@@ -250,14 +254,21 @@ impl TestQueue {
         }
     }
 
-    /// Begins an attempt. Returns false if the task no longer waits.
+    /// Begins an attempt. Returns false if the task no longer waits, or has expired.
     pub(super) fn begin(&self, index: usize, entry: &FetchedEntry) -> bool {
-        let task = &mut self.tasks()[index];
-        let waits = matches!(task.state, State::Waiting);
-        if waits {
-            (task.state, task.attempts) = (State::Running(entry.clone()), task.attempts + 1);
+        let mut tasks = self.tasks();
+        let task = &mut tasks[index];
+        if !matches!(task.state, State::Waiting) {
+            return false;
         }
-        waits
+        if task.expires_at.take().is_some_and(|deadline| deadline < task.due.max(SystemTime::now())) {
+            task.cancel();
+            drop(tasks);
+            self.update_batches();
+            return false;
+        }
+        (task.state, task.attempts) = (State::Running(entry.clone()), task.attempts + 1);
+        true
     }
 
     /// Ends an attempt. With a `backoff` the task waits for another one, unless it was cancelled.

@@ -262,7 +262,7 @@ impl TestClient {
                     postponed.extend(lane);
                     continue;
                 }
-                _ if attempt > task.retries() => None,
+                _ if context.is_last_attempt() => None,
                 NextAttempt::Never => None,
                 NextAttempt::After(delay) => Some(delay),
                 NextAttempt::ByBackoff => Some(task.delay_after(attempt, 0.5).unwrap_or_default()),
@@ -311,7 +311,7 @@ impl TestClient {
         error: Option<&Error>,
         backoff: Option<Duration>,
     ) {
-        let RunWorkflow { effects, test } = std::mem::take(&mut *context.workflow());
+        let RunWorkflow { effects, test, .. } = std::mem::take(&mut *context.workflow());
         let left = (*test.unwrap_or_default(), Effects { result_ms: task.result_ms(), ..effects });
         self.queue.settle(index, left, error.map(Error::to_string), || self.queue.end(index, task, backoff));
     }

@@ -16,6 +16,9 @@ pub(crate) struct Counts {
     pub(crate) crashes: u32,
     /// How long the task has waited for an instance that can read its payload.
     pub(crate) unreadable_ms: u64,
+    /// A limit has held the task back when it was first delivered, so it has not run although it names its group.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unstarted: bool,
     /// Set once the task has failed permanently and the callback for failed tasks has failed, too.
     pub(crate) given_up: Option<GivenUp>,
 }
@@ -60,6 +63,7 @@ impl Counts {
 
     /// Adds the deliveries of the task's current entry. All but the last have ended without a result.
     pub(super) fn delivered(mut self, deliveries: u32) -> Self {
+        self.is_unstarted &= deliveries == 0;
         if self.given_up.is_none() {
             self.attempts = self.attempts.saturating_add(deliveries);
             self.crashes = self.crashes.saturating_add(deliveries.saturating_sub(1));

@@ -66,9 +66,14 @@ impl Entry {
         self.retried().map_or(0, |retried| retried.attempts)
     }
 
-    /// Whether an earlier entry of the task was delivered. It may have failed, postponed itself, or been requeued.
+    /// Whether the task ran as an earlier entry. It may have failed, postponed itself, or been requeued.
     pub(crate) fn has_run(&self) -> bool {
-        self.retried().is_some_and(|retried| !retried.group.is_empty())
+        self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().is_unstarted
+    }
+
+    /// Whether no run can have begun before this delivery.
+    pub(crate) fn is_first_start(&self) -> bool {
+        self.deliveries <= 1 && !self.has_run()
     }
 
     /// The number of this attempt, from 1.
@@ -78,9 +83,13 @@ impl Entry {
 
     /// What has happened to the task, including this delivery.
     pub(crate) fn counts(&self) -> Counts {
+        self.stored_counts().delivered(self.deliveries)
+    }
+
+    fn stored_counts(&self) -> Counts {
         let stored =
             self.fields.get(self.task_fields().len()).filter(|(field, _)| field == COUNTS_FIELD.as_bytes());
-        Counts::parse(stored.map(|(_, value)| &**value), self.earlier_attempts()).delivered(self.deliveries)
+        Counts::parse(stored.map(|(_, value)| &**value), self.earlier_attempts())
     }
 
     /// The fields that the task keeps for life: all except `counts` and `retry` at the end.

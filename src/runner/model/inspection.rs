@@ -97,6 +97,8 @@ pub struct TaskInfo {
     pub headers: BTreeMap<String, String>,
     /// Its [idempotency key](crate::runner::Dispatch::idempotency_key).
     pub idempotency_key: Option<String>,
+    /// By when it has to [start](crate::runner::Dispatch::expires_at). `None` once it has.
+    pub expires_at: Option<SystemTime>,
     /// The number of attempts so far, including a running one.
     pub attempts: u32,
     /// Why a failing or dead task failed.

@@ -29,6 +29,7 @@
 //! | waiting | fetched | held |
 //! | held | it succeeds, or [belongs to another group](belongs_to_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
+//! | held | about to start for the first time, but past its deadline | ended |
 //! | held | [`Transition::Acknowledge`] | ended |
 //! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
 //! | held | [`Transition::DeadLetter`] | dead |
@@ -136,6 +137,12 @@ impl RetryLimits {
         self.last_attempt().saturating_add(self.callback_tries.saturating_sub(1))
     }
 
+    /// Whether a failure of this attempt leads to another.
+    pub(crate) fn has_retry(self, counts: &Counts, stores_retry: bool) -> bool {
+        let failures = counts.attempts.saturating_sub(if stores_retry { counts.crashes } else { 0 });
+        failures <= self.retries && counts.attempts < self.last_attempt()
+    }
+
     /// Decides what happens to a task that did not succeed. If it is given up, this calls the callback for failed tasks,
     /// which returns whether it succeeded, or `None` if there is none.
     ///
@@ -150,8 +157,7 @@ impl RetryLimits {
     ) -> Transition {
         use FailureKind::{Failed, Interrupted, UnknownTask, UnreadablePayload};
         use NextAttempt::{After, ByBackoff, Postponed};
-        let failures = counts.attempts.saturating_sub(if stores_retry { counts.crashes } else { 0 });
-        let has_retry = failures <= self.retries && counts.attempts < self.last_attempt();
+        let has_retry = self.has_retry(&counts, stores_retry);
         match failure {
             Failed(ByBackoff | After(_)) if has_retry && !stores_retry => Transition::Abandon,
             Failed(ByBackoff) if has_retry => Transition::Retry(None, Counts { unreadable_ms: 0, ..counts }),

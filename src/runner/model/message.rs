@@ -73,6 +73,9 @@ pub(crate) struct TaskMessage<'a> {
     /// Only for people to see. Go and older releases ignore it.
     #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
     pub(crate) idempotency_key: Option<String>,
+    /// By when the task has to start, in Unix ms.
+    #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_at: Option<u64>,
     /// The payload's own text. Parsing it would change numbers that fit no Rust type.
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
@@ -174,6 +177,8 @@ pub(crate) struct DelayedMessage<'a> {
     pub(crate) target: Option<String>,
     #[serde(default, deserialize_with = "or_ignored")]
     pub(crate) idempotency_key: Option<String>,
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) expires_at: Option<u64>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
 }
@@ -296,6 +301,7 @@ mod tests {
             reservation_timeout: 1,
             task_name: "hello".into(),
             idempotency_key: None,
+            expires_at: None,
             payload: &payload,
         };
         let expected = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":1,"task_name":"hello","payload":[1,"two",null]}"#;

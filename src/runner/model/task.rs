@@ -319,6 +319,7 @@ impl AnyTask {
             reservation_timeout: i64::try_from(self.reservation_timeout.as_nanos()).unwrap_or(i64::MAX),
             task_name: (&*self.name).into(),
             idempotency_key: None,
+            expires_at: None,
             payload,
         }
     }

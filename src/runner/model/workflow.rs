@@ -20,8 +20,8 @@ pub enum Completion<R> {
     Succeeded(R),
     /// It was given up, with this error from its last attempt.
     Failed(String),
-    /// It was cancelled, purged or [replaced](crate::runner::Task::coalesce_by), or was delayed and then dropped as a
-    /// duplicate.
+    /// It was cancelled, purged or [replaced](crate::runner::Task::coalesce_by), has
+    /// [expired](crate::runner::Dispatch::expires_at), or was delayed and then dropped as a duplicate.
     Cancelled,
 }
 
@@ -49,7 +49,7 @@ pub struct BatchInfo {
     pub succeeded: u64,
     /// How many were given up.
     pub dead: u64,
-    /// How many were cancelled, purged or replaced, or dropped as duplicate follow-ups.
+    /// How many were cancelled, purged or replaced, have expired, or were dropped as duplicate follow-ups.
     pub cancelled: u64,
     /// Whether the batch as a whole was cancelled.
     pub is_cancelled: bool,

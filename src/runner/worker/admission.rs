@@ -1,9 +1,7 @@
-//! Checking a fetched task against its limits, just before it starts.
+//! Checking a fetched task against its deadline and its limits, just before it starts.
 
 use std::collections::HashSet;
-use std::time::Duration;
-
-use serde_json::value::RawValue;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::handler::Handler;
 use super::instance::Instance;
@@ -11,7 +9,7 @@ use super::limits::set_timer;
 use super::queue::QueueState;
 use super::settlement::{Reassignment, Settlement};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance};
+use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance, TaskMessage, millis};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, fits_script};
 
@@ -23,12 +21,29 @@ pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
 }
 
+/// Whether the task has missed its deadline to start. The server has to agree, since this machine's clock may be ahead.
+pub(super) fn is_expired(
+    instance: &Instance,
+    queue: &QueueState,
+    entry: &Entry,
+    message: &TaskMessage<'_>,
+) -> bool {
+    let Some(deadline) = message.expires_at.filter(|_| entry.is_first_start()) else { return false };
+    if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
+        return false;
+    }
+    let settings = &instance.settings;
+    let mut connection =
+        queue.store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
+    queue.store.server_millis(&mut connection).ok().is_none_or(|now| now > deadline)
+}
+
 /// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.
 pub(super) fn admit(
     instance: &Instance,
     queue: &QueueState,
     handler: &Handler,
-    payload: &RawValue,
+    message: &TaskMessage<'_>,
     fetched: &FetchedEntry,
 ) -> Result<bool, (FailureKind<'static>, Error)> {
     let (entry, task, store) = (fetched.entry(), &handler.task, &queue.store);
@@ -39,7 +54,7 @@ pub(super) fn admit(
         let what = format!("{} could not start", fetched.describe(task.name(), &store.name));
         (failure, Error::with(error.kind(), what, error))
     };
-    let lanes = task.limits().lanes(task.name(), payload).map_err(|error| match error.kind() {
+    let lanes = task.limits().lanes(task.name(), message.payload).map_err(|error| match error.kind() {
         ErrorKind::Payload => refuse(FailureKind::UnreadablePayload, error),
         _ => refuse(FailureKind::Failed(NextAttempt::ByBackoff), error),
     })?;
@@ -59,7 +74,8 @@ pub(super) fn admit(
     let settings = &instance.settings;
     let mut connection =
         store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
-    let reply = store.admit(&mut connection, entry, &fetched.batch.consumer, &lanes);
+    let reply =
+        store.admit(&mut connection, entry, &fetched.batch.consumer, &lanes, message.expires_at.is_some());
     if let Ok((_, Some(timer))) = reply {
         set_timer(queue, timer);
     }

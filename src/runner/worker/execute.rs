@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{FAILURE_PAUSE, admit, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, is_expired, is_limited};
 use super::confirm::confirm_for_start;
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
@@ -90,10 +90,12 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let message = message.and_then(TaskMessage::parse);
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
+    let is_expired = message.as_ref().is_ok_and(|message| is_expired(instance, queue, entry, message));
     let admitted = match (handler, &message) {
+        _ if is_expired => Ok(true),
         // Skipping the members of a cancelled batch must not use up their rate.
         _ if fetched.cancelled_at().is_some() && entry.tag().batch.is_some() => Ok(true),
-        (Some(handler), Ok(message)) => admit(instance, queue, handler, message.payload, &fetched),
+        (Some(handler), Ok(message)) => admit(instance, queue, handler, message, &fetched),
         _ => Ok(true),
     };
     if matches!(admitted, Ok(false)) {
@@ -105,6 +107,14 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     };
     if fetched.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
+        return instance.settle(queue, cancelled(fetched, lock));
+    }
+    if is_expired {
+        handler.iter().for_each(|handler| handler.metrics.of(queue.index).record_expired());
+        let what = format!("task {} has expired, because it did not start in time", full_id(queue, entry));
+        instance
+            .callbacks
+            .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
         return instance.settle(queue, cancelled(fetched, lock));
     }
     let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched));
@@ -132,13 +142,23 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
         return fetched.end_heartbeats();
     }
+    // An entry that is handed back looks as if it had never started, and would expire.
+    let failure = match (failure, message.and_then(|message| message.expires_at)) {
+        (FailureKind::Interrupted(NextAttempt::ByBackoff), Some(_)) => {
+            FailureKind::Interrupted(NextAttempt::Postponed(Duration::ZERO))
+        }
+        _ => failure,
+    };
     let limits = instance.retry_limits(queue, handler.map_or(0, Handler::retries));
-    // A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
-    let stores_retry = fits_script(entry) && instance.go_leader().is_none();
-    let next = limits.transition(failure, &error, entry.counts(), stores_retry, || {
+    let next = limits.transition(failure, &error, entry.counts(), stores_retry(instance, entry), || {
         call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
     settle_failure(instance, queue, fetched, handler, message, next, error);
+}
+
+/// A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
+fn stores_retry(instance: &Instance, entry: &Entry) -> bool {
+    fits_script(entry) && instance.go_leader().is_none()
 }
 
 /// The settlement of a task that has ended without a dead letter.
@@ -267,7 +287,8 @@ fn run_task<'a>(
         return Err((failure, Error::new(ErrorKind::UnknownTask, what)));
     };
     let name = handler.task.name();
-    if counts.attempts > instance.retry_limits(queue, handler.retries()).last_attempt() {
+    let limits = instance.retry_limits(queue, handler.retries());
+    if counts.attempts > limits.last_attempt() {
         let what = format!(
             "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
              whether it crashes its process",
@@ -287,6 +308,8 @@ fn run_task<'a>(
         scope: Arc::clone(&instance.scopes[queue.index]),
         headers: OnceLock::new(),
         workflow: Mutex::default(),
+        // Only after a crash does it matter how retries are stored.
+        has_retry: limits.has_retry(&counts, counts.crashes == 0 || stores_retry(instance, entry)),
     };
     let result = handler.run(&instance.hooks, &context, message.payload);
     run.set_ended();

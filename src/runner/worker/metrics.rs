@@ -16,11 +16,13 @@ pub(crate) enum TaskOutcome {
     Cancelled,
     Interrupted,
     Postponed,
+    /// It did not start at all.
+    Expired,
 }
 
 /// The labels of the outcomes, in the order of [`TaskOutcome`].
-const OUTCOMES: [&str; 7] =
-    ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted", "postponed"];
+const OUTCOMES: [&str; 8] =
+    ["succeeded", "failed", "panicked", "timed_out", "cancelled", "interrupted", "postponed", "expired"];
 
 /// The upper bounds of the histograms' buckets, in seconds.
 const BOUNDS: [f64; 16] =
@@ -72,6 +74,10 @@ pub(crate) struct TaskMetrics {
 }
 
 impl TaskMetrics {
+    pub(crate) fn record_expired(&self) {
+        self.outcomes[TaskOutcome::Expired as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn record(&self, outcome: TaskOutcome, waited: Duration, took: Duration) {
         self.wait.observe(waited);
         self.duration.observe(took);

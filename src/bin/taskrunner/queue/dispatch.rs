@@ -1,6 +1,7 @@
 //! `taskrunner queue dispatch`.
 
 use std::io::{self, IsTerminal};
+use std::time::SystemTime;
 
 use taskrunner::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 
@@ -39,6 +40,11 @@ fn prepare<'a>(
         let parts = header.split_once('=').filter(|(name, _)| !name.is_empty());
         let (name, value) = parts.ok_or_else(|| usage("--header must have the form NAME=VALUE"))?;
         dispatch = dispatch.header(name, value);
+    }
+    if let Some(time) = options.expires_in {
+        let deadline =
+            SystemTime::now().checked_add(time).ok_or_else(|| usage("--expires-in is too long"))?;
+        dispatch = dispatch.expires_at(deadline);
     }
     if let Some(key) = &options.idempotency_key {
         dispatch = dispatch.idempotency_key(key, options.idempotency_window);

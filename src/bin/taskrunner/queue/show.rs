@@ -68,6 +68,7 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .field("attempts", task.attempts)
         .field("since_us", task.since.map(unix_us))
         .field("due_us", task.due.map(unix_us))
+        .field("expires_us", task.expires_at.map(unix_us))
         .field("started_us", task.started.map(unix_us))
         .field("host", task.host.as_deref())
         .field("dead_letter_id", task.dead_letter_id.as_deref())
@@ -101,6 +102,7 @@ fn rows(task: &TaskInfo) -> Rows {
         ("attempts", Some(task.attempts.to_string())),
         (if task.state == TaskState::Dead { "failed" } else { "enqueued" }, task.since.map(time)),
         ("due", task.due.map(time)),
+        ("expires", task.expires_at.map(time)),
         ("started", task.started.map(time)),
         ("host", task.host.clone()),
         ("dead letter", task.dead_letter_id.clone()),

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use super::receipt::Dispatched;
 use super::send::{Dispatcher, SendOptions, due_at, fail_all};
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, IdempotencyKey, Task};
+use crate::runner::model::{AnyTask, IdempotencyKey, Task, millis};
 use crate::runner::store::DueTime;
 
 /// A dispatch with options, from [`Task::prepare`] or [`Client::prepare`]. It can send any number of tasks.
@@ -68,6 +68,15 @@ impl<'a, T> Dispatch<'a, T> {
     /// Delays each task until this time, like [`Client::dispatch_at`]. Replaces an earlier delay or time.
     pub fn at(mut self, time: SystemTime) -> Self {
         self.due = Some(due_at(time));
+        self
+    }
+
+    /// Drops each task that has not started by this time. It ends as cancelled when a worker reaches it, and the worker
+    /// reports that. A task that has started keeps its retries.
+    ///
+    /// Defaults to never.
+    pub fn expires_at(mut self, time: SystemTime) -> Self {
+        self.options.message.expires_at = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()));
         self
     }
 

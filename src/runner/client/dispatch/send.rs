@@ -136,7 +136,7 @@ impl<'a> Dispatcher<'a> {
                 .map(|payload| preparer.draft(payload.borrow(), with_lock, waits_in))
                 .peekable();
             let set = match (registry, &self.headers) {
-                (Ok(registry), None) if !has_key => {
+                (Ok(registry), None) if self.message.is_empty() => {
                     store.set_for_plain_tasks(&registry, client.is_main_queue())
                 }
                 (Ok(_), Some(_)) if self.is_member => DelayedSet::Workflow,

@@ -216,10 +216,10 @@ impl<P> Dispatch<'_, Task<P>> {
         if task.is_unique()
             || task.limits().coalesces()
             || self.due.is_some()
-            || self.options.message.key.is_some()
+            || !self.options.message.is_empty()
         {
             let what = format!(
-                "task {:?} is the final task of a batch, so it cannot be unique, coalescing or delayed, or have an idempotency key",
+                "task {:?} is the final task of a batch, so it cannot be unique, coalescing or delayed, or have an idempotency key or an expiry",
                 task.name()
             );
             return Err(Error::options(what));

@@ -47,6 +47,7 @@ pub(crate) fn plan_task(
     let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
     let message = TaskMessage {
         idempotency_key: delayed.idempotency_key.clone(),
+        expires_at: delayed.expires_at,
         ..task.message(named, delayed.payload)
     };
     Ok(MoveTarget::Stream { message: message.to_json(), lock })

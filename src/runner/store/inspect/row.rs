@@ -8,6 +8,7 @@ use super::queue::InspectedQueue;
 use crate::redis::CallError;
 use crate::runner::model::{
     DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,
+    from_unix_ms,
 };
 use crate::runner::store::BoundedConnection;
 use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};
@@ -135,6 +136,8 @@ impl InspectedQueue {
             state,
             task: task_name(entry),
             idempotency_key: message.as_ref().and_then(|message| message.idempotency_key.clone()),
+            expires_at: (message.as_ref().and_then(|message| from_unix_ms(message.expires_at?)))
+                .filter(|_| entry.deliveries == 0 && !entry.has_run() && state != TaskState::Dead),
             payload: message.map(|message| message.payload.get().to_owned()),
             headers: entry.headers(),
             attempts: entry.attempt(),
@@ -162,6 +165,7 @@ impl InspectedQueue {
             task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
             (task.id, task.headers) = (message.id.into_owned(), message.headers);
             task.idempotency_key = message.idempotency_key;
+            task.expires_at = message.expires_at.and_then(from_unix_ms);
             task.batch =
                 task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::runner::error::Error;
-use crate::runner::model::{COUNTS_FIELD, Entry, LaneList, RETRY_FIELD, Retried};
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::reply::bytes;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -42,8 +42,10 @@ impl QueueStore {
         entry: &Entry,
         consumer: &str,
         lanes: &LaneList,
+        expires: bool,
     ) -> Result<(Admission, Option<Duration>), Error> {
-        let (keys, counts) = (&self.keys, entry.counts().without_attempt());
+        let is_unstarted = expires && entry.is_first_start();
+        let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
         let mut eval = self.eval_ending(START, &[]);
         eval.arg(&*entry.id).arg(consumer).arg(entry.deliveries);

@@ -41,6 +41,10 @@ pub(crate) struct DispatchOptions {
     #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "delay")]
     pub(crate) at: Option<SystemTime>,
 
+    /// Drop the task if it has not started within this time from now
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) expires_in: Option<Duration>,
+
     // Without a value parser for the same reason: a header can hold a token.
     /// Attach a header; can be repeated
     #[arg(long = "header", value_name = "NAME=VALUE")]
