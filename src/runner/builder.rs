@@ -2,6 +2,7 @@
 
 mod start;
 
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::client::{Context, Hooks, Next, TaskResult, TaskWithResult, storing_result, to_json};
+use super::client::{
+    Context, DispatchHooks, Hooks, Next, TaskResult, TaskWithResult, storing_result, to_json,
+};
 use super::error::Error;
 use super::leader::term::CapacityPolicy;
 use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task};
@@ -29,6 +32,7 @@ pub struct Builder {
     settings: Settings,
     handlers: Vec<Handler>,
     hooks: Hooks,
+    dispatch_hooks: DispatchHooks,
     /// Tasks that are dispatched here and run elsewhere.
     declared: Vec<AnyTask>,
     /// The periodic tasks, with their names and payloads.
@@ -49,6 +53,7 @@ impl Builder {
             settings: Settings::default(),
             handlers: Vec::new(),
             hooks: Hooks::default(),
+            dispatch_hooks: DispatchHooks::default(),
             declared: Vec::new(),
             periodic: Vec::new(),
             failed_task_callback: None,
@@ -135,6 +140,16 @@ impl Builder {
         middleware: impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static,
     ) -> Self {
         self.hooks.middleware.push(Box::new(middleware));
+        self
+    }
+
+    /// Adds a hook to the runner's client, like [`ClientBuilder::on_dispatch`](super::ClientBuilder::on_dispatch). It also
+    /// sees follow-ups, with the headers that they inherit, but no periodic tasks.
+    pub fn on_dispatch(
+        mut self,
+        hook: impl Fn(&str, &mut BTreeMap<String, String>) + Send + Sync + 'static,
+    ) -> Self {
+        self.dispatch_hooks.add(hook);
         self
     }
 

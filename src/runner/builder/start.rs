@@ -87,7 +87,8 @@ impl Builder {
                 || self.callbacks.long_queue.is_some(),
             identity: Arc::clone(&identity),
         };
-        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting));
+        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting))
+            .with_hooks(self.dispatch_hooks);
 
         let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue);
         let name = settings.host.clone().unwrap_or_else(machine_name);

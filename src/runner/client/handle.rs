@@ -1,10 +1,11 @@
 //! The client and its builder. The other files add its operations.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::middleware::DispatchHooks;
 use super::test_queue::TestQueue;
 use super::workflow::listener::EndListener;
 use crate::clock::Instant;
@@ -59,6 +60,7 @@ struct ClientState {
     /// Ends all calls when the client's task runner stops.
     stop: Arc<StopSignal>,
     max_connections: u32,
+    hooks: DispatchHooks,
 }
 
 /// One queue of the group.
@@ -98,6 +100,7 @@ pub struct ClientBuilder {
     group: String,
     settings: Settings,
     tasks: Vec<AnyTask>,
+    hooks: DispatchHooks,
 }
 
 impl ClientBuilder {
@@ -144,6 +147,29 @@ impl ClientBuilder {
         self
     }
 
+    /// Calls `hook` with the task's name and [headers](super::Dispatch::header) at every dispatch, on the dispatching
+    /// thread. It can add headers such as `traceparent`. A bulk dispatch calls it once. Several hooks run in the order in
+    /// which they were added.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # fn current_traceparent() -> String { String::new() }
+    /// let client = taskrunner::runner::Client::builder("redis://127.0.0.1/", "shop")
+    ///     .on_dispatch(|_task, headers| {
+    ///         headers.insert("traceparent".to_owned(), current_traceparent());
+    ///     })
+    ///     .connect()?;
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    pub fn on_dispatch(
+        mut self,
+        hook: impl Fn(&str, &mut BTreeMap<String, String>) + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.add(hook);
+        self
+    }
+
     /// Checks the options. It does no network I/O: if the server cannot be reached, the first call fails.
     ///
     /// # Errors
@@ -154,7 +180,7 @@ impl ClientBuilder {
         self.settings.check()?;
         let store = Arc::new(QueueStore::new(self.store?, &self.group, &self.settings.queue)?);
         let tasks = Arc::new(by_name(self.tasks)?);
-        Ok(Client::new(store, &self.settings, tasks, Arc::default()))
+        Ok(Client::new(store, &self.settings, tasks, Arc::default()).with_hooks(self.hooks))
     }
 }
 
@@ -166,7 +192,13 @@ impl Client {
         S::Error: Into<election::Error>,
     {
         let store = store.try_into().map_err(Into::into);
-        ClientBuilder { store, group: group.into(), settings: Settings::default(), tasks: Vec::new() }
+        ClientBuilder {
+            store,
+            group: group.into(),
+            settings: Settings::default(),
+            tasks: Vec::new(),
+            hooks: DispatchHooks::default(),
+        }
     }
 
     /// A client for another [queue](Queue::named) of the group, to cancel its tasks or read its statistics, schedules and
@@ -206,6 +238,16 @@ impl Client {
         Self::with_backend(Backend::Redis(store), group, settings, tasks, stop)
     }
 
+    /// For a client that has just been created.
+    pub(crate) fn with_hooks(mut self, hooks: DispatchHooks) -> Self {
+        Arc::get_mut(&mut self.0).expect("a new client has no clone").hooks = hooks;
+        self
+    }
+
+    pub(super) fn hooks(&self) -> &DispatchHooks {
+        &self.0.hooks
+    }
+
     /// A client that keeps all tasks in memory.
     pub(super) fn for_test(queue: Arc<TestQueue>) -> Self {
         let settings = Settings::default();
@@ -231,6 +273,7 @@ impl Client {
             replicas: settings.wait_for_replicas,
             stop,
             max_connections: settings.max_connections,
+            hooks: DispatchHooks::default(),
         };
         Self(Arc::new(state), main)
     }

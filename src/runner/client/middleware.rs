@@ -1,11 +1,14 @@
-//! User code that runs around every task, on a worker or in a test client.
+//! User code that runs around every task, on a worker or in a test client, and before every dispatch.
 
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
+use std::sync::Arc;
 
 use super::context::Context;
+use crate::panics::caught;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::FailedTask;
+use crate::runner::model::{Effects, FailedTask};
 
 /// The result of a task, as [middleware](crate::runner::Builder::middleware) sees it.
 pub type TaskResult = Result<(), Box<dyn StdError + Send + Sync>>;
@@ -68,10 +71,14 @@ impl Hooks {
         let mut task = || {
             let task = task.take().expect("run() consumes the only Next");
             // Middleware may turn a failure into a success, which must not enqueue half of the follow-ups.
-            let kept =
-                if self.middleware.is_empty() { 0 } else { context.workflow().effects.follow_ups.len() };
+            let count = |effects: &Effects| (effects.follow_ups.len(), effects.delayed.len());
+            let kept = if self.middleware.is_empty() { (0, 0) } else { count(&context.workflow().effects) };
             let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
-            result.inspect_err(|_| context.workflow().effects.follow_ups.truncate(kept))
+            result.inspect_err(|_| {
+                let effects = &mut context.workflow().effects;
+                effects.follow_ups.truncate(kept.0);
+                effects.delayed.truncate(kept.1);
+            })
         };
         Next { context, payload, rest: &self.middleware, task: &mut task }.run()
     }
@@ -80,5 +87,32 @@ impl Hooks {
 impl fmt::Debug for Hooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hooks").field("middleware", &self.middleware.len()).finish_non_exhaustive()
+    }
+}
+
+type DispatchHook = dyn Fn(&str, &mut BTreeMap<String, String>) + Send + Sync;
+
+/// The functions that change the headers of every dispatch, in order.
+#[derive(Clone, Default)]
+pub(crate) struct DispatchHooks(Vec<Arc<DispatchHook>>);
+
+impl DispatchHooks {
+    pub(crate) fn add(&mut self, hook: impl Fn(&str, &mut BTreeMap<String, String>) + Send + Sync + 'static) {
+        self.0.push(Arc::new(hook));
+    }
+
+    pub(super) fn apply(&self, task: &str, headers: &mut BTreeMap<String, String>) -> Result<(), Error> {
+        caught(|| self.0.iter().for_each(|hook| hook(task, headers))).map_err(|panic| {
+            Error::new(
+                ErrorKind::Panicked,
+                format!("on_dispatch panicked, so task {task:?} was not dispatched: {panic}"),
+            )
+        })
+    }
+}
+
+impl fmt::Debug for DispatchHooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DispatchHooks").field(&self.0.len()).finish()
     }
 }

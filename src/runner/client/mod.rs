@@ -31,6 +31,6 @@ pub use testing::TestClient;
 pub use workflow::{Batch, TaskWithResult};
 
 pub(crate) use context::TaskScope;
-pub(crate) use middleware::Hooks;
+pub(crate) use middleware::{DispatchHooks, Hooks};
 pub(crate) use payload::to_json;
 pub(crate) use workflow::storing_result;

@@ -101,6 +101,17 @@ impl TestClient {
         self
     }
 
+    /// Adds a hook like [`ClientBuilder::on_dispatch`](super::ClientBuilder::on_dispatch).
+    #[must_use]
+    pub fn on_dispatch(
+        self,
+        hook: impl Fn(&str, &mut BTreeMap<String, String>) + Send + Sync + 'static,
+    ) -> Self {
+        let mut hooks = self.client.hooks().clone();
+        hooks.add(hook);
+        Self { client: Client::for_test(Arc::clone(&self.queue)).with_hooks(hooks), ..self }
+    }
+
     /// Calls this when a task fails permanently in [`run`](Self::run), like
     /// [`Builder::on_dead_letter`](crate::runner::Builder::on_dead_letter). The task has no raw
     /// [message](FailedTask::message) here.

@@ -65,10 +65,12 @@ impl<'a> Dispatcher<'a> {
             )));
         }
         let tag = Tag { result_ms: task.result_ms(), batch: options.batch.as_deref() };
+        let mut headers = options.headers.clone();
+        client.hooks().apply(task.name(), &mut headers)?;
         Ok(Self {
             client,
             task,
-            headers: encode_headers(task, &options.headers, tag)?,
+            headers: encode_headers(task, &headers, tag)?,
             is_member: options.batch.is_some(),
             message: options.message.clone(),
         })
