@@ -26,6 +26,7 @@ pub struct Queue {
     prefix: Option<String>,
     name: String,
     pub(crate) weight: u32,
+    pub(crate) max_workers: Option<u32>,
     pub(crate) reclaim_delay: Duration,
     pub(crate) delete_on_ack: bool,
     /// For how many ms the result of each task is kept. Runners know this, where producers may not.
@@ -42,6 +43,7 @@ impl Default for Queue {
             prefix: None,
             name: OWN_QUEUE.to_owned(),
             weight: 1,
+            max_workers: None,
             reclaim_delay: Duration::from_secs(30),
             delete_on_ack: true,
             results: BTreeMap::new(),
@@ -91,6 +93,16 @@ impl Queue {
     #[must_use]
     pub fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
+        self
+    }
+
+    /// How many of an instance's workers may run this queue's tasks at once, so that slow tasks leave room for those of
+    /// other queues. The instance fetches no more of them than that. At least 1.
+    ///
+    /// Defaults to all of them.
+    #[must_use]
+    pub fn max_workers(mut self, workers: u32) -> Self {
+        self.max_workers = Some(workers);
         self
     }
 
@@ -286,6 +298,12 @@ impl Settings {
         }
         for (index, queue) in self.queues().enumerate() {
             queue.check(group)?;
+            if queue.max_workers == Some(0) {
+                let name = queue.name_in(group);
+                return Err(Error::options(format!(
+                    "queue {name:?} has max_workers 0; use at least 1, or weight 0 if this instance should not serve it"
+                )));
+            }
             for earlier in self.queues().take(index) {
                 let (name, other, weight) = (queue.name_in(group), earlier.name_in(group), queue.weight);
                 if name == other {

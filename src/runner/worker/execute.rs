@@ -45,14 +45,18 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 /// Runs tasks on a worker thread, until the pool has to shrink or close.
 fn work(instance: &Instance) {
     let pool = &instance.pool;
-    while let Some(shared) = pool.next_batch() {
+    while let Some((shared, capped)) = pool.next_batch() {
         let queue = &instance.queues[shared.queue];
-        while let Some((index, _busy)) = pool.take(&shared) {
+        while let Some((index, busy)) = pool.take(&shared) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
             if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
                 queue.leave_pending(&shared.batch.entry(index).id);
                 shared.batch.end_heartbeats(index);
                 instance.report_worker_panic(&full_id(queue, shared.batch.entry(index)), &panic);
+            }
+            drop(busy);
+            if capped.is_some() {
+                instance.wake_fetcher.wake();
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Fetching new entries: as many as the workers can start soon, from the queue whose turn it is.
 //!
 //! A fetcher checks the empty queues between its turns, and blocks on them when all are empty. A cluster cannot read
-//! several queues with one command, so there each empty queue is left to a watcher until it has entries again.
+//! several queues with one command, so there each empty queue is left to a watcher until it has entries again. The
+//! same holds if a queue has a cap on its workers, since a blocked fetcher would not notice that it has room again.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -136,7 +137,7 @@ impl<'a> Fetcher<'a> {
             return;
         }
         queue.is_empty.store(false, Ordering::Relaxed);
-        match reclaimer.claim(&mut self.connection, count, false) {
+        match reclaimer.claim(&mut self.connection, queue.room_for(count).max(1), false) {
             Ok((claimed, _)) => self.turns.fetched(next, claimed),
             Err(error) => self.failed(next, error),
         }
@@ -171,7 +172,7 @@ impl<'a> Fetcher<'a> {
     /// Whether a queue may be read now.
     fn is_usable(&mut self, index: usize) -> bool {
         let FetchSource { queue, ref retry, .. } = self.sources[index];
-        if retry.next() > Instant::now() {
+        if retry.next() > Instant::now() || queue.room_for(1) == 0 {
             return false;
         }
         queue.prepare(self.shared).map_err(|error| self.failed(index, error)).is_ok() && queue.takes_entries()
@@ -180,7 +181,8 @@ impl<'a> Fetcher<'a> {
     /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.
     fn read(&mut self, indices: &[usize], count: u32, block: Option<Duration>) -> usize {
         let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
-        let count = count.min(queues[0].fetch_sizes().next());
+        // A count of 0 would read all entries.
+        let count = queues[0].room_for(count).min(queues[0].fetch_sizes().next()).max(1);
         let mut found = match (self.call(&queues, count, block), indices) {
             (Ok(found), _) => Vec::from_iter(indices.iter().copied().zip(found)),
             (Err(error), &[index]) => {

@@ -95,7 +95,8 @@ impl Instance {
 
     /// Whether each queue needs a thread and a connection of its own to wait for entries.
     pub(crate) fn has_watchers(&self) -> bool {
-        self.queues.len() > 1 && !self.store.reads_queues_together()
+        let has_cap = self.queues.iter().any(|queue| queue.cap.is_some());
+        self.queues.len() > 1 && (has_cap || !self.store.reads_queues_together())
     }
 
     /// This instance's consumers, which are the same in each queue: one that reclaims, one for each fetcher, and perhaps
@@ -150,7 +151,7 @@ impl Instance {
         batch.cancel(cancelled);
         queue.fetched.add(&batch);
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
-        if !self.pool.add(queue.index, priority, &batch) {
+        if !self.pool.add(queue.index, priority, queue.cap.as_ref(), &batch) {
             queue.fetched.withdraw(&batch);
         }
         batch

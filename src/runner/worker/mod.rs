@@ -12,6 +12,7 @@
 //! that it cannot start soon, and those that a stop interrupts.
 
 mod admission;
+mod cap;
 mod confirm;
 mod custody;
 pub(crate) mod execute;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use super::cap::{CappedWorker, WorkerCap};
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
@@ -62,6 +63,7 @@ pub(crate) struct SharedBatch {
     next: AtomicUsize,
     added: Instant,
     priority: u32,
+    cap: Option<Arc<WorkerCap>>,
     /// A batch with a higher priority has arrived, so the workers have to leave this one.
     is_overtaken: AtomicBool,
 }
@@ -87,7 +89,13 @@ impl SharedBatch {
 
     /// Takes all entries that are left, and returns how many.
     fn take_all(&self) -> usize {
-        self.batch.len().saturating_sub(self.next.swap(self.batch.len(), Ordering::Relaxed))
+        let count = self.batch.len().saturating_sub(self.next.swap(self.batch.len(), Ordering::Relaxed));
+        self.cap.iter().for_each(|cap| cap.remove_entries(count));
+        count
+    }
+
+    fn is_startable(&self) -> bool {
+        self.left() > 0 && !self.cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 }
 
@@ -247,7 +255,13 @@ impl Pool {
     }
 
     /// Adds a batch for the workers, ahead of those with a lower priority. Returns false if the pool is closed.
-    pub(crate) fn add(&self, queue: usize, priority: u32, batch: &Arc<EntryBatch>) -> bool {
+    pub(crate) fn add(
+        &self,
+        queue: usize,
+        priority: u32,
+        cap: Option<&Arc<WorkerCap>>,
+        batch: &Arc<EntryBatch>,
+    ) -> bool {
         let mut state = self.lock();
         if state.is_closed {
             return false;
@@ -256,6 +270,7 @@ impl Pool {
             return true;
         }
         self.waiting.fetch_add(batch.len(), Ordering::SeqCst);
+        cap.iter().for_each(|cap| cap.add_entries(batch.len()));
         let at = state.batches.partition_point(|other| other.priority >= priority);
         state.batches.range(at..).for_each(|later| later.is_overtaken.store(true, Ordering::Relaxed));
         let (next, is_overtaken) = Default::default();
@@ -265,6 +280,7 @@ impl Pool {
             next,
             added: Instant::now(),
             priority,
+            cap: cap.cloned(),
             is_overtaken,
         };
         state.batches.insert(at, Arc::new(shared));
@@ -311,7 +327,7 @@ impl Pool {
     }
 
     /// Waits for a batch with entries that no worker has taken. `None` tells the worker to end.
-    pub(crate) fn next_batch(&self) -> Option<Arc<SharedBatch>> {
+    pub(crate) fn next_batch(&self) -> Option<(Arc<SharedBatch>, Option<CappedWorker>)> {
         let mut state = self.lock();
         loop {
             while state.batches.front().is_some_and(|shared| shared.left() == 0) {
@@ -328,9 +344,13 @@ impl Pool {
                 }
                 return None;
             }
-            if let Some(shared) = state.batches.front() {
+            if state.batches.front().is_some_and(|shared| shared.cap.is_some()) {
+                // Finished batches would pile up behind one that has reached its cap.
+                state.batches.retain(|shared| shared.left() > 0);
+            }
+            if let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()) {
                 shared.is_overtaken.store(false, Ordering::Relaxed);
-                let shared = Arc::clone(shared);
+                let shared = (Arc::clone(shared), shared.cap.as_ref().map(WorkerCap::enter));
                 if has_more {
                     self.wake_worker(state);
                 }
@@ -344,7 +364,7 @@ impl Pool {
     }
 
     /// Takes the next entry of a batch. `None` if there is no other, another batch comes first, or a worker has to end.
-    pub(crate) fn take(&self, shared: &SharedBatch) -> Option<(usize, BusyWorker<'_>)> {
+    pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
         if self.excess.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
             return None;
         }
@@ -352,7 +372,7 @@ impl Pool {
         // In this order, so that `idle` never misses the entry.
         self.busy.fetch_add(1, Ordering::SeqCst);
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        Some((index, BusyWorker(self)))
+        Some((index, BusyWorker(self, shared.cap.as_deref())))
     }
 
     fn count_excess(&self, state: &PoolState) {
@@ -390,11 +410,12 @@ impl Drop for WaitingFetcher<'_> {
 }
 
 /// Counts a worker that runs a task.
-pub(crate) struct BusyWorker<'a>(&'a Pool);
+pub(crate) struct BusyWorker<'a>(&'a Pool, Option<&'a WorkerCap>);
 
 impl Drop for BusyWorker<'_> {
     fn drop(&mut self) {
         let pool = self.0;
+        self.1.iter().for_each(|cap| cap.remove_entries(1));
         pool.finished.fetch_add(1, Ordering::Relaxed);
         pool.busy.fetch_sub(1, Ordering::SeqCst);
         pool.wake_fetcher();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use super::cap::WorkerCap;
 use super::custody::Custody;
 use super::settlement::Settlement;
 use crate::clock::Instant;
@@ -31,6 +32,7 @@ pub(crate) struct QueueState {
     /// Fetchers share what they learn about the entries' sizes.
     pub(crate) fetch_sizes: Mutex<BatchSizer>,
     pub(super) custody: Custody,
+    pub(super) cap: Option<Arc<WorkerCap>>,
     pub(crate) fetched: FetchedBatches,
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
@@ -68,6 +70,7 @@ impl QueueState {
         settlements: Sender<Settlement>,
     ) -> Self {
         Self {
+            cap: store.options.max_workers.map(WorkerCap::new),
             index,
             store,
             fetch_sizes: Mutex::new(BatchSizer::new(batch)),
@@ -113,6 +116,11 @@ impl QueueState {
     /// Whether entries may be fetched and reclaimed.
     pub(super) fn takes_entries(&self) -> bool {
         !self.is_paused() && !self.waits_for_memory.load(Ordering::Relaxed)
+    }
+
+    /// How many of `count` entries its cap has room for.
+    pub(super) fn room_for(&self, count: u32) -> u32 {
+        self.cap.as_ref().map_or(count, |cap| cap.room().min(count))
     }
 
     pub(crate) fn set_paused(&self, is_paused: bool) {

@@ -156,7 +156,7 @@ impl<'a> Reclaimer<'a> {
         let is_idle = |queue: &QueueState| queue.is_empty.load(Ordering::Relaxed) || queue.is_paused();
         let may_be_blocked = self.instance.settings.fetchers > 1 || self.instance.queues.iter().all(is_idle);
         match may_be_blocked || !self.queue.has_returned.load(Ordering::Relaxed) {
-            true => u32::try_from(self.instance.pool.idle()).unwrap_or(0),
+            true => self.queue.room_for(u32::try_from(self.instance.pool.idle()).unwrap_or(0)),
             false => 0,
         }
     }
