@@ -78,6 +78,6 @@ impl Client {
     }
 
     fn read_schedules(&self) -> Result<Vec<StoredSchedule>, Error> {
-        self.with_store(|store, connection| store.read_schedules(connection, None))
+        self.with_store(|store, connection| store.scan_schedules(connection))
     }
 }

@@ -30,7 +30,7 @@ local KEPT = 600000
 local RESTAMP_AFTER = 43200000
 -- How many schedules, or bytes of them, are in memory at a time. Redis 6.2 hashes just a sample of a long string, and so
 -- compares each new one with all similar ones that it has.
-local PART, PART_BYTES = 250, 30000
+local PART, PART_BYTES = 250, 50000
 -- For how long the declarations outlast a write. Release 9215a0f sets less, which shows that it has written last.
 local LASTS, LASTS_IN_9215A0F = 90000000, 86400000
 
@@ -74,6 +74,7 @@ local function save()
 end
 
 local function decode(json)
+  if not json then return nil end
   local is_valid, value = pcall(cjson.decode, json)
   return is_valid and type(value) == 'table' and value or nil
 end
@@ -262,7 +263,6 @@ if applied and (action == 'check' or own) and summarize(applied.ids) == applied.
   if own then push_pair(added[declarations], 'instance:' .. caller, (renewed(own))) end
   save()
   return applied.at
-
 end
 
 known = by_kind(redis.call('HGETALL', declarations))

@@ -11,7 +11,7 @@ use sha1::{Digest, Sha1};
 use super::reply::{int, malformed, pairs, text};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
-use crate::redis::CallError;
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
 
@@ -54,17 +54,34 @@ impl QueueStore {
         let mut read = || {
             let fields = match names {
                 Some(names) => self.read_fields(connection, names, &FIELDS)?,
-                None => {
-                    let all = pairs(connection.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?;
-                    // What somebody else has written here is no schedule.
-                    Vec::from_iter(all.iter().filter_map(|(field, value)| {
-                        Some((text(field)?.to_owned(), text(value)?.to_owned()))
-                    }))
-                }
+                None => texts_of(connection.send(key, cmd("HGETALL").arg(key))?)?,
             };
             Ok(parse_schedules(fields))
         };
         read().map_err(|error| Error::call(format!("read the schedules in {key:?}"), error))
+    }
+
+    /// Reads all schedules in short steps, and so not as of one moment. A user who may not scan reads them at once.
+    pub(crate) fn scan_schedules(
+        &self,
+        connection: &mut BoundedConnection,
+    ) -> Result<Vec<StoredSchedule>, Error> {
+        let (key, mut cursor, mut fields) = (&self.keys.schedules(), "0".to_owned(), Vec::new());
+        let failed = |error| Error::call(format!("read the schedules in {key:?}"), error);
+        loop {
+            let scan = cmd("HSCAN").arg(key).arg(&cursor).arg("COUNT").arg(MAX_FIELDS).take();
+            let step;
+            (cursor, step) = match connection.query(key, &scan) {
+                Err(error) if error.outcome() == Outcome::Refused => {
+                    return self.read_schedules(connection, None);
+                }
+                reply => reply.map_err(failed)?,
+            };
+            fields.extend(texts_of(step).map_err(failed)?);
+            if cursor == "0" {
+                return Ok(parse_schedules(fields));
+            }
+        }
     }
 
     /// Which of these schedules are paused.
@@ -216,4 +233,10 @@ fn parse_schedules(fields: Vec<(String, String)>) -> Vec<StoredSchedule> {
         })
     });
     schedules.collect()
+}
+
+/// The fields and values of a hash. What is not text there belongs to no schedule.
+fn texts_of(hash: Value) -> Result<Vec<(String, String)>, CallError> {
+    let texts = |(field, value): &(Value, Value)| Some((text(field)?.to_owned(), text(value)?.to_owned()));
+    Ok(pairs(hash).ok_or_else(malformed)?.iter().filter_map(texts).collect())
 }
