@@ -48,6 +48,8 @@ fn prepare<'a>(
     }
     if let Some(key) = &options.idempotency_key {
         dispatch = dispatch.idempotency_key(key, options.idempotency_window);
+        // This checks the key before any input is read.
+        dispatch.to_text(&()).map_err(|error| usage(error.to_string()))?;
     }
     Ok(match (options.delay, options.at) {
         (Some(delay), _) => dispatch.delay(delay),

@@ -3,6 +3,7 @@
 --#include "../includes/queue_keys.lua"
 --#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
+--#include "../limits/records.lua"
 --#include "../settle/places.lua"
 
 -- end.lua sets `end_task`.

@@ -7,6 +7,8 @@ pub(super) mod plan;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::dispatch::dispatching;
 use super::dispatch::parts::{MAX_TASKS_IN_PART, send_in_parts};
 use super::registry::Registry;
@@ -19,7 +21,8 @@ use crate::runner::model::{AnyTask, DelayedDraft, DelayedMessage};
 const DISPATCH_DELAYED: Script = script!("delayed/dispatch");
 
 /// When a delayed task is due, by the server's clock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum DueTime {
     /// Since the Unix epoch.
     At(Duration),

@@ -17,10 +17,12 @@ local ids = limits.reserve_ids(#tasks)
 for i, task in ipairs(tasks) do
   local shared_lock, scoped_lock, fields, lanes, value, lasts = KEYS[2 * i], KEYS[2 * i + 1], unpack(task)
   local first_id = idempotency.first_id(i)
-  local lock = value and not first_id and choose_lock(shared_lock, scoped_lock, value)
-  if lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) or not (first_id or value) then
+  local lock, is_taken
+  if value and not first_id then lock, is_taken = choose_lock(shared_lock, scoped_lock, value) end
+  if lock and not is_taken or not (first_id or value) then
     if lock and lock == scoped_lock then fields[2] = with_lock(fields[2], lock) end
     idempotency.remember(i, limits.add(fields, lanes, ids[i]))
+    if lock then redis.call('SET', lock, value, 'PX', lasts) end
   else
     ids[i] = first_id
   end
