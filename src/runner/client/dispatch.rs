@@ -3,6 +3,7 @@
 mod builder;
 mod receipt;
 mod send;
+mod text;
 
 use std::borrow::Borrow;
 use std::time::{Duration, SystemTime};
@@ -13,6 +14,7 @@ pub use self::builder::Dispatch;
 pub use self::receipt::{DelayedTask, Dispatched};
 pub(super) use self::send::{Dispatcher, SendOptions};
 use self::send::{due_at, fail_all};
+pub(super) use self::text::StoredDispatch;
 use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::middleware::DispatchHooks;
+use super::hooks::DispatchHooks;
 use super::test_queue::TestQueue;
 use super::workflow::listener::EndListener;
 use crate::clock::Instant;

@@ -1,6 +1,7 @@
 //! Rate and concurrency limits, as a task declares them. `store/limits` enforces them.
 
 mod coalesce;
+mod stored;
 
 use std::fmt;
 use std::iter::once;
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use sha1::{Digest, Sha1};
 
+pub(super) use self::stored::StoredLimits;
 use super::lanes::LaneList;
 use super::task::{KeyFunction, Task, call_key_function, key_function};
 use crate::runner::error::{Error, ErrorKind};

@@ -55,6 +55,7 @@ pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use summary::{CauseKey, LetterTally};
+pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{due_time, from_unix_ms, millis};
 pub(crate) use turns::Turns;

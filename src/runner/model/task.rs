@@ -1,5 +1,7 @@
 //! A task's options.
 
+pub(super) mod stored;
+
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
 use std::fmt;

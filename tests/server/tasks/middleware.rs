@@ -129,3 +129,40 @@ fn every_attempt_and_the_dead_letter_callback_see_the_queue_and_the_headers() {
         .expect("it is dispatched");
     assert_eq!([(); 3].map(|()| seen.recv_timeout(CAP).expect("a call")), ["urgent Some(\"7\")"; 3]);
 }
+
+#[test]
+fn a_hook_sets_the_headers_of_every_kind_of_dispatch() -> TaskResult {
+    let (bench, (sender, traces)) = (Bench::new("hook"), unbounded());
+    let hook = |task: &str, headers: &mut std::collections::BTreeMap<String, String>| {
+        assert_ne!(task, "forbidden");
+        *headers.entry("trace".to_owned()).or_default() += "+";
+    };
+    let (client, task) = (bench.client().on_dispatch(hook).connect()?, Task::<u32>::new("job"));
+    task.prepare(&client).header("trace", "own").send(&0)?;
+    task.dispatch_after(&client, &2, std::time::Duration::ZERO)?;
+    let mut batch = client.batch(&task, &3)?;
+    batch.add_many(&task, [4]).and(batch.seal())?;
+    let refused = Task::<()>::new("forbidden").dispatch(&client, &()).expect_err("the hook panics");
+    assert_eq!(refused.kind(), ErrorKind::Panicked);
+    let work = move |context: &Context, number: u32| -> TaskResult {
+        sender.send((number, context.header("trace").unwrap_or_default().to_owned()))?;
+        Ok((number == 0).then(|| context.then(Task::<u32>::new("job"), &1)).transpose().map(drop)?)
+    };
+    let _runner = bench.builder().on_dispatch(hook).task(&task, work).start()?;
+    let mut found = (0..5).map(|_| traces.recv_timeout(CAP)).collect::<Result<Vec<_>, _>>()?;
+    found.sort();
+    assert_eq!(Vec::from_iter(found.into_iter().map(|(_, trace)| trace)), ["own+", "own++", "+", "+", "+"]);
+    Ok(())
+}
+
+#[test]
+fn a_failure_that_middleware_hides_leaves_no_delayed_follow_up() -> TaskResult {
+    let client = taskrunner::runner::TestClient::new().middleware(|_, next| next.run().or(Ok(())));
+    client.dispatch("first", &())?;
+    client.run("first", |context: &Context, ()| -> TaskResult {
+        context.then_after(Task::<()>::new("next"), &(), std::time::Duration::ZERO)?;
+        Err("down".into())
+    })?;
+    assert!(client.dispatched::<()>("next").is_empty());
+    Ok(())
+}

@@ -6,15 +6,18 @@ mod cancel;
 mod capacity;
 mod clients;
 mod cluster;
+mod coalescing;
 mod dead_letters;
 mod deploys;
 mod durable;
 mod endings;
+mod expiry;
 mod failovers;
 mod failures;
 mod full;
 mod hosted;
 mod hostile;
+mod idempotency;
 mod ids;
 mod inspect;
 mod leader;
@@ -33,9 +36,11 @@ mod retries;
 mod routing;
 mod stats;
 mod timeouts;
+mod transactions;
 mod unique;
 mod wire;
 mod work;
+mod worker_caps;
 mod workflows;
 
 use std::convert::Infallible;
@@ -43,7 +48,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use taskrunner::runner::{Builder, Client, ClientBuilder, Context, Error, ErrorKind, Queue, TaskRunner};
+use taskrunner::runner::{
+    Builder, Client, ClientBuilder, Context, Error, ErrorKind, Queue, TaskQuery, TaskResult, TaskRunner,
+    TaskState,
+};
 
 use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
@@ -217,6 +225,27 @@ pub(crate) fn leave_all(bench: &Bench) {
     claim.extend(ids);
     claim.extend(["IDLE", "60000", "JUSTID"]);
     bench.server.command(&claim);
+}
+
+/// Runs a test of the group `g` on a server and on a cluster.
+fn on_server_and_cluster(test: impl Fn(&Server, &str) -> TaskResult) {
+    let (server, [node]) = (Server::start(), hosted::nodes());
+    test(&server, &server.url()).expect("it passes on a server");
+    test(&node, &format!("redis+cluster://127.0.0.1:{}", node.port())).expect("it passes on a cluster");
+}
+
+fn client_at(url: &str) -> Client {
+    Client::builder(url, "g").call_limit(CAP).connect().expect("valid options")
+}
+
+fn runner_at(url: &str) -> Builder {
+    TaskRunner::builder(url, "g").call_limit(CAP)
+}
+
+/// The payloads of the tasks in a state, in the queue of the group `g`.
+fn payloads(client: &Client, state: TaskState) -> Vec<String> {
+    let page = client.inspector().list("queue", &TaskQuery::new(state)).expect("the server answers");
+    page.tasks.into_iter().filter_map(|task| task.payload).collect()
 }
 
 /// The value of a field.

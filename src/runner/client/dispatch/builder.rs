@@ -133,14 +133,9 @@ impl<'a, T> Dispatch<'a, T> {
     ) -> Vec<Result<Dispatched, Error>> {
         let task = self.task.as_ref().map_err(Error::clone);
         let dispatcher = task.and_then(|task| Dispatcher::new(self.client, task, &self.options));
-        match (dispatcher.map(|dispatcher| dispatcher.in_bulk(is_bulk)), self.due) {
-            (Err(error), _) => fail_all(payloads, &error),
-            (Ok(dispatcher), Some(due)) => dispatcher.later(due, payloads),
-            (Ok(dispatcher), None) => dispatcher
-                .now(payloads)
-                .into_iter()
-                .map(|id| Ok(Dispatched::now(dispatcher.queue(), id?)))
-                .collect(),
+        match dispatcher {
+            Ok(dispatcher) => dispatcher.in_bulk(is_bulk).send(self.due, payloads),
+            Err(error) => fail_all(payloads, &error),
         }
     }
 }

@@ -21,7 +21,7 @@ const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
 /// The longest delay in a batch, which expires after 30 days without a change.
 const MAX_MEMBER_DELAY: Duration = Duration::from_secs(28 * 24 * 60 * 60);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::runner::client) struct SendOptions {
     pub(in crate::runner::client) queue: Option<String>,
     pub(in crate::runner::client) headers: BTreeMap<String, String>,
@@ -46,6 +46,16 @@ impl<'a> Dispatcher<'a> {
         task: &'a AnyTask,
         options: &SendOptions,
     ) -> Result<Self, Error> {
+        let mut options = options.clone();
+        client.hooks().apply(task.name(), &mut options.headers)?;
+        Self::without_hooks(client, task, &options)
+    }
+
+    pub(super) fn without_hooks(
+        client: &'a Client,
+        task: &'a AnyTask,
+        options: &SendOptions,
+    ) -> Result<Self, Error> {
         task.check()?;
         options.message.key.iter().try_for_each(|key| key.check(task.name()))?;
         let client_for = |queue: Option<&str>| match queue {
@@ -65,12 +75,10 @@ impl<'a> Dispatcher<'a> {
             )));
         }
         let tag = Tag { result_ms: task.result_ms(), batch: options.batch.as_deref() };
-        let mut headers = options.headers.clone();
-        client.hooks().apply(task.name(), &mut headers)?;
         Ok(Self {
             client,
             task,
-            headers: encode_headers(task, &headers, tag)?,
+            headers: encode_headers(task, &options.headers, tag)?,
             is_member: options.batch.is_some(),
             message: options.message.clone(),
         })
@@ -83,6 +91,17 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn queue(&self) -> &Arc<str> {
         self.client.shared_queue_name()
+    }
+
+    pub(super) fn send<B: Serialize + ?Sized>(
+        &self,
+        due: Option<DueTime>,
+        payloads: impl IntoIterator<Item = impl Borrow<B>>,
+    ) -> Vec<Result<Dispatched, Error>> {
+        match due {
+            Some(due) => self.later(due, payloads),
+            None => self.now(payloads).into_iter().map(|id| Ok(Dispatched::now(self.queue(), id?))).collect(),
+        }
     }
 
     /// Adds tasks to the stream, and returns their ids.
@@ -168,7 +187,7 @@ impl<'a> Dispatcher<'a> {
         self.preparer().draft(payload, true, Some(from))
     }
 
-    fn check(&self, due: DueTime) -> Result<(), Error> {
+    pub(super) fn check(&self, due: DueTime) -> Result<(), Error> {
         Err(Error::options(match due {
             DueTime::After(delay) if self.is_member && delay > MAX_MEMBER_DELAY => {
                 format!("the delay ({delay:?}) of a task in a batch must not be longer than 28 days")

@@ -55,3 +55,21 @@ fn a_long_operation_shows_progress_on_standard_error() {
     let (out, err) = shop.run("dispatch mail").input("1\n2\n").prints("2 so far").exits(0);
     assert!(out.lines().count() == 2 && !err.contains('\r'), "{out:?} {err:?}");
 }
+
+#[test]
+fn a_command_with_an_idempotency_key_can_be_repeated() {
+    let shop = Shop::new();
+    let single = "mail 1 --idempotency-key order-17 --expires-in 1h";
+    let id = shop.dispatch(single);
+    assert_eq!(shop.dispatch(single), id);
+    assert_has(&shop.text(&format!("show {id}")), &["idempotency  order-17", "expires      "]);
+    let lines = |input| shop.run("dispatch mail --idempotency-key import").input(input).exits(0).0;
+    let first = lines("2\n3\n");
+    assert!(lines("2\n3\n4\n").starts_with(&first));
+    assert_eq!(column(&shop.json("list"), "payload"), json!([1, 2, 3, 4]));
+    for arguments in
+        ["--idempotency-key ''", "--idempotency-key a --idempotency-window 0s", "--idempotency-window 1h"]
+    {
+        shop.run(&format!("dispatch mail 1 {arguments}")).exits(2);
+    }
+}

@@ -1,0 +1,265 @@
+//! A coalescing key has one running and one waiting task, and the waiting one has the latest payload.
+
+use std::time::UNIX_EPOCH;
+
+use taskrunner::runner::{Completion, Retry, Task, TestClient};
+
+use super::*;
+use crate::support::Gate;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The key of a payload is its hundreds.
+fn sync() -> Task<u32> {
+    Task::new("sync").coalesce_by(|number: &u32| (number / 100).to_string())
+}
+
+fn send(task: &Task<u32>, client: &Client, payloads: impl IntoIterator<Item = u32>) -> Result<(), Error> {
+    payloads.into_iter().try_for_each(|payload| task.dispatch(client, &payload).map(drop))
+}
+
+/// Starts a runner whose handler reports each run, and then calls `work`.
+fn start<W: Fn(&Context, u32) -> TaskResult + Send + Sync + 'static>(
+    builder: Builder,
+    task: &Task<u32>,
+    work: W,
+) -> Result<(TaskRunner, impl Fn() -> u32 + use<W>), Error> {
+    let (sender, runs) = unbounded();
+    let handler =
+        move |context: &Context, payload| sender.send(payload).map_or(Ok(()), |()| work(context, payload));
+    Ok((builder.task(task, handler).start()?, move || runs.recv_timeout(CAP).expect("a task runs")))
+}
+
+/// Waits until nothing is stored about any task.
+#[track_caller]
+fn is_emptied(server: &Server, client: &Client) {
+    eventually(CAP, || {
+        let (stats, keys) = (client.stats().expect("a reply"), server.command(&["KEYS", "*:limit*"]));
+        let indexes = server.command(&["KEYS", "*index:g"]);
+        let is_empty =
+            stats.length + stats.failing == 0 && keys.list().is_empty() && indexes.list().is_empty();
+        is_empty.then_some(()).ok_or((stats, keys, indexes))
+    });
+}
+
+#[test]
+fn only_the_latest_of_the_tasks_that_wait_in_the_queue_runs() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        send(&sync(), &client, [1, 101, 2, 3])?;
+        assert!(sync().dispatch_many(&client, [102, 201, 103, 202]).iter().all(Result::is_ok));
+        assert_eq!(payloads(&client, TaskState::Waiting), ["3", "103", "202"]);
+        assert_eq!(client.stats()?.limited, 0);
+        let (_runner, next) = start(runner_at(url).workers(1), &sync(), |_, _| Ok(()))?;
+        assert_eq!([next(), next(), next()], [3, 103, 202]);
+        is_emptied(server, &client);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_dispatch_during_a_run_starts_another_after_it() {
+    on_server_and_cluster(|server, url| {
+        let (client, gate) = (client_at(url), Gate::new());
+        let held = gate.clone();
+        let (_runner, next) =
+            start(runner_at(url), &sync(), move |_, it| if it == 1 { held.pass() } else { Ok(()) })?;
+        send(&sync(), &client, [1])?;
+        gate.hold(|| {
+            send(&sync(), &client, [2, 3, 4, 101]).expect("they are added");
+            assert_eq!([next(), next()], [1, 101]);
+            assert_eq!(payloads(&client, TaskState::Limited), ["4"]);
+        });
+        assert_eq!(next(), 4);
+        is_emptied(server, &client);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_task_makes_way_for_a_later_one() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        let (_runner, next) = start(runner_at(url), &sync(), |context, payload| match payload {
+            1 => Err(Retry::after(HOUR, "down").into()),
+            // This one is replaced before it fails.
+            2 => send(&sync(), context.client(), [3])
+                .map_err(Into::into)
+                .and(Err(Retry::after(HOUR, "down").into())),
+            _ => Ok(()),
+        })?;
+        send(&sync(), &client, [1])?;
+        wait_until(|| payloads(&client, TaskState::Failing) == ["1"]);
+        send(&sync(), &client, [2])?;
+        assert_eq!([next(), next(), next()], [1, 2, 3]);
+        is_emptied(server, &client);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_busy_key_runs_although_the_queue_is_never_empty() -> TaskResult {
+    let server = Server::start();
+    let (client, filler) = (client_at(&server.url()), Task::<u32>::new("filler"));
+    let (change, fill) = (filler.clone(), filler.clone());
+    send(&filler, &client, 0..5)?;
+    send(&sync(), &client, [1])?;
+    // Each of these puts the key's task behind the others again.
+    let builder =
+        runner_at(&server.url()).workers(1).batch(1).task(&change, move |context: &Context, number| {
+            send(&fill, context.client(), [number]).and(send(&sync(), context.client(), [2]))
+        });
+    let (_runner, next) = start(builder, &sync(), |_, _| Ok(()))?;
+    assert_eq!(next(), 2);
+    Ok(())
+}
+
+#[test]
+fn a_task_keeps_the_place_of_the_one_that_it_replaces_under_another_limit() -> TaskResult {
+    let server = Server::start();
+    let (client, task) = (client_at(&server.url()), sync().concurrency(1));
+    send(&task, &client, [1, 101, 201, 301, 102, 202, 2, 302, 103])?;
+    let (_runner, next) = start(runner_at(&server.url()), &task, |_, _| Ok(()))?;
+    assert_eq!([next(), next(), next(), next()], [2, 103, 202, 302]);
+    is_emptied(&server, &client);
+    Ok(())
+}
+
+#[test]
+fn a_replaced_task_is_cancelled_for_its_waiter_and_its_batch() {
+    let check = |client: &Client| -> TaskResult {
+        let task = sync().returning::<()>(HOUR);
+        let mut batch = client.batch(Task::<()>::new("last").queue("other"), &())?;
+        let id = batch.add(&task, &1)?;
+        batch.seal()?;
+        task.dispatch(client, &2)?;
+        assert_eq!(task.wait(client, &id, CAP)?, Some(Completion::Cancelled));
+        assert_eq!(
+            client.wait_for_batch(batch.id(), CAP)?.map(|it| (it.total, it.cancelled)),
+            Some((Some(1), 1))
+        );
+        Ok(())
+    };
+    on_server_and_cluster(|_, url| {
+        client_at(url).inspector().pause("queue")?;
+        let _runner = runner_at(url).start()?;
+        check(&client_at(url))
+    });
+    check(&TestClient::new()).expect("it passes on a test client");
+}
+
+#[test]
+fn follow_ups_and_delayed_tasks_and_those_of_other_producers_coalesce_too() {
+    on_server_and_cluster(|server, url| {
+        let (client, gate) = (client_at(url), Gate::new());
+        let held = gate.clone();
+        let fan_out =
+            |context: &Context, ()| (0..9000).try_for_each(|it| context.then(sync(), &(10 + it % 90)));
+        let builder = runner_at(url).task("fan-out", fan_out);
+        let (_runner, next) =
+            start(builder, &sync(), move |_, it| if it == 1 { held.pass() } else { Ok(()) })?;
+        send(&sync(), &client, [1])?;
+        gate.hold(|| {
+            let becomes = |payload| wait_until(|| payloads(&client, TaskState::Limited) == [payload]);
+            send(&Task::new("sync"), &client, [2, 3]).expect("they are added");
+            becomes("3");
+            sync().dispatch_at(&client, &4, UNIX_EPOCH).expect("it is added");
+            becomes("4");
+            Task::<()>::new("fan-out").dispatch(&client, &()).expect("it is added");
+            becomes("99");
+        });
+        assert_eq!([next(), next()], [1, 99]);
+        is_emptied(server, &client);
+        Ok(())
+    });
+}
+
+#[test]
+fn an_older_payload_replaces_no_newer_one() -> TaskResult {
+    let server = Server::start();
+    let (client, url) = (client_at(&server.url()), server.url());
+    send(&sync(), &client, [1])?;
+    let (runner, next) = start(runner_at(&url), &sync(), |_, _| Err(Retry::never("down").into()))?;
+    assert_eq!(next(), 1);
+    runner.stop(CAP)?;
+    // One that is in the queue before the latest, and one that comes back after it.
+    send(&Task::new("sync"), &client, [2])?;
+    let held = sync().debounce(HOUR, HOUR);
+    send(&held, &client, [3])?;
+    assert_eq!(client.requeue(&taskrunner::runner::DeadLetterFilter::all())?.tasks, 1);
+    let _running = start(runner_at(&url), &held, |_, _| Ok(()))?;
+    wait_until(|| client.stats().is_ok_and(|stats| stats.length == 0));
+    assert_eq!(payloads(&client, TaskState::Limited), ["3"]);
+    Ok(())
+}
+
+#[test]
+fn a_debounced_task_waits_for_its_quiet_time() {
+    on_server_and_cluster(|server, url| {
+        let (client, quiet) = (client_at(url), Duration::from_millis(300));
+        let task = sync().debounce(quiet, HOUR);
+        let (_runner, next) = start(runner_at(url), &task, |_, _| Ok(()))?;
+        send(&task, &client, [1])?;
+        std::thread::sleep(quiet / 2);
+        let before = std::time::Instant::now();
+        send(&task, &client, [2])?;
+        // A machine that has stalled runs the first one, too, and may have admitted it before the second came.
+        let is_in_time = payloads(&client, TaskState::Limited) == ["2"];
+        while next() != 2 {}
+        assert!(!is_in_time || before.elapsed() >= quiet, "{:?}", before.elapsed());
+        is_emptied(server, &client);
+
+        let id = sync().debounce(HOUR, 2 * HOUR).queue("other").dispatch(&client, &1)?;
+        let limit =
+            client.inspector().task("other", &id)?.and_then(|task| task.limit).expect("it is held back");
+        assert_eq!(limit.to_string(), "the latest task per key, after 1h of quiet or 2h at most");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_key_that_is_never_quiet_runs_after_the_maximum() -> TaskResult {
+    let server = Server::start();
+    let (client, task) =
+        (client_at(&server.url()), sync().debounce(Duration::from_secs(1), Duration::from_secs(1)));
+    let (note, ran) = noting::<u32>();
+    let _runner = runner_at(&server.url()).task(&task, note).start()?;
+    eventually(CAP, || task.dispatch(&client, &1).map(|_| ran.try_recv()).expect("it is added"));
+    Ok(())
+}
+
+#[test]
+fn a_test_client_coalesces_like_a_server() -> TaskResult {
+    let (client, runs) = (TestClient::new(), Mutex::new(Vec::new()));
+    send(&sync(), &client, [1, 101, 2])?;
+    send(&Task::new("sync"), &client, [102])?;
+    let work = |context: &Context, payload: u32| -> TaskResult {
+        runs.lock().expect("no panic with it").push(payload);
+        if payload == 2 {
+            send(&sync(), context.client(), [3, 4]).map_or(Ok(()), |()| Err("down".into()))
+        } else {
+            Ok(())
+        }
+    };
+    assert!(client.run(sync(), work).is_err());
+    assert_eq!(client.run(sync(), work)?, 2);
+    assert_eq!(runs.into_inner()?, [2, 102, 4]);
+    Ok(())
+}
+
+#[test]
+fn options_that_contradict_each_other_are_refused() {
+    let client = TestClient::new();
+    for (task, expected) in [
+        (sync().unique(HOUR), "remove the lock"),
+        (sync().concurrency_by(2, u32::to_string), "keep one"),
+        (Task::new("sync").debounce(HOUR, HOUR), "without coalesce_by"),
+        (sync().debounce(Duration::ZERO, HOUR), "from 1ms to 28 days"),
+        (sync().debounce(2 * HOUR, HOUR), "the shorter first"),
+        (Task::new("sync").coalesce_by(|_| String::new()), "is empty"),
+    ] {
+        let error = task.dispatch(&client, &1).expect_err("refused").to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(client.batch(sync(), &1).is_err());
+}

@@ -1,0 +1,90 @@
+//! A task that has not started by its deadline never does.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use taskrunner::runner::{Completion, DeadLetterFilter, Retry, Task, TestClient};
+
+use super::*;
+use crate::support::Gate;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn wait_until_past(time: SystemTime) {
+    wait_until(|| SystemTime::now() > time + Duration::from_millis(2));
+}
+
+#[test]
+fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
+    let (bench, (note, ran)) = (Bench::new("expiry"), noting::<u32>());
+    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
+    let expired = || task.prepare(&client).expires_at(UNIX_EPOCH + HOUR);
+    let ids = [expired().send(&1)?, expired().at(UNIX_EPOCH).send(&2)?];
+    for sent in &ids {
+        let shown = client.inspector().task(client.queue_name(), sent.id())?.expect("it waits");
+        assert_eq!(shown.expires_at, Some(UNIX_EPOCH + HOUR));
+    }
+    task.prepare(&client).expires_at(SystemTime::now() + HOUR).send(&3)?;
+    let runner = bench.builder().task(&task, note).start()?;
+    for sent in &ids {
+        assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
+        bench
+            .tells(ErrorKind::Cancelled, &format!("task {} in queue \"tests:queue\" has expired", sent.id()));
+    }
+    bench.is_emptied();
+    assert_eq!(Vec::from_iter(ran.try_iter()), [(3, 1)]);
+    assert!(
+        runner.metrics().lines().any(|line| line.contains("outcome=\"expired\"") && line.ends_with(" 2"))
+    );
+
+    let client = TestClient::new();
+    task.prepare(&client).expires_at(UNIX_EPOCH).send(&1)?;
+    task.prepare(&client).expires_at(SystemTime::now() + HOUR).delay(2 * HOUR).send(&2)?;
+    task.prepare(&client).expires_at(SystemTime::now() + HOUR).send(&3)?;
+    assert_eq!((client.run(&task, noting().0)?, client.dispatched(&task)), (1, vec![3]));
+    Ok(())
+}
+
+#[test]
+fn a_task_that_a_worker_has_held_back_still_expires() -> TaskResult {
+    let (bench, gate) = (Bench::new("expiry"), Gate::new());
+    let (client, held) = (bench.client().connect()?, gate.clone());
+    let _runner =
+        bench.builder().task(Task::new("code").concurrency(1), move |_: &Context, ()| held.pass()).start()?;
+    Task::<()>::new("code").dispatch(&client, &())?;
+    gate.hold(|| {
+        let deadline = SystemTime::now() + Duration::from_millis(500);
+        Task::<()>::new("code").prepare(&client).expires_at(deadline).send(&()).expect("it is added");
+        wait_until_past(deadline);
+    });
+    bench.tells(ErrorKind::Cancelled, "has expired");
+    Ok(())
+}
+
+#[test]
+fn a_task_that_has_started_goes_on_after_a_stop_a_failure_and_a_requeue() -> TaskResult {
+    let (bench, (sender, runs)) = (Bench::new("expiry"), unbounded());
+    let (client, task) =
+        (bench.client().connect()?, Task::<()>::new("code").retries(1).backoff(|_| Duration::ZERO));
+    let start = |waits: bool| {
+        let sender = sender.clone();
+        let work = move |context: &Context, ()| -> TaskResult {
+            sender.send(context.is_last_attempt())?;
+            context.sleep(if waits { HOUR } else { Duration::ZERO })?;
+            Err(Retry::after(Duration::ZERO, "down").into())
+        };
+        bench.builder().task(&task, work).start()
+    };
+    let runner = start(true)?;
+    let deadline = eventually(CAP, || {
+        let deadline = SystemTime::now() + Duration::from_millis(500);
+        task.prepare(&client).expires_at(deadline).send(&()).expect("it is added");
+        runs.recv_timeout(Duration::from_secs(5)).map(|_| deadline)
+    });
+    wait_until_past(deadline);
+    runner.stop(CAP)?;
+    let _runner = start(false)?;
+    assert_eq!([runs.recv_timeout(CAP)?, runs.recv_timeout(CAP)?], [false, true]);
+    wait_until(|| client.requeue(&DeadLetterFilter::all()).is_ok_and(|it| it.tasks == 1));
+    assert_eq!(runs.recv_timeout(CAP), Ok(false));
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! A dispatch that is stored as text, and the relay that sends it. tests/soak has the same on SQLite, with kills.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::value::RawValue;
+use taskrunner::election::{Elector, MemoryStore};
+use taskrunner::runner::{Task, TestClient};
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Every field of format 1. Programs have such texts in their databases.
+const FORMAT_1: [&str; 2] = [
+    r#"{"taskrunner":1,"group":"g","task":{"name":"a","queue":"queue","result_kept_for":{"secs":3600,"nanos":0},"reservation_timeout":{"secs":1,"nanos":0},"unique":[{"secs":3600,"nanos":0},"7"]},"idempotency_key":"k","window":{"secs":3600,"nanos":0},"due":{"after":{"secs":3600,"nanos":0}},"expires_at":1000,"headers":{"h":"1"},"payload":7}"#,
+    r#"{"taskrunner":1,"group":"g","task":{"name":"b","queue":"other","limits":{"all":[{"count":1,"period":null,"burst":null,"key":"7"},{"count":5,"period":{"secs":1,"nanos":0},"burst":2,"key":null}],"coalesces":true,"debounce":[{"secs":3600,"nanos":0},{"secs":3600,"nanos":0}]}},"idempotency_key":"k","window":{"secs":3600,"nanos":0},"due":{"at":{"secs":0,"nanos":0}},"payload":7}"#,
+];
+
+#[test]
+fn a_text_has_a_fixed_format_and_is_sent_once() {
+    on_server_and_cluster(|_, url| {
+        let (client, second) = (client_at(url), Duration::from_secs(1));
+        let a =
+            Task::new("a").unique_by(HOUR, u32::to_string).reservation_timeout(second).returning::<()>(HOUR);
+        let b = Task::new("b").queue("other").coalesce_by(u32::to_string).debounce(HOUR, HOUR);
+        let a = a.prepare(&client).delay(HOUR).expires_at(UNIX_EPOCH + second).header("h", "1");
+        let b = b.rate_limit(5, second).burst(2).prepare(&client).at(UNIX_EPOCH);
+        for (dispatch, text) in [a, b].into_iter().zip(FORMAT_1) {
+            let dispatch = dispatch.idempotency_key("k", HOUR);
+            assert_eq!(dispatch.to_text(&7)?, text);
+            let sent = client.send_text(text)?;
+            assert_eq!([client.send_text(text)?, dispatch.send(&7)?], [sent.clone(), sent]);
+        }
+        assert_eq!(client.stats()?.delayed, 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_text_keeps_the_options_of_its_task_and_the_headers_of_its_request() -> TaskResult {
+    let client =
+        TestClient::new().on_dispatch(|task, headers| *headers.entry("trace".into()).or_default() += task);
+    let sync = Task::new("sync").coalesce_by(|number: &u32| "k".repeat(200) + &(number / 100).to_string());
+    let unique = Task::<u32>::new("unique").unique(HOUR);
+    let texts = [sync.prepare(&client).to_text(&1)?, unique.prepare(&client).to_text(&1)?];
+    assert!(client.dispatched(&sync).is_empty());
+    sync.dispatch(&client, &2).and(unique.dispatch(&client, &2))?;
+    client.send_text(&texts[0])?;
+    assert_eq!(client.dispatched(&sync), [1]);
+    assert_eq!(client.dispatched_headers(&sync)[0]["trace"], "sync");
+    assert_eq!(client.send_text(&texts[1]).expect_err("refused").kind(), ErrorKind::Duplicate);
+
+    // Two equal texts are two tasks.
+    let raw = RawValue::from_string("[1,\n2]".to_owned())?;
+    for text in [client.prepare("raw").to_text(&raw)?, client.prepare("raw").to_text(&raw)?] {
+        assert_eq!(text.lines().count(), 1);
+        client.send_text(&text)?;
+    }
+    assert_eq!(client.dispatched::<Vec<u32>>("raw"), [[1, 2], [1, 2]]);
+    Ok(())
+}
+
+#[test]
+fn what_could_not_be_sent_fails_before_the_commit() {
+    let (client, task) = (TestClient::new(), Task::<u32>::new("job"));
+    for dispatch in [
+        task.prepare(&client).queue(""),
+        task.prepare(&client).delay(Duration::MAX),
+        task.prepare(&client).header("", ""),
+        task.clone().coalesce_by(|_| String::new()).prepare(&client),
+    ] {
+        assert!(dispatch.to_text(&1).is_err(), "{dispatch:?}");
+    }
+    let text = task.prepare(&client).expires_at(SystemTime::now()).to_text(&1).expect("valid");
+    for (from, to) in [
+        ("\"test\"", "\"g\""),
+        (":1,", ":2,"),
+        ("expires_at", "later"),
+        (":1,", ":\"hunter2\","),
+        ("job", ""),
+    ] {
+        let error = client.send_text(&text.replacen(from, to, 1)).expect_err("refused");
+        assert!(error.kind() == ErrorKind::Payload && !error.to_string().contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResult {
+    let server = Server::start();
+    let (client, task) = (client_at(&server.url()), Task::<usize>::new("job"));
+    let text = |number: usize| match number % 3 {
+        0 => Ok(format!("damaged {number}")),
+        1 => task.prepare(&client).queue("refused").to_text(&number),
+        _ => task.prepare(&client).to_text(&number),
+    };
+    let table =
+        Arc::new(Mutex::new((0..270).map(|it| Ok((it, text(it)?))).collect::<Result<Vec<_>, Error>>()?));
+    let rows = || table.lock().expect("no panic with it").len();
+    server.command(&["SET", "g:refused", ""]);
+    server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let (relay, shared, (selected, selects)) = (client.clone(), Arc::clone(&table), unbounded());
+    let elector = Elector::builder(MemoryStore::new(), "relay").lead(move |leadership| {
+        let table = || shared.lock().expect("no panic with it");
+        relay.relay(
+            &leadership,
+            |limit| selected.send(()).map(|()| table().iter().take(limit).cloned().collect()),
+            |ids| -> TaskResult {
+                table().retain(|(id, _)| !ids.contains(id));
+                Ok(())
+            },
+        )
+    });
+    let _elector = elector.start()?;
+    selects.recv_timeout(CAP).and(selects.recv_timeout(CAP))?;
+    assert_eq!(rows(), 270);
+    server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    wait_until(|| rows() == 180);
+    assert_eq!(
+        payloads(&client, TaskState::Waiting),
+        Vec::from_iter((2..270).step_by(3).map(|it| it.to_string()))
+    );
+    server.command(&["DEL", "g:refused"]);
+    wait_until(|| rows() == 90);
+    assert_eq!(client.for_queue("refused")?.stats()?.waiting, 90);
+    Ok(())
+}
