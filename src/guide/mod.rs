@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
 //! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
-//! | Task queue | [Task lifecycle], [Dispatching], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Unique tasks], [Workers], [Several queues], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
+//! | Task queue | [Task lifecycle], [Dispatching], [Enqueuing with a commit], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Avoiding repeated work], [Workers], [Several queues], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
 //! | Operations | [Redis], [Failover], [Problems and alerts], [Dashboard], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
 //!
@@ -56,6 +56,10 @@ pub mod lifecycle {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("dispatching.md")]
 pub mod dispatching {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("transactions.md")]
+pub mod transactions {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("retries.md")]

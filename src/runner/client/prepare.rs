@@ -127,7 +127,7 @@ impl<'a> Preparer<'a> {
             ("headers", self.headers.as_deref().map(str::to_owned)),
             ("lock", lock.map(|(lock, lasts)| json!([lock, millis(lasts)]).to_string())),
             ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
-            ("expires_at", self.options.expires_at.map(|ms| ms.to_string())),
+            ("start_by_ms", self.options.expires_at.map(|ms| ms.to_string())),
         ];
         let optional = String::from_iter(
             optional.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))),

@@ -75,6 +75,7 @@ pub(crate) struct TaskMessage<'a> {
     pub(crate) idempotency_key: Option<String>,
     /// By when the task has to start, in Unix ms.
     #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "start_by_ms")]
     pub(crate) expires_at: Option<u64>,
     /// The payload's own text. Parsing it would change numbers that fit no Rust type.
     #[serde(borrow, default = "null")]
@@ -178,6 +179,7 @@ pub(crate) struct DelayedMessage<'a> {
     #[serde(default, deserialize_with = "or_ignored")]
     pub(crate) idempotency_key: Option<String>,
     #[serde(default, deserialize_with = "or_ignored")]
+    #[serde(rename = "start_by_ms")]
     pub(crate) expires_at: Option<u64>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,

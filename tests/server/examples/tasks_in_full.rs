@@ -19,7 +19,7 @@ struct Mail {
 // Share this definition between producers and workers.
 fn mail() -> Task<Mail> {
     // Up to six attempts, then a dead letter. At most one unfinished mail per recipient.
-    Task::new("mail").retries(5).unique_by(Duration::from_secs(60), |m: &Mail| m.to.clone())
+    Task::new("mail").retries(5).timeout(Duration::from_secs(60))
 }
 
 fn send(context: &Context, mail: Mail) -> Result<(), Box<dyn Error + Send + Sync>> {
