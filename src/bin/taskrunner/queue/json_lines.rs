@@ -16,18 +16,27 @@ pub(super) struct JsonLines<R> {
     input: BufReader<R>,
     lines_read: u64,
     is_first: bool,
+    /// The line at which the input has stopped being one payload per line.
+    document_at: Option<u64>,
 }
 
 impl<R: Read> JsonLines<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input: BufReader::with_capacity(BUFFER_BYTES, input), lines_read: 0, is_first: true }
+        Self {
+            input: BufReader::with_capacity(BUFFER_BYTES, input),
+            lines_read: 0,
+            is_first: true,
+            document_at: None,
+        }
     }
 
     /// The next non-blank lines with their numbers; empty at the end of the input. It waits only for the first line, so
     /// a slow producer's tasks are not held back.
     pub(super) fn next_batch(&mut self) -> io::Result<Vec<(u64, Parsed)>> {
         let (mut batch, mut line) = (Vec::new(), Vec::new());
-        while batch.is_empty() || batch.len() < MAX_BATCH_LINES && self.input.buffer().contains(&b'\n') {
+        while self.document_at.is_none()
+            && (batch.is_empty() || batch.len() < MAX_BATCH_LINES && self.input.buffer().contains(&b'\n'))
+        {
             line.clear();
             if self.input.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)? == 0 {
                 break;
@@ -39,19 +48,27 @@ impl<R: Read> JsonLines<R> {
                 batch.push((self.lines_read, Err(format!("longer than {} MiB", MAX_LINE_BYTES >> 20))));
             } else if !text.is_empty() {
                 // Some inner lines of a pretty-printed document are valid JSON, and would become tasks.
-                if std::mem::take(&mut self.is_first)
-                    && serde_json::from_slice::<&RawValue>(text).is_err_and(|error| error.is_eof())
-                {
-                    let line = self.lines_read;
-                    return Err(io::Error::other(format!(
-                        "line {line} is incomplete JSON; write one payload per line, as `jq -c` does"
-                    )));
+                if opens_document(text, std::mem::take(&mut self.is_first)) {
+                    self.document_at = Some(self.lines_read);
+                    break;
                 }
                 batch.push((self.lines_read, parse(text)));
             }
         }
-        Ok(batch)
+        match self.document_at.filter(|_| batch.is_empty()) {
+            Some(line) => Err(io::Error::other(format!(
+                "line {line} is incomplete JSON; write one payload per line, as `jq -c` does"
+            ))),
+            None => Ok(batch),
+        }
     }
+}
+
+/// Whether the line may go on in the next one. It can begin with other text, such as a log's prefix.
+fn opens_document(text: &[u8], is_first: bool) -> bool {
+    let is_incomplete = || serde_json::from_slice::<&RawValue>(text).is_err_and(|error| error.is_eof());
+    matches!(text.last(), Some(b'[' | b'{'))
+        || (is_first || matches!(text.last(), Some(b',' | b':'))) && is_incomplete()
 }
 
 /// Validates JSON without converting it, so numbers keep every digit. The error does not quote the text.
