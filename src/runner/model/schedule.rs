@@ -21,8 +21,11 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// The longest message of a periodic task. The leader reads all of them each time when one is due.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// An occurrence that is this many ms late counts as missed even if there was a leader: the server's clock has jumped, or
-/// the machine was suspended. A schedule that is this far ahead of the clock restarts from now.
+/// the machine was suspended.
 const CLOCK_JUMP: u64 = 60_000;
+/// A schedule that is further ahead of the clock than this many ms, and than its own interval, restarts from now. After a
+/// smaller correction it waits, and so repeats nothing.
+const MAX_AHEAD: u64 = 300_000;
 
 /// When a task is dispatched again and again; see [`Builder::periodic`](crate::runner::Builder::periodic).
 ///
@@ -110,6 +113,13 @@ impl Schedule {
     #[doc(hidden)]
     pub fn validate(&self, now: SystemTime) -> Result<Option<String>, Error> {
         self.checked_timing(now).map(|timing| timing.warning.clone()).map_err(Error::options)
+    }
+
+    /// For the command line: its timing, as in [`ScheduleInfo::timing`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timing(&self) -> &str {
+        self.timing.as_ref().map_or("", |timing| &timing.text)
     }
 
     /// For the command line: the occurrence to run now, if any, and the value of `done_until` once it has run.
@@ -262,7 +272,10 @@ impl ScheduleTiming {
         most: usize,
     ) -> (Vec<u64>, u64) {
         let mut due = Vec::new();
-        let mut done_until = if done_until > now.saturating_add(CLOCK_JUMP) { now } else { done_until };
+        let interval =
+            || self.next_after(now).and_then(|next| Some(self.next_after(next)? - next)).unwrap_or(0);
+        let ahead = done_until.saturating_sub(now);
+        let mut done_until = if ahead > MAX_AHEAD && ahead > interval() { now } else { done_until };
         while let Some(next) = self.next_after(done_until).filter(|next| *next <= now && due.len() < most) {
             done_until = match missed {
                 Missed::Once | Missed::Skip if next <= missed_until => missed_until,
