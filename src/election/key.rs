@@ -72,6 +72,11 @@ impl Group {
         Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Shards, ..*self }
     }
 
+    /// The lease key of the record that marks this group as a crontab, whose shards are jobs. No shard has an empty name.
+    pub(crate) fn crontab_of(lease: &str) -> String {
+        format!("{{{lease}}}:shard:{}", digest(""))
+    }
+
     pub(crate) fn is_shard(&self) -> bool {
         self.kind == GroupKind::Shards
     }

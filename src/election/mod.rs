@@ -51,11 +51,13 @@ pub use metrics_page::join_metrics;
 pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
+#[doc(hidden)]
+pub use record::{EndedRun, JobChange, JobState};
 #[cfg(feature = "runner")]
 pub(crate) use record::{GroupKeyList, has_shards};
 pub use record::{
-    GroupStatus, History, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermRecord, group_status, groups,
-    history,
+    GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermRecord,
+    control_job, group_status, groups, history,
 };
 pub use shards::{
     ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,

@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 pub(crate) use self::campaign::CampaignOptions;
 pub(crate) use self::check::CheckOptions;
 pub(crate) use self::completions::CompletionsOptions;
+pub(crate) use self::cron::{CronOptions, JobCommand};
 pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
 pub(crate) use self::demo::DemoOptions;
 pub(crate) use self::group::{GroupOptions, RedisOptions};
@@ -23,6 +24,7 @@ use crate::output::usage;
 mod campaign;
 mod check;
 mod completions;
+mod cron;
 mod dashboard;
 mod demo;
 pub(crate) mod errors;
@@ -68,6 +70,17 @@ pub(crate) enum CliCommand {
     /// Run a command on exactly one machine
     #[command(long_about = run::ABOUT, after_long_help = run::NOTES)]
     Run(RunOptions),
+
+    /// Run a crontab on many machines, each job on one of them
+    #[command(long_about = cron::ABOUT, after_long_help = cron::NOTES)]
+    Cron(CronOptions),
+
+    /// Run, pause, resume or abort a scheduled command
+    #[command(arg_required_else_help = true, disable_help_subcommand = true, after_long_help = cron::JOB_NOTES)]
+    Job {
+        #[command(subcommand)]
+        command: JobCommand,
+    },
 
     #[command(hide = true)]
     Keeper(KeeperOptions),

@@ -8,7 +8,7 @@ use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 use crate::args::HistoryOptions;
 use crate::json::JsonObject;
-use crate::lines::{Format, unix_us};
+use crate::lines::{Format, one_line, unix_us};
 use crate::output::{CliError, election_error, print_all, report};
 use crate::record::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
 use crate::text::{instance_name, span};
@@ -33,7 +33,15 @@ pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), 
         Format::Json => entries.iter().map(HistoryEntry::json).collect(),
         Format::Text => {
             let rows = entries.iter().map(|entry| entry.row(found.status.now));
-            table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows)
+            let mut lines = table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows);
+            if let Some(run) = entries.iter().find_map(HistoryEntry::with_output) {
+                lines.extend([
+                    String::new(),
+                    format!("Output of the run that started at {}:", timestamp(run.started_at)),
+                ]);
+                lines.extend(run.output.lines().map(|line| format!("  {}", one_line(line))));
+            }
+            lines
         }
     };
     print_all(out, &lines)
@@ -45,6 +53,10 @@ impl HistoryEntry {
             Self::Term(term) => term.token,
             Self::Run(run) => run.token,
         }
+    }
+
+    fn with_output(&self) -> Option<&RunRecord> {
+        if let Self::Run(run) = self { Some(run).filter(|run| !run.output.is_empty()) } else { None }
     }
 
     fn json(&self) -> String {

@@ -11,6 +11,7 @@ mod demo;
 mod groups;
 mod history;
 mod http;
+mod job;
 mod json;
 mod lines;
 mod output;
@@ -26,6 +27,7 @@ mod shards;
 mod status;
 #[path = "../../runner/text.rs"]
 mod text;
+mod timetable;
 mod writer;
 
 use std::ffi::OsString;
@@ -53,6 +55,14 @@ fn main() -> ExitCode {
             flush_messages();
             return status;
         }
+        CliCommand::Cron(options) => match run::cron::run(options, &mut out) {
+            Ok(status) => {
+                flush_messages();
+                return status;
+            }
+            Err(error) => Err(error),
+        },
+        CliCommand::Job { command } => job::run(command, &mut out),
         CliCommand::Keeper(options) => return run::keep(options),
         CliCommand::Exec(options) => return run::exec(options),
         CliCommand::Status(options) => status::run(options, &mut out),

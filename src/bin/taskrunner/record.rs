@@ -25,6 +25,9 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("last_success_us", status.last_success.map(unix_us))
         .field("last_due_us", status.last_due.map(unix_us))
         .field("next_due_us", status.next_due.map(unix_us))
+        .field("schedule", status.schedule.as_deref())
+        .field("paused_since_us", status.paused_since.map(unix_us))
+        .field("disagreement", status.disagreement.as_ref().map(|(_, text)| text.as_str()))
         .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
         .field("standbys", Vec::from_iter(status.standbys.iter().map(standby_json)))
         .end()
@@ -54,14 +57,18 @@ pub(crate) fn run_json(run: &RunRecord) -> JsonObject {
         .field("due_us", run.due.map(unix_us))
         .field("outcome", run.outcome.as_str())
         .field("detail", run.detail.as_str())
+        .field("output", run.output.as_str())
 }
 
-/// For example `failed (exit status 3)`.
+/// For example `failed (exit status 3: disk full)`, with the last line of the output.
 pub(crate) fn outcome(run: &RunRecord) -> String {
     match (run.outcome, &*run.detail) {
         (RunOutcome::Abandoned, "") => "abandoned (its term ended without a result)".to_owned(),
         (outcome, "") => outcome.to_string(),
-        (outcome, detail) => format!("{outcome} ({detail})"),
+        (outcome, detail) => match run.output.lines().map(str::trim).rfind(|line| !line.is_empty()) {
+            Some(line) => format!("{outcome} ({detail}: {line:.100})"),
+            None => format!("{outcome} ({detail})"),
+        },
     }
 }
 

@@ -10,9 +10,14 @@
 //! is left.
 //!
 //! Each mode ([once], [restart] and [schedule]) is a loop on the main thread that waits for a term and runs the [job].
+//! [`taskrunner cron`](cron) does the same for many jobs at once.
 
 mod candidate;
+mod capture;
+mod children;
+pub(crate) mod cron;
 mod exit;
+mod invocation;
 mod job;
 mod keeper;
 mod launch;
@@ -23,6 +28,7 @@ mod progress;
 mod protocol;
 mod restart;
 mod schedule;
+mod scheduler;
 mod signals;
 mod supervisor;
 mod term;
@@ -34,16 +40,19 @@ use std::process::ExitCode;
 use taskrunner::election::RunLog;
 
 use self::candidate::Candidate;
+use self::children::Keepers;
 pub(crate) use self::exit::USAGE;
 use self::exit::{EarlyExit, Ending};
+use self::invocation::{Invocation, is_program};
 use self::job::Job;
 pub(crate) use self::keeper::run as keep;
 pub(crate) use self::launch::exec;
 use self::once::Period;
+use self::scheduler::Scheduler;
 use self::signals::Signals;
 use crate::args::RunOptions;
 use crate::http::BoundAddress;
-use crate::output::io_error;
+use crate::output::{io_error, report};
 
 pub(crate) fn run(options: &RunOptions) -> ExitCode {
     contend(options).map_or_else(EarlyExit::exit, Ending::exit)
@@ -58,18 +67,40 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
     let schedule = options.schedule.parse()?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
-    let mut job = Job::new(options, &signals, RunLog::open(&store, group)?)?;
+    let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let invocation = invocation(options);
+    let job =
+        Job::new((&invocation, options.notify.as_deref()), &keepers, &signals, RunLog::open(&store, group)?);
     let log_for_metrics = RunLog::open(&store, group)?;
 
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;
     let candidate = Candidate::start(builder, options, &signals)?;
     let _http = address.map(|it| it.with_runs(log_for_metrics).serve(candidate.elector())).transpose()?;
-    let result = match &schedule {
-        Some(schedule) => schedule::run(&candidate, &mut job, schedule),
-        None if options.restart => restart::run(&candidate, &mut job),
-        None => once::run(&candidate, &mut job, period.as_ref()),
+    let result = match schedule {
+        Some(timetable) => {
+            // The first run can be a day away.
+            if !is_program(&options.command[0], None) {
+                report("the command is not an executable file on this machine, so its runs will fail");
+            }
+            schedule::run(
+                &candidate,
+                &job,
+                Scheduler::new(timetable, &invocation, job.log.clone()),
+                options.lease.wait,
+            )
+        }
+        None if options.restart => restart::run(&candidate, &job, options),
+        None => once::run(&candidate, &job, options, period.as_ref()),
     };
     candidate.stop();
     result
+}
+
+fn invocation(options: &RunOptions) -> Invocation {
+    let RunOptions { command, timeout, finish, grace, linger, lease, .. } = options;
+    let (timeout, finish, grace, linger) = (*timeout, finish.unwrap_or_default(), *grace, *linger);
+    let (command, env, output_prefix) = (command.clone(), Vec::new(), options.capture.then(String::new));
+    Invocation { command, env, input: None, output_prefix, timeout, finish, grace, linger, ttl: lease.ttl }
+        .with_env("TASKRUNNER_GROUP", &options.target.group)
 }

@@ -47,7 +47,11 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> bool {
     if found < required {
         report(&format!("group {group:?} has too few standbys: {found} of {required}; {UNCOUNTED}"));
     }
-    is_working && found >= required
+    let disagreement = status.lasting_disagreement();
+    disagreement
+        .iter()
+        .for_each(|(_, text)| report(&format!("the machines of group {group:?} disagree: {text}")));
+    is_working && found >= required && disagreement.is_none()
 }
 
 fn text(group: &str, status: &GroupStatus) -> Vec<String> {
@@ -80,10 +84,14 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     if status.kind == Some(GroupKind::Job) || status.last_run.is_some() {
         fields.push(("succeeded", status.last_success.map_or_else(|| "never".to_owned(), past)));
     }
+    fields.extend(status.schedule.clone().map(|schedule| ("schedule", schedule)));
+    fields.extend(status.paused_since.map(|since| ("paused", past(since))));
+    fields.extend(status.disagreement.clone().map(|(_, text)| ("warning", text)));
     fields.extend(
         status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
     );
-    if status.exists && status.kind != Some(GroupKind::Shards) {
+    // The jobs of a crontab are shards, which have no standbys.
+    if status.exists && status.kind != Some(GroupKind::Shards) && !lease.key.contains(":shard:") {
         fields.push(("standbys", format!("{} ({UNCOUNTED})", standby_count(status))));
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }

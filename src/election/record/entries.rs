@@ -54,6 +54,8 @@ pub struct RunRecord {
     pub outcome: RunOutcome,
     /// Free text about the outcome, such as `exit status 3`.
     pub detail: String,
+    /// The last 4 kB that a failed command printed, if `taskrunner` has captured that.
+    pub output: String,
     /// Counts the group's runs from 1.
     pub(super) number: u64,
 }
@@ -74,6 +76,8 @@ pub enum RunOutcome {
     Interrupted,
     /// Its term ended without a result, usually because its machine died or was cut off.
     Abandoned,
+    /// It never started. Its detail says why, and how many due times it stands for.
+    Skipped,
 }
 
 impl TermEnd {
@@ -117,13 +121,21 @@ impl RunOutcome {
             Self::Failed => "failed",
             Self::TimedOut => "timed_out",
             Self::Interrupted => "interrupted",
+            Self::Skipped => "skipped",
             Self::Abandoned => "abandoned",
         }
     }
 
     /// An outcome that only a later version knows counts as a failure.
     fn parse(name: &str) -> Self {
-        let others = [Self::Running, Self::Succeeded, Self::TimedOut, Self::Interrupted, Self::Abandoned];
+        let others = [
+            Self::Running,
+            Self::Succeeded,
+            Self::TimedOut,
+            Self::Interrupted,
+            Self::Abandoned,
+            Self::Skipped,
+        ];
         others.into_iter().find(|outcome| outcome.as_str() == name).unwrap_or(Self::Failed)
     }
 }
@@ -168,6 +180,7 @@ impl RunRecord {
             ended_at: parse_time(ended),
             outcome,
             detail: detail.to_owned(),
+            output: String::new(),
             number: number.parse().ok()?,
         })
     }

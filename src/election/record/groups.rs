@@ -8,7 +8,7 @@ use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records
 use crate::log;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
-/// most two requests times out after 2 s.
+/// most three requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`.
 ///
 /// # Errors
 ///
@@ -17,11 +17,11 @@ use crate::log;
 pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<GroupStatus, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    Ok(read(store, &group, &status_fields(), "look up the leader of")?
-        .status(group.lease(), Some(group.name())))
+    let (lease, record) = read(store, &group, &status_fields(), "look up the leader of")?;
+    Ok(record.status(&lease, Some(group.name())))
 }
 
-/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most two
+/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most three
 /// requests times out after 2 s.
 ///
 /// [The guide](crate::guide::history) has an example.
@@ -32,7 +32,8 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<History, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    Ok(read(store, &group, &history_fields(), "read the history of")?.history(group.lease(), group.name()))
+    let (lease, record) = read(store, &group, &history_fields(), "read the history of")?;
+    Ok(record.history(&lease, group.name()))
 }
 
 /// Lists the groups in a store, sorted by name. Groups without a recorded name come last.
@@ -102,6 +103,21 @@ impl GroupKeyList {
                 Err(error) => return Err(Error::listing(error)),
             }
         }
+        for (lease, shards) in
+            self.0.shards.iter().filter(|(lease, all)| all.contains(&Group::crontab_of(lease)))
+        {
+            let (shards, is_up) =
+                (Vec::from_iter(shards.iter().cloned()), has_shards.get(lease) == Some(&true));
+            for (shard, record) in shards.iter().zip(session.read(&shards, &status_fields(), false)) {
+                match record.map(|record| record.status(shard, None)) {
+                    // While a crontab has instances, a job that none of them holds has been removed from it.
+                    Ok(job) if job.schedule.is_none() || is_up && job.lease.leader.is_none() => {}
+                    Ok(job) => groups.push(job),
+                    Err(error) if is_about_key(&error) => groups.push(unreadable(shard, &error)),
+                    Err(error) => return Err(Error::listing(error)),
+                }
+            }
+        }
         groups.retain(|group| group.exists);
         groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
         Ok(groups)
@@ -125,7 +141,13 @@ fn is_about_key(error: &CallError) -> bool {
     text.contains("WRONGTYPE") || text.contains("NOPERM") && text.contains(" key")
 }
 
-fn read(store: &impl LeaseStore, group: &Group, fields: &[String], action: &str) -> Result<RawRecord, Error> {
+/// Returns the record with its lease key. If no group has the name, it may be that of a crontab's job.
+pub(super) fn read(
+    store: &impl LeaseStore,
+    group: &Group,
+    fields: &[String],
+    action: &str,
+) -> Result<(String, RawRecord), Error> {
     let mut session = lend_records(store).map_err(Error::session)?;
     let record = session.read_one(group.lease(), fields, false);
     let mut record = record.map_err(|error| Error::reading(action, group.name(), error))?;
@@ -135,5 +157,13 @@ fn read(store: &impl LeaseStore, group: &Group, fields: &[String], action: &str)
     {
         record.mark_sharded(name);
     }
-    Ok(record)
+    if !record.exists()
+        && let Some((crontab, name)) = group.name().rsplit_once('/')
+        && let Ok(job) = Group::new(crontab).map(|crontab| crontab.shard(name))
+        && let Ok(found) = session.read_one(job.lease(), fields, false)
+        && found.field("schedule").is_some()
+    {
+        return Ok((job.lease().to_owned(), found));
+    }
+    Ok((group.lease().to_owned(), record))
 }

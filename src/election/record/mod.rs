@@ -4,6 +4,7 @@
 
 mod entries;
 mod groups;
+mod jobs;
 mod run_log;
 mod snapshot;
 mod standby;
@@ -12,6 +13,7 @@ pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
 #[cfg(feature = "runner")]
 pub(crate) use groups::{GroupKeyList, has_shards};
 pub use groups::{group_status, groups, history};
-pub use run_log::RunLog;
+pub use jobs::{JobControl, JobState, control_job};
+pub use run_log::{EndedRun, JobChange, RunLog};
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;

@@ -1,11 +1,11 @@
 //! Writes a job's runs and due times to its group's record.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use super::entries::{RunOutcome, RunRecord, encode_time};
-use super::snapshot::{GroupStatus, status_fields};
+use super::snapshot::{GroupStatus, history_fields, status_fields};
 use crate::clock::Instant;
 use crate::election::error::{Error, Operation};
 use crate::election::key::Group;
@@ -29,9 +29,32 @@ const LONGEST_DETAIL: usize = 200;
 ///
 /// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
 /// is ending a run as [`Running`](RunOutcome::Running).
+#[derive(Clone)]
 pub struct RunLog {
-    session: Mutex<Box<dyn RecordSession>>,
+    session: Arc<Mutex<Box<dyn RecordSession>>>,
     group: Group,
+}
+
+/// For the command line: what one write changes in a job's record.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct JobChange<'a> {
+    /// The schedule, and a digest of the command.
+    pub definition: Option<(&'a str, &'a str)>,
+    pub ended: Option<EndedRun<'a>>,
+    /// The first of the due times up to `last_due` that get no run, and why.
+    pub skipped: Option<(SystemTime, &'a str)>,
+    pub last_due: Option<SystemTime>,
+    pub next_due: Option<Option<SystemTime>>,
+}
+
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct EndedRun<'a> {
+    pub run: &'a RunRecord,
+    pub outcome: RunOutcome,
+    pub detail: &'a str,
+    pub output: &'a str,
 }
 
 type Fields = Vec<(String, String)>;
@@ -44,7 +67,7 @@ impl RunLog {
     /// The group's name is empty, or the system has no file descriptor left.
     pub fn open(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Self, Error> {
         let store = &*store.as_store()?;
-        let session = Mutex::new(store.open_records().map_err(Error::session)?);
+        let session = Arc::new(Mutex::new(store.open_records().map_err(Error::session)?));
         Ok(Self { session, group: Group::new(group)? })
     }
 
@@ -71,11 +94,10 @@ impl RunLog {
         last_due: Option<SystemTime>,
         next_due: Option<SystemTime>,
     ) -> Result<(), Error> {
-        self.update(self.token_of(leadership)?, |_, fields| {
-            fields.push(time_field("next_due", next_due));
-            fields.extend(last_due.map(|_| time_field("last_due", last_due)));
-            Ok(())
-        })
+        self.change(
+            self.token_of(leadership)?,
+            &JobChange { last_due, next_due: Some(next_due), ..JobChange::default() },
+        )
     }
 
     /// Records the start of a run. Without a due time the job counts as unscheduled, and its next due time is cleared.
@@ -102,6 +124,7 @@ impl RunLog {
                 ended_at: None,
                 outcome: RunOutcome::Running,
                 detail: String::new(),
+                output: String::new(),
                 number: record.count("runs") + u64::from(!is_repeat),
             };
             fields.extend([
@@ -111,7 +134,12 @@ impl RunLog {
                 time_field("last_success", record.last_success()),
                 ("run_seen".to_owned(), record.field("run").unwrap_or_default().to_owned()),
             ]);
-            fields.extend(due.is_none().then(|| time_field("next_due", None)));
+            if due.is_none() {
+                fields.extend([
+                    time_field("announced", record.job_state().announced),
+                    time_field("next_due", None),
+                ]);
+            }
             Ok(run)
         })
     }
@@ -165,22 +193,8 @@ impl RunLog {
         if outcome == RunOutcome::Running {
             return Err(Error::options("a run cannot end with the outcome Running"));
         }
-        self.update(run.token, |record, fields| {
-            let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
-            let entry = RunRecord { ended_at, outcome, detail, ..run.clone() }.encode();
-            let later_runs = record.count("runs").saturating_sub(run.number);
-            if later_runs == 0 {
-                // A failover may have lost the start.
-                fields.extend([
-                    ("runs".to_owned(), run.number.to_string()),
-                    ("last_run".to_owned(), entry.clone()),
-                ]);
-            }
-            fields.extend((later_runs < KEPT).then(|| (ring_field("run", run.number), entry)));
-            fields.extend((outcome == RunOutcome::Succeeded).then(|| time_field("last_success", ended_at)));
-            fields.extend(done.map(|_| time_field("last_due", done)));
-            Ok(())
-        })
+        let ended = Some(EndedRun { run, outcome, detail, output: "" });
+        self.change(run.token, &JobChange { ended, last_due: done, ..JobChange::default() })
     }
 
     /// Reads the record, and writes the fields that `change` derives from it. The revision keeps a request that timed
@@ -222,6 +236,118 @@ impl RunLog {
 
     fn session(&self) -> MutexGuard<'_, Box<dyn RecordSession>> {
         locked(&self.session)
+    }
+}
+
+/// For the command line.
+#[doc(hidden)]
+#[allow(clippy::missing_errors_doc, reason = "they are hidden")]
+impl RunLog {
+    /// The log of a job of this crontab, on the same connection.
+    #[must_use]
+    pub fn of_job(&self, name: &str) -> Self {
+        Self { session: Arc::clone(&self.session), group: self.group.shard(name) }
+    }
+
+    /// Marks this group as a crontab. Returns the store's time, and when one of its jobs last got a request.
+    pub fn poll_crontab(&self) -> Result<(SystemTime, Option<SystemTime>), Error> {
+        let (lease, mut session) = (Group::crontab_of(self.group.lease()), self.session());
+        let mut poll = || {
+            let record = session.read_one(&lease, &["requested".to_owned()], true)?;
+            if !record.exists() {
+                session.set(&lease, &[time_field("requested", Some(record.now()))])?;
+            }
+            Ok((record.now(), record.time_in("requested")))
+        };
+        poll().map_err(|error| Error::reading("read the requests of", self.group.name(), error))
+    }
+
+    pub fn runs(&self) -> Result<Vec<RunRecord>, Error> {
+        let (lease, name) = (self.group.lease(), self.group.name());
+        let record = self.session().read_one(lease, &history_fields(), true);
+        Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.history(lease, name).runs)
+    }
+
+    pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {
+        let value = format!("{} {} {text}", encode_time(Some(since)), encode_time(Some(now)));
+        let set = self.session().set(self.group.lease(), &[("disagreement".to_owned(), value)]);
+        set.map_err(|error| Error::store(Operation::Record, self.group.name(), error))
+    }
+
+    /// It is safe to repeat.
+    pub fn change(&self, token: u64, change: &JobChange<'_>) -> Result<(), Error> {
+        self.update(token, |record, fields| {
+            let instance = record.field("holder").unwrap_or_default();
+            let mut runs = record.count("runs");
+            if let Some((schedule, command)) = change.definition {
+                let texts = [("schedule", schedule), ("command", command), ("declared_by", instance)];
+                // Acquiring a shard records no name.
+                let texts = texts.into_iter().chain([("name", self.group.name())]);
+                fields.extend(texts.map(|(name, text)| (name.to_owned(), text.to_owned())));
+            }
+            if let Some(ended) = change.ended {
+                ended.write(record, fields);
+                runs = runs.max(ended.run.number);
+            }
+            let is_new = record.field("last_due") != Some(&encode_time(change.last_due));
+            if let Some((due, why)) = change.skipped.filter(|_| is_new) {
+                let (now, number) = (record.now(), runs + 1);
+                let skipped = RunRecord {
+                    instance: instance.to_owned(),
+                    token,
+                    due: Some(due),
+                    started_at: now,
+                    ended_at: Some(now),
+                    outcome: RunOutcome::Skipped,
+                    detail: why.to_owned(),
+                    output: String::new(),
+                    number,
+                };
+                // It does not replace the last run, whose failure it would hide.
+                fields.extend([
+                    ("runs".to_owned(), number.to_string()),
+                    (ring_field("run", number), skipped.encode()),
+                ]);
+            }
+            fields.extend(change.last_due.map(|due| time_field("last_due", Some(due))));
+            fields.extend(
+                change
+                    .next_due
+                    .into_iter()
+                    .flat_map(|due| ["next_due", "announced"].map(|it| time_field(it, due))),
+            );
+            Ok(())
+        })
+    }
+}
+
+impl EndedRun<'_> {
+    fn write(self, record: &RawRecord, fields: &mut Fields) {
+        let Self { run, outcome, detail, output } = self;
+        let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
+        let entry = RunRecord { ended_at, outcome, detail, ..run.clone() }.encode();
+        let output = (!output.is_empty()).then(|| format!("{} {output}", run.number));
+        let later_runs = record.count("runs").saturating_sub(run.number);
+        if later_runs == 0 {
+            // A failover may have lost the start.
+            fields.extend([
+                ("runs".to_owned(), run.number.to_string()),
+                ("last_run".to_owned(), entry.clone()),
+            ]);
+            fields.extend(output.clone().map(|output| ("last_output".to_owned(), output)));
+        }
+        if later_runs < KEPT {
+            fields.push((ring_field("run", run.number), entry));
+            fields.extend(output.map(|output| (ring_field("output", run.number), output)));
+        }
+        if outcome == RunOutcome::Succeeded {
+            fields.push(time_field("last_success", ended_at));
+            // So that `once_per` on another machine does not repeat it.
+            if run.due.is_some() {
+                fields.extend(["run", "run_seen"].map(|name| time_field(name, Some(run.started_at))));
+                fields.push(("run_by".to_owned(), run.instance.clone()));
+            }
+        }
     }
 }
 

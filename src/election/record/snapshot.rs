@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
+use super::jobs::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use crate::election::kind::GroupKind;
 use crate::election::measurements::render_gauges;
@@ -12,6 +13,8 @@ use crate::election::store::standbys::slot_fields;
 use crate::election::store::strict::PARKED_PREFIX;
 use crate::election::term::parse_token;
 use crate::redis::shortened;
+
+const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
 
 /// The state of a group in its store. Times are by the store's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +40,14 @@ pub struct GroupStatus {
     pub last_due: Option<SystemTime>,
     /// The next due time, as the last leader announced it. It is in the past if the job is overdue.
     pub next_due: Option<SystemTime>,
+    /// The schedule that the last leader followed, such as `0 3 * * * Europe/Berlin` or `every 15m`.
+    pub schedule: Option<String>,
+    /// Since when the schedule has been [paused](super::control_job).
+    pub paused_since: Option<SystemTime>,
+    /// Since when a standby has had another schedule or command than the leader, and what differs.
+    pub disagreement: Option<(SystemTime, String)>,
+    #[doc(hidden)]
+    pub job: JobState,
     /// Why the group could not be read, in which case only its lease key is known. Only a `Monitor` lists such groups.
     pub error: Option<String>,
     /// The live candidates that do not lead, sorted by id; at most [`Standby::MAX_LISTED`]. Go instances and older
@@ -49,6 +60,13 @@ impl GroupStatus {
     #[must_use]
     pub fn has_succeeded_within(&self, max_age: Duration) -> bool {
         self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
+    }
+
+    /// For the command line: a [disagreement](Self::disagreement) that has outlasted a deploy's minute.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
+        self.disagreement.as_ref().filter(|(since, _)| *since + Duration::from_secs(60) <= self.now)
     }
 
     /// The last success, the next due time and the standbys, in the text format of Prometheus.
@@ -102,13 +120,14 @@ pub struct History {
 /// The fields that [`RawRecord::status`] and updates need.
 pub(super) fn status_fields() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by \
-        run run_by run_seen runs last_run last_success last_due next_due revision";
+        run run_by run_seen runs last_run last_success last_due next_due revision \
+        last_output schedule command declared_by announced paused resumed run_request abort disagreement";
     names.split(' ').map(str::to_owned).chain(slot_fields()).collect()
 }
 
 /// The fields that [`RawRecord::history`] needs.
 pub(super) fn history_fields() -> Vec<String> {
-    let rings = (0..KEPT).flat_map(|number| [ring_field("term", number), ring_field("run", number)]);
+    let rings = (0..KEPT).flat_map(|number| ["term", "run", "output"].map(|ring| ring_field(ring, number)));
     rings.chain(status_fields()).chain(["terms".to_owned()]).collect()
 }
 
@@ -124,6 +143,7 @@ impl RawRecord {
             Some(GroupKind::Election) | None if is_job => Some(GroupKind::Job),
             kind => kind,
         };
+        let (paused_since, job) = (self.time_in("paused"), self.job_state());
         GroupStatus {
             name: name.or(self.field("name")).map(str::to_owned),
             kind,
@@ -132,9 +152,16 @@ impl RawRecord {
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since: token.and(self.time_in("since")),
             last_run: self.last_run(),
-            last_success: self.last_success(),
+            // The store's clock was far ahead, and such a success would hide all later failures.
+            last_success: self.last_success().filter(|at| *at < self.now() + MAX_CLOCK_ERROR),
             last_due: self.time_in("last_due"),
-            next_due: self.time_in("next_due"),
+            next_due: self
+                .time_in("next_due")
+                .filter(|due| paused_since.is_none() && Some(*due) > job.resumed_at),
+            schedule: self.field("schedule").filter(|it| !it.is_empty()).map(str::to_owned),
+            paused_since,
+            disagreement: self.disagreement(),
+            job,
             error: None,
             standbys: live_standbys(self, self.now()),
         }
@@ -159,7 +186,8 @@ impl RawRecord {
             terms.insert(0, latest);
             terms.truncate(KEPT as usize);
         }
-        let runs = self.ring("run").filter_map(|it| RunRecord::parse(it, current)).collect();
+        let runs = self.ring("run").filter_map(|it| RunRecord::parse(it, current));
+        let runs = runs.map(|run| self.with_output(&ring_field("output", run.number), run)).collect();
         History { status: self.status(key, Some(name)), terms, runs }
     }
 
@@ -180,7 +208,15 @@ impl RawRecord {
     }
 
     pub(super) fn last_run(&self) -> Option<RunRecord> {
-        RunRecord::parse(self.field("last_run")?, self.current_token())
+        Some(
+            self.with_output("last_output", RunRecord::parse(self.field("last_run")?, self.current_token())?),
+        )
+    }
+
+    /// An output begins with the number of its run, since older versions overwrite only the run.
+    fn with_output(&self, field: &str, run: RunRecord) -> RunRecord {
+        let output = self.field(field).and_then(|it| it.strip_prefix(&format!("{} ", run.number)));
+        RunRecord { output: output.unwrap_or_default().to_owned(), ..run }
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {

@@ -4,7 +4,7 @@
 //! `terms` counts the terms, and term number N is in the field `term:(N mod 50)` as `TOKEN SINCE ENDED REASON HOLDER`.
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use crate::redis::CallError;
@@ -40,6 +40,9 @@ pub trait RecordSession: Send {
         fields: &[(String, String)],
     ) -> Result<bool, CallError>;
 
+    /// Sets fields, whoever leads.
+    fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError>;
+
     /// The group's name, if it has shards and a live member.
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
 
@@ -51,6 +54,8 @@ pub trait RecordSession: Send {
 pub struct LeaseScan {
     /// The lease key of each group, and whether the group has shards.
     pub(crate) leases: BTreeMap<String, bool>,
+    /// The lease keys of the shards of each sharded group.
+    pub(crate) shards: BTreeMap<String, BTreeSet<String>>,
     /// The slots of each cluster node that could not be scanned, in words, and why.
     pub(crate) missed: Vec<(String, CallError)>,
     /// How many requests it took: about one for every 1,000 keys.

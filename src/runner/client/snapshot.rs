@@ -63,6 +63,18 @@ impl Monitor {
             groups.push(self.read_group(status.as_sharded(), Instant::NEVER));
         }
         groups.insert(0, self.read_group(status, Instant::NEVER));
+        // The shards of a crontab are jobs.
+        let shards = groups
+            .iter()
+            .flat_map(|it| &it.shards)
+            .flat_map(|it| &it.shards)
+            .filter(|it| it.leader.is_some());
+        let jobs = shards.map(|shard| group_status(self.store(), &format!("{group}/{}", shard.name)));
+        let jobs = jobs.take_while(|job| !job.as_ref().is_ok_and(|job| job.schedule.is_none()));
+        let jobs = jobs
+            .map(|job| Ok(self.read_group(job?, Instant::NEVER)))
+            .collect::<Result<Vec<_>, election::Error>>()?;
+        groups.extend(jobs);
         Ok(with_server(self.store(), groups))
     }
 
@@ -85,6 +97,9 @@ impl Monitor {
             return Ok(());
         }
         group.add_history(self.store(), name)?;
+        if group.status.schedule.is_some() && group.status.kind == Some(GroupKind::Job) {
+            return Ok(());
+        }
         let leader = &group.status.lease.leader;
         let queues = self.read_queues(&group.status, |queue, connection, registry| {
             queue.read_snapshot(connection, registry, leader.clone())

@@ -21,10 +21,16 @@ pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
     }
     let unattended = jobs::overdue(group).or_else(|| leaderless(group));
     let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
-    [jobs::failed(group), unattended.filter(|_| !is_handover), jobs::overrunning(group)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        jobs::failed(group),
+        unattended.filter(|_| !is_handover),
+        jobs::overrunning(group),
+        jobs::paused(group),
+        jobs::disagreement(group),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

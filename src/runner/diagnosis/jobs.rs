@@ -17,7 +17,7 @@ pub(super) fn failed(group: &GroupSnapshot) -> Option<Problem> {
     let (run, state) = match running(status) {
         Some(current) => {
             // A run without an end lost its machine, and the current run is the takeover.
-            let previous = group.runs.get(1)?;
+            let previous = group.runs.iter().filter(|run| run.outcome != RunOutcome::Skipped).nth(1)?;
             let has_outlasted = age(current, status) > SHORT_RUN.max(2 * duration(previous)?);
             if has_outlasted && current.due.is_none() {
                 return None;
@@ -36,15 +36,25 @@ pub(super) fn failed(group: &GroupSnapshot) -> Option<Problem> {
         _ => return None,
     };
     let streak = group.runs.iter().take_while(|run| run.outcome != RunOutcome::Succeeded);
-    let first =
-        streak.filter(|run| !matches!(run.outcome, RunOutcome::Running | RunOutcome::Interrupted)).last();
+    let first = streak
+        .filter(|run| {
+            !matches!(run.outcome, RunOutcome::Running | RunOutcome::Interrupted | RunOutcome::Skipped)
+        })
+        .last();
     let first = first.unwrap_or(run);
+    let place = if status.last_run.as_ref().is_some_and(|it| !it.output.is_empty()) {
+        ""
+    } else {
+        " on that machine"
+    };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
     let problem = Problem::critical(ProblemKind::JobFailed, summary)
         .since(first.ended_at.unwrap_or(first.started_at))
         .cause(cause)
         .error(&run.detail)
-        .advice("Read its output on that machine, and fix the cause. The next success clears this. See its last runs:");
+        .advice(format!(
+            "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
+        ));
     Some(problem.command(command("history", group)))
 }
 
@@ -56,11 +66,18 @@ pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
     let usual = successes.filter_map(duration).fold(interval, Duration::max);
     (age(run, status) > SHORT_RUN.max(2 * usual)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
+        let (advice, action) = match status.schedule {
+            Some(_) => ("If it hangs, give it a timeout. To stop this run:", "job abort"),
+            None => (
+                "If it hangs, add --timeout to its taskrunner run. To stop this run and start it again:",
+                "resign",
+            ),
+        };
         Problem::warning(ProblemKind::LongRun, summary)
             .since(run.started_at)
             .cause("No later run can start until it ends.")
-            .advice("If it hangs, add --timeout to its taskrunner run. To stop this run and start it again:")
-            .command(command("resign", group))
+            .advice(advice)
+            .command(command(action, group))
     })
 }
 
@@ -79,8 +96,24 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
             .command(command("resign", group)),
         None => problem
             .cause(format!("It has no leader to start it. {success}"))
-            .advice("Start its taskrunner run on at least one machine."),
+            .advice("Start its taskrunner run or cron on at least one machine."),
     })
+}
+
+pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
+    let problem = Problem::warning(ProblemKind::Paused, format!("Job {} is paused", group.name()));
+    let problem = problem.since(group.status.paused_since?).cause("Its due times are skipped.");
+    Some(problem.advice("If that is no longer intended, resume it:").command(command("job resume", group)))
+}
+
+/// The machines disagree for a moment in every deploy that changes the job.
+pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
+    let (since, text) = group.status.lasting_disagreement()?;
+    let problem =
+        Problem::warning(ProblemKind::Disagreement, format!("The machines of job {} disagree", group.name()));
+    let advice =
+        "Give every machine the same schedule, time zone and command, and each job a group of its own.";
+    Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
 }
 
 fn command(name: &str, group: &GroupSnapshot) -> String {

@@ -57,11 +57,13 @@ pub enum ProblemKind {
     JobFailed,
     /// A run of a scheduled command holds up the later ones.
     LongRun,
+    /// The machines of a scheduled command have different schedules or commands.
+    Disagreement,
     /// Nobody works on some shards.
     UnheldShards,
     /// An instance's work keeps failing on shards that run elsewhere.
     FailingInstance,
-    /// The queue is paused.
+    /// The queue or the scheduled command is paused.
     Paused,
     /// No instance serves a queue that has work.
     NoWorkers,
@@ -116,6 +118,7 @@ impl ProblemKind {
             Self::NoLeader => "no_leader",
             Self::JobFailed => "job_failed",
             Self::LongRun => "long_run",
+            Self::Disagreement => "disagreement",
             Self::UnheldShards => "unheld_shards",
             Self::FailingInstance => "failing_instance",
             Self::Paused => "paused",

@@ -57,6 +57,11 @@ pub(crate) struct LeaseOptions {
 }
 
 impl LeaseOptions {
+    pub(super) fn strict_mode(&self) -> Option<Strict> {
+        let strict = Strict::replicas(self.strict?);
+        Some(self.longest_ttl.map_or(strict, |ttl| strict.longest_ttl(ttl)))
+    }
+
     /// An elector's builder with these options.
     pub(crate) fn builder(&self, store: RedisStore, group: &str) -> Builder {
         let mut builder = Elector::builder(store, group)
@@ -67,9 +72,8 @@ impl LeaseOptions {
         if let Some(safety_margin) = self.safety_margin {
             builder = builder.safety_margin(safety_margin);
         }
-        if let Some(replicas) = self.strict {
-            let strict = Strict::replicas(replicas);
-            builder = builder.strict(self.longest_ttl.map_or(strict, |ttl| strict.longest_ttl(ttl)));
+        if let Some(strict) = self.strict_mode() {
+            builder = builder.strict(strict);
         }
         match &self.name {
             Some(name) => builder.name(name.as_str()),

@@ -37,6 +37,20 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = grace_period)]
     pub(crate) linger: Duration,
 
+    /// After SIGTERM, keep the lease and let the command finish for up to this long
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) finish: Option<Duration>,
+
+    /// A shell command to run after a failed, timed-out or skipped run
+    #[arg(long, value_name = "COMMAND", long_help = NOTIFY)]
+    pub(crate) notify: Option<String>,
+
+    /// Keep the last 4 kB of a failed run's output for the history and --notify
+    ///
+    /// The command's standard output and error become pipes, and taskrunner prints what it reads from them.
+    #[arg(long)]
+    pub(crate) capture: bool,
+
     /// Exit with status 75 instead of waiting if another instance leads
     #[arg(long = "try", conflicts_with = "try_for")]
     try_once: bool,
@@ -87,7 +101,7 @@ impl RunOptions {
     }
 }
 
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().replace(char::is_control, "");
     if name.is_empty() { "unnamed".to_owned() } else { name }
 }
@@ -128,6 +142,13 @@ pub(crate) enum OnFailure {
     /// Count the run as done
     Skip,
 }
+
+pub(super) const NOTIFY: &str = "\
+A shell command to run after a failed, timed-out or skipped run
+
+It has 30 s. It gets the job in TASKRUNNER_GROUP, the outcome in
+TASKRUNNER_STATUS, the cause in TASKRUNNER_DETAIL, the due time in
+TASKRUNNER_DUE, and the end of the captured output on standard input.";
 
 pub(super) const ABOUT: &str = "\
 Run a command on exactly one machine

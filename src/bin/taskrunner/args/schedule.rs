@@ -5,9 +5,10 @@ use std::time::{Duration, SystemTime};
 use clap::{ArgGroup, ValueEnum};
 use taskrunner::runner::{Missed, Schedule};
 
-use super::values::{duration, shell_mistake, with_hint};
+use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::output::{CliError, usage};
 use crate::secrets::is_secret;
+use crate::timetable::Timetable;
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
@@ -34,6 +35,21 @@ pub(crate) struct ScheduleOptions {
     #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnMissed::Once, requires = "timing")]
     #[arg(conflicts_with_all = OTHER_MODES)]
     missed: OnMissed,
+
+    /// Skip a missed run that would start more than this long after its due time
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "timing")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
+    max_late: Option<Duration>,
+
+    /// With a schedule, how often to try a failed or timed-out run again
+    #[arg(long, value_name = "COUNT", default_value = "0", value_parser = retries, requires = "timing")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
+    retries: u32,
+
+    /// The pause before each retry
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_delay, requires = "retries")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
+    retry_delay: Duration,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -51,7 +67,7 @@ impl ScheduleOptions {
         self.cron.is_some() || self.every.is_some()
     }
 
-    pub(crate) fn parse(&self) -> Result<Option<Schedule>, CliError> {
+    pub(crate) fn parse(&self) -> Result<Option<Timetable>, CliError> {
         let zone_alone = Schedule::cron("* * * * *", self.zone.trim());
         let (option, schedule) = match (&self.cron, self.every) {
             // The parser's message may quote a part of the value, which masking would miss.
@@ -68,10 +84,12 @@ impl ScheduleOptions {
         if let Some(warning) = warning {
             log::warn!("{option}: {warning}");
         }
-        Ok(Some(schedule.missed(match self.missed {
+        let missed = match self.missed {
             OnMissed::Once => Missed::Once,
             OnMissed::Skip => Missed::Skip,
             OnMissed::All => Missed::All,
-        })))
+        };
+        let Self { max_late, retries, retry_delay, .. } = *self;
+        Ok(Some(Timetable { schedule, missed, max_late, retries, retry_delay }))
     }
 }

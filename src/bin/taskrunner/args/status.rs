@@ -59,4 +59,5 @@ Exit status:
   0  success, even if there is no leader or no such group
   1  Redis error or timeout (2 s), or the output could not be written
   2  invalid option or URL
-  3  --check failed: no leader, no success within --max-age, or too few standbys";
+  3  --check failed: no leader, no success within --max-age, too few standbys,
+     or machines that have disagreed about a scheduled command for a minute";

@@ -37,7 +37,20 @@ pub(super) fn grace_period(text: &str) -> Result<Duration, String> {
     Ok(duration(text)?.min(LONGEST_GRACE))
 }
 
-pub(super) fn timeout(text: &str) -> Result<Duration, String> {
+pub(crate) fn retries(text: &str) -> Result<u32, String> {
+    // They are counted in the history, which has 50 runs.
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|count| *count <= 20)
+        .ok_or_else(|| "expected a number from 0 to 20".to_owned())
+}
+
+pub(crate) fn retry_delay(text: &str) -> Result<Duration, String> {
+    grace_period(text)
+}
+
+pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|it| !it.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
 }
 

@@ -11,8 +11,11 @@ pub(crate) fn review(command: &Command, matches: &ArgMatches) {
     if let Some((name, matches)) = matches.subcommand() {
         return review(command.find_subcommand(name).expect("it was just parsed"), matches);
     }
-    // The URL is the right place for a password, and what follows `--` belongs to the user's command.
-    for arg in command.get_arguments().filter(|arg| arg.get_id() != "redis" && !arg.is_last_set()) {
+    // The URL is the right place for a password, and `--notify` and what follows `--` belong to the user's command.
+    for arg in command
+        .get_arguments()
+        .filter(|arg| !["redis", "notify"].contains(&arg.get_id().as_str()) && !arg.is_last_set())
+    {
         let id = arg.get_id().as_str();
         let option = arg.get_long().map_or_else(|| "an argument".to_owned(), |long| format!("--{long}"));
         for value in matches.try_get_raw(id).ok().flatten().into_iter().flatten() {

@@ -2,7 +2,7 @@
 
 mod confirmation;
 
-use taskrunner::election::{inspect, resign};
+use taskrunner::election::{JobControl, control_job, inspect, resign};
 use taskrunner::runner::{Cancellation, Client, DeadLetterFilter, Error, TaskState};
 
 pub(crate) use self::confirmation::Confirmation;
@@ -30,6 +30,7 @@ pub(crate) enum Action {
     PauseSchedule,
     ResumeSchedule,
     Resign,
+    Job(JobControl),
 }
 
 impl Action {
@@ -49,6 +50,10 @@ impl Action {
             "pause-schedule" => Self::PauseSchedule,
             "resume-schedule" => Self::ResumeSchedule,
             "resign" => Self::Resign,
+            "run-job" => Self::Job(JobControl::RunNow),
+            "pause-job" => Self::Job(JobControl::Pause),
+            "resume-job" => Self::Job(JobControl::Resume),
+            "abort-job" => Self::Job(JobControl::Abort),
             _ => return None,
         })
     }
@@ -56,7 +61,7 @@ impl Action {
     /// The page to return to.
     pub(crate) fn origin(self, link: &Link) -> Link {
         link.back().unwrap_or_else(|| match (self, link.get("state")) {
-            (Self::Resign, _) => link.to("election"),
+            (Self::Resign | Self::Job(_), _) => link.to("election"),
             (_, Some(state)) => link.to("tasks").with("state", state),
             (Self::Requeue | Self::Delete, None) => link.to("dead"),
             (_, None) => link.to("queue"),
@@ -130,6 +135,11 @@ impl Action {
                 Notice::done("Resumed the schedule.")
             }
             Self::Resign => resign_confirmed_leader(source, link)?,
+            Self::Job(control) => {
+                let has_changed = control_job(source.store(), link.require("group")?, control)?;
+                let text = super::text::capitalized(crate::job::outcome(control, has_changed)) + ".";
+                if has_changed { Notice::done(text) } else { Notice::warning(text) }
+            }
         })
     }
 

@@ -10,7 +10,7 @@ use super::exit::EarlyExit;
 use super::protocol::now;
 use super::signals::{CHECK_INTERVAL, Signals};
 use super::supervisor::KEEPER_ALLOWANCE;
-use super::term::{Term, report_unless_logged};
+use super::term::{Holder, Term, report_unless_logged};
 use crate::args::RunOptions;
 use crate::output::{CliError, report};
 
@@ -50,8 +50,11 @@ impl<'a> Candidate<'a> {
         Arc::clone(&self.elector)
     }
 
-    /// Waits until this instance leads.
-    pub(super) fn next_term(&self) -> Result<Term<'_>, EarlyExit> {
+    /// Waits until this instance leads. About once a second, it calls `meanwhile` unless Redis is failing.
+    pub(super) fn next_term(
+        &self,
+        mut meanwhile: impl FnMut() -> Result<(), EarlyExit>,
+    ) -> Result<Term<'_>, EarlyExit> {
         let (events, since) = (self.elector.events(), now());
         let limit = self.options.try_for.filter(|_| !self.options.tries_once());
         let give_up_at = since.saturating_add(limit.unwrap_or(Duration::MAX));
@@ -80,14 +83,15 @@ impl<'a> Candidate<'a> {
             select! {
                 recv(self.terms) -> term => {
                     let (leadership, work) = term.map_err(|_| crashed())?;
-
-                    return Ok(Term { leadership, elector: &self.elector, work });
+                    return Ok(Term { leadership, holder: Holder::Elector(&self.elector, work) });
                 }
                 recv(events) -> event => if let Event::Error(new) = event.map_err(|_| crashed())? {
                     error = Some(new);
                 },
                 recv(self.signals.incoming) -> signal => { self.signals.note(signal); }
-                default(pause) => {}
+                default(pause) => if status.failing_since.is_none() {
+                    meanwhile()?;
+                },
             }
         }
     }

@@ -23,7 +23,7 @@ const TIMED_OUT: u8 = 124;
 
 /// How one run of the command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// The command ended without being asked to.
     Exited(ExitStatus),
     /// The same, but processes that it left behind outlasted `--linger`. They may be mere helpers, such as `gpg-agent`.
@@ -31,18 +31,22 @@ pub(super) enum Ending {
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
+    /// An operator has stopped it.
+    Aborted,
     NeedsTerminal,
     Demoted(Reason),
     KeeperKilled,
 }
 
 /// Why to exit while no command is running.
-pub(super) enum EarlyExit {
+pub(crate) enum EarlyExit {
     Signal(i32),
     /// With the reason why this instance did not become the leader.
     NotLeader(String),
     /// Another instance has done this period's run.
     Skipped(PastRun),
+    /// With the id of a leader that runs the job on a schedule.
+    Scheduled(String),
     Error(CliError),
 }
 
@@ -50,7 +54,7 @@ impl Ending {
     pub(super) fn outcome(self) -> RunOutcome {
         match self {
             Self::Exited(status) | Self::Lingered(status) if status.success() => RunOutcome::Succeeded,
-            Self::Exited(_) | Self::Lingered(_) | Self::NeedsTerminal => RunOutcome::Failed,
+            Self::Exited(_) | Self::Lingered(_) | Self::Aborted | Self::NeedsTerminal => RunOutcome::Failed,
             Self::TimedOut(_) => RunOutcome::TimedOut,
             Self::Stopped(_) | Self::Demoted(_) | Self::KeeperKilled => RunOutcome::Interrupted,
         }
@@ -58,7 +62,7 @@ impl Ending {
 
     /// Whether the command itself is at fault.
     pub(super) fn is_failure(self) -> bool {
-        matches!(self.outcome(), RunOutcome::Failed | RunOutcome::TimedOut)
+        matches!(self.outcome(), RunOutcome::Failed | RunOutcome::TimedOut) && self != Self::Aborted
     }
 
     /// Whether this is a reason to let another machine try.
@@ -76,7 +80,7 @@ impl Ending {
             }
             Self::TimedOut(_) => TIMED_OUT,
             Self::NeedsTerminal => NEEDS_TERMINAL,
-            Self::Demoted(_) => LOST,
+            Self::Demoted(_) | Self::Aborted => LOST,
             Self::KeeperKilled => 128 + SIGKILL as u8,
         };
         exit_with(&format!("the command was stopped: {self}"), status)
@@ -92,6 +96,7 @@ impl fmt::Display for Ending {
             }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),
+            Self::Aborted => f.write_str("an operator aborted it"),
             Self::NeedsTerminal => f.write_str("it tried to use the terminal, but must run without prompts"),
             Self::Demoted(reason) => write!(f, "the instance no longer leads ({reason})"),
             Self::KeeperKilled => f.write_str("its keeper process was killed"),
@@ -106,6 +111,9 @@ impl EarlyExit {
             Self::Skipped(past) => {
                 let requested = TimeOfDay(unix_us(past.requested_at));
                 exit_with(&format!("skipped: {} has done the run of {requested}", past.name()), 0)
+            }
+            Self::Scheduled(leader) => {
+                exit_with(&format!("skipped: {leader} runs this job on a schedule"), 0)
             }
             Self::NotLeader(why) => exit_with(&format!("{why}, so the command did not run"), NOT_LEADER),
             Self::Error(CliError::Usage(message)) => exit_with(&message, USAGE),

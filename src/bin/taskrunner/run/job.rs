@@ -1,67 +1,167 @@
-//! The command together with its record in Redis.
+//! The command together with its record in Redis, and with the command that tells somebody of a failure.
 
-use std::time::SystemTime;
+use std::cell::RefCell;
+use std::thread;
+use std::time::{Duration, SystemTime};
 
-use taskrunner::election::{Error, RunLog, RunRecord};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
+use taskrunner::election::{EndedRun, JobChange, RunLog, RunOutcome, RunRecord};
 
+use super::children::Keepers;
 use super::exit::{EarlyExit, Ending};
+use super::invocation::{Invocation, SharedInput};
 use super::signals::Signals;
 use super::supervisor::Supervisor;
-use super::term::Term;
-use crate::args::RunOptions;
+use super::term::{Holder, Term};
+use crate::lines::rfc3339;
 use crate::output::{CliError, io_error, report};
 
-pub(super) struct Job<'a> {
-    pub(super) options: &'a RunOptions,
+/// How often a job looks for an operator's requests.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Job<'a> {
     pub(super) signals: &'a Signals,
     pub(super) log: RunLog,
-    supervisor: Supervisor<'a>,
+    pub(super) invocation: &'a Invocation,
+    /// A line for the shell.
+    notify: Option<&'a str>,
+    keepers: &'a Keepers,
+    input: RefCell<SharedInput>,
+}
+
+/// How a run or a due time has ended.
+#[derive(Clone)]
+pub(crate) struct RunResult {
+    pub(super) due: Option<SystemTime>,
+    pub(super) outcome: RunOutcome,
+    pub(super) detail: String,
+    /// Kept only after a failure.
+    pub(super) output: String,
+}
+
+impl RunResult {
+    pub(super) fn of<'a>(&'a self, run: &'a RunRecord) -> EndedRun<'a> {
+        EndedRun { run, outcome: self.outcome, detail: &self.detail, output: &self.output }
+    }
 }
 
 impl<'a> Job<'a> {
-    pub(super) fn new(options: &'a RunOptions, signals: &'a Signals, log: RunLog) -> Result<Self, CliError> {
-        let supervisor = Supervisor::new(options, signals)
-            .map_err(|error| io_error("cannot become the parent of orphans", &error))?;
-        Ok(Self { options, signals, log, supervisor })
+    pub(crate) fn new(
+        (invocation, notify): (&'a Invocation, Option<&'a str>),
+        keepers: &'a Keepers,
+        signals: &'a Signals,
+        log: RunLog,
+    ) -> Self {
+        Self { signals, log, invocation, notify, keepers, input: RefCell::new(SharedInput::Unused) }
     }
 
     /// Runs the command once. Nothing depends on its record, so it runs even if that cannot be written.
-    pub(super) fn run(&mut self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
+    pub(super) fn run(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
         self.run_then(term, |_| {})
     }
 
     /// Like [`run`](Self::run), and calls `on_end` before it records the result.
-    pub(super) fn run_then(
-        &mut self,
-        term: &Term<'_>,
-        on_end: impl FnOnce(Ending),
-    ) -> Result<Ending, EarlyExit> {
+    pub(super) fn run_then(&self, term: &Term<'_>, on_end: impl FnOnce(Ending)) -> Result<Ending, EarlyExit> {
         self.signals.check()?;
         let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
-        let ending = self.execute(term, None)?;
+        let (ending, result) = self.execute(term, None, never())?;
         on_end(ending);
         if let Ok(record) = record {
-            self.finish(term, &record, ending);
+            self.finish(term, &record, &result);
+        }
+        if ending.is_failure() {
+            self.notify(term, &result);
         }
         Ok(ending)
     }
 
+    /// Like [`execute`](Self::execute), for a run that an operator can abort.
+    pub(super) fn execute_abortable(
+        &self,
+        term: &Term<'_>,
+        due: Option<SystemTime>,
+    ) -> Result<(Ending, RunResult), CliError> {
+        let (log, (abort, aborts), (_running, ended)) = (self.log.clone(), bounded(1), bounded::<()>(0));
+        let watch = move || {
+            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if log.status().is_ok_and(|status| status.job.is_abort_requested) {
+                    abort.send(()).ok();
+                    return;
+                }
+            }
+        };
+        let spawned = thread::Builder::new().name("tr-abort".to_owned()).spawn(watch);
+        spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+        self.execute(term, due, aborts)
+    }
+
     /// Runs the command once, and leaves the record to the caller.
-    pub(super) fn execute(&mut self, term: &Term<'_>, due: Option<SystemTime>) -> Result<Ending, CliError> {
-        self.supervisor.run(term, due).map_err(|error| io_error("running the command failed", &error))
+    fn execute(
+        &self,
+        term: &Term<'_>,
+        due: Option<SystemTime>,
+        aborts: Receiver<()>,
+    ) -> Result<(Ending, RunResult), CliError> {
+        if self.invocation.input.is_none() {
+            self.input.borrow_mut().rewind().into_iter().for_each(report);
+        }
+        let invocation = &due.into_iter().fold(self.invocation.clone(), with_due);
+        let ends_with_term = matches!(term.holder, Holder::Elector(..));
+        let supervisor =
+            Supervisor { keepers: self.keepers, signals: self.signals, invocation, aborts, ends_with_term };
+        let (ending, output) =
+            supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
+        let outcome = ending.outcome();
+        let output =
+            if matches!(outcome, RunOutcome::Failed | RunOutcome::TimedOut) { output } else { String::new() };
+        Ok((ending, RunResult { due, outcome, detail: ending.to_string(), output }))
     }
 
     /// Records the result of a run that completes no due time.
-    pub(super) fn finish(&self, term: &Term<'_>, record: &RunRecord, ending: Ending) {
+    pub(super) fn finish(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
+        let change = JobChange { ended: Some(result.of(record)), ..JobChange::default() };
         if !term.lease_remaining().is_zero()
-            && let Err(error) = self.log.finish(record, ending.outcome(), &ending.to_string())
+            && let Err(error) = self.log.change(record.token, &change)
         {
             report_unrecorded(&error);
         }
     }
+
+    /// Runs the user's notification, if any. What it is told never becomes part of its command line.
+    pub(super) fn notify(&self, term: &Term<'_>, result: &RunResult) {
+        let Some(line) = self.notify else { return };
+        let invocation = Invocation {
+            command: ["/bin/sh", "-c", line].map(Into::into).into(),
+            input: Some(result.output.as_str().into()),
+            timeout: Some(NOTIFY_LIMIT),
+            ..self.invocation.clone()
+        };
+        let invocation = result.due.into_iter().fold(invocation, with_due);
+        let invocation = invocation.with_env("TASKRUNNER_STATUS", result.outcome.as_str());
+        let invocation = &invocation.with_env("TASKRUNNER_DETAIL", &result.detail);
+        // A stop does not cut it short.
+        let (_sender, signals) = &Signals::relayed();
+        let supervisor =
+            Supervisor { keepers: self.keepers, signals, invocation, aborts: never(), ends_with_term: false };
+        let failure = match supervisor.run(term) {
+            Ok((ending, _)) if ending.outcome() == RunOutcome::Succeeded => return,
+            Ok((Ending::TimedOut(limit), _)) => format!("it took more than {limit:?}"),
+            Ok((ending, _)) => ending.to_string(),
+            Err(error) => error.to_string(),
+        };
+        report(&format!(
+            "{}the --notify command failed: {failure}",
+            self.invocation.output_prefix.as_deref().unwrap_or("")
+        ));
+    }
 }
 
-fn report_unrecorded(error: &Error) {
+fn with_due(invocation: Invocation, due: SystemTime) -> Invocation {
+    invocation.with_env("TASKRUNNER_DUE", rfc3339(due))
+}
+
+fn report_unrecorded(error: &taskrunner::election::Error) {
     report(&format!("the history will not show this run's result: {error}"));
 }

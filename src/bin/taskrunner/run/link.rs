@@ -28,8 +28,8 @@ pub(super) struct KeeperLink {
 }
 
 impl KeeperLink {
-    /// Lets the keeper start the command.
-    pub(super) fn open(socket: UnixStream) -> io::Result<Self> {
+    /// Lets the keeper start the command, with this input or else with ours.
+    pub(super) fn open(socket: UnixStream, input: Option<BorrowedFd<'_>>) -> io::Result<Self> {
         socket.set_write_timeout(Some(WRITE_LIMIT))?;
         let (sender, report) = bounded(1);
         let reader = BufReader::new(socket.try_clone()?);
@@ -41,7 +41,7 @@ impl KeeperLink {
                 }
             }
         })?;
-        send_input(&socket)?;
+        send_input(&socket, input.unwrap_or(io::stdin().as_fd()))?;
         Ok(Self { socket, report })
     }
 
@@ -100,9 +100,8 @@ fn send_line(mut socket: &UnixStream, line: &str) {
 
 /// Passes standard input on to the keeper, for the command. A terminal is not passed on, because it belongs to the process
 /// group in its foreground.
-fn send_input(link: &UnixStream) -> io::Result<()> {
-    let input = io::stdin();
-    let files = [input.as_fd()];
+fn send_input(link: &UnixStream, input: BorrowedFd<'_>) -> io::Result<()> {
+    let files = [input];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     if !input.is_terminal() {

@@ -9,17 +9,17 @@ use super::candidate::Candidate;
 use super::exit::{EarlyExit, Ending};
 use super::job::Job;
 use super::signals::Signals;
-use crate::args::OnFailure;
+use crate::args::{OnFailure, RunOptions};
 use crate::output::report;
 
 pub(super) fn run(
     candidate: &Candidate<'_>,
-    job: &mut Job<'_>,
+    job: &Job<'_>,
+    options: &RunOptions,
     period: Option<&Period>,
 ) -> Result<Ending, EarlyExit> {
-    let options = job.options;
     loop {
-        let term = candidate.next_term()?;
+        let term = candidate.next_term(|| period.map_or(Ok(()), |_| skip_if_scheduled(job)))?;
         if let Some(period) = period {
             period.skip_if_done(job.signals)?;
         }
@@ -37,6 +37,16 @@ pub(super) fn run(
             return Ok(ending);
         }
         report(&format!("the command was stopped: {ending}; waiting to lead again"));
+    }
+}
+
+/// A leader with a schedule keeps the lease between its runs, so the wait for it would not end.
+fn skip_if_scheduled(job: &Job<'_>) -> Result<(), EarlyExit> {
+    let log = job.log.clone();
+    let Ok(status) = job.signals.interruptible(move || log.status())? else { return Ok(()) };
+    match (status.lease.leader, status.job.declared) {
+        (Some(leader), Some((_, id))) if leader.id == id => Err(EarlyExit::Scheduled(id)),
+        _ => Ok(()),
     }
 }
 

@@ -3,66 +3,97 @@
 use std::time::{Duration, SystemTime};
 
 use taskrunner::election::{GroupStatus, RunOutcome};
-use taskrunner::runner::Schedule;
+use taskrunner::runner::Missed;
+
+use crate::timetable::Timetable;
 
 /// The resolution of due times.
 pub(super) const TICK: Duration = Duration::from_millis(1);
 
 /// How far the group has got.
+#[derive(Clone, Copy)]
 pub(super) struct Progress {
-    now: SystemTime,
+    pub(super) now: SystemTime,
     /// All due times up to this one are done. `None` for a new schedule.
-    done_until: Option<SystemTime>,
+    pub(super) done_until: Option<SystemTime>,
     /// The next due time that a leader announced, possibly for another schedule.
-    announced: Option<SystemTime>,
-    /// The due time of the last run, if that did not finish.
-    unfinished: Option<SystemTime>,
+    pub(super) announced: Option<SystemTime>,
+    /// The due time of the last run, if that did not succeed. It is still open unless it is done.
+    pub(super) unfinished: Option<SystemTime>,
+    resumed_at: Option<SystemTime>,
+    /// When the last run began, if it had no due time and succeeded.
+    ran_unscheduled_at: Option<SystemTime>,
 }
 
-/// What the leader does next.
-pub(super) struct Step {
-    /// The due time to run now.
-    pub(super) due: Option<SystemTime>,
-    /// The progress after this step.
-    pub(super) done_until: SystemTime,
-    /// The first of the due times that this step passes over without a run.
-    pub(super) skipped: Option<SystemTime>,
+/// What the leader does next. Each has the progress that follows from it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Run { due: SystemTime, done_until: SystemTime },
+    Skip { first: SystemTime, done_until: SystemTime, reason: SkipReason },
+    Wait { done_until: SystemTime },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SkipReason {
+    Missed,
+    TooLate,
+    Paused,
+    /// Another run has done their work.
+    Covered,
 }
 
 impl From<&GroupStatus> for Progress {
     fn from(status: &GroupStatus) -> Self {
-        use RunOutcome::{Abandoned, Interrupted, Running};
-        let unfinished =
-            status.last_run.as_ref().filter(|run| matches!(run.outcome, Running | Abandoned | Interrupted));
+        let run = status.last_run.as_ref();
+        let (succeeded, other) = (
+            run.filter(|it| it.outcome == RunOutcome::Succeeded),
+            run.filter(|it| it.outcome != RunOutcome::Succeeded),
+        );
         Self {
             now: status.now,
             done_until: status.last_due,
-            announced: status.next_due,
-            unfinished: unfinished.and_then(|run| run.due),
+            announced: status.job.announced,
+            unfinished: other.and_then(|run| run.due),
+            resumed_at: status.job.resumed_at,
+            ran_unscheduled_at: succeeded.filter(|run| run.due.is_none()).map(|run| run.started_at),
         }
     }
 }
 
 impl Progress {
     /// Due times up to `idle_since` count as missed.
-    pub(super) fn step(&self, schedule: &Schedule, idle_since: SystemTime) -> Step {
+    pub(super) fn step(&self, timetable: &Timetable, idle_since: SystemTime) -> Step {
+        let schedule = &timetable.schedule.clone().missed(timetable.missed);
         let mut from = self.done_until.unwrap_or(self.now);
-        // An interrupted run is repeated under every policy.
-        if let Some(due) = self.unfinished.filter(|due| from < *due && *due <= self.now) {
-            // With `--missed once`, the repeat also covers the times missed since.
-            let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
-            let done_until = if planned == Some(due) { covered } else { due };
-            return Step { due: Some(due), done_until, skipped: None };
-        }
+        let unfinished = self.unfinished.filter(|due| from < *due && *due <= self.now);
         // A changed schedule has missed nothing before the old one was due.
         if let Some(announced) =
             self.announced.filter(|it| schedule.next_after(from).is_some_and(|next| next < *it))
+            && unfinished.is_none()
         {
             from = from.max(self.now.min(announced - TICK));
         }
+        let first = unfinished.or(schedule.next_after(from));
+        let skip = |until: Option<SystemTime>, reason| {
+            let done_until = until.filter(|until| *until <= self.now)?;
+            Some(Step::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
+        };
+        if let Some(step) = skip(self.resumed_at, SkipReason::Paused) {
+            return step;
+        }
+        // An interrupted run is repeated under every policy.
+        if let Some(due) = unfinished {
+            // With `--missed once`, the repeat also covers the times missed since.
+            let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
+            return Step::Run { due, done_until: if planned == Some(due) { covered } else { due } };
+        }
         let (due, done_until) = schedule.plan(from, idle_since, self.now);
-        let skipped = schedule.next_after(from).filter(|first| *first <= done_until && Some(*first) != due);
-        Step { due, done_until, skipped }
+        let too_late =
+            timetable.max_late.and_then(|limit| self.now.checked_sub(limit)).map(|it| it.min(idle_since));
+        skip(self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All), SkipReason::Covered)
+            .or_else(|| skip(too_late, SkipReason::TooLate))
+            .or_else(|| skip(Some(due.map_or(done_until, |due| due - TICK)), SkipReason::Missed))
+            .unwrap_or(due.map_or(Step::Wait { done_until }, |due| Step::Run { due, done_until }))
     }
 }
 
@@ -70,47 +101,90 @@ impl Progress {
 mod tests {
     use std::time::UNIX_EPOCH;
 
-    use taskrunner::runner::Missed;
+    use taskrunner::runner::Schedule;
 
     use super::*;
 
-    /// The due time, progress and first skipped time of a leader that is promoted at 135 s, for a run every 10 s.
-    fn step(missed: Missed, stored: [Option<u64>; 3]) -> (Option<u64>, u64, Option<u64>) {
-        let time = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
-        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    fn time(seconds: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    fn run(due: u64, done_until: u64) -> Step {
+        Step::Run { due: time(due), done_until: time(done_until) }
+    }
+
+    fn skip(first: u64, done_until: u64, reason: SkipReason) -> Step {
+        Step::Skip { first: time(first), done_until: time(done_until), reason }
+    }
+
+    fn wait(done_until: u64) -> Step {
+        Step::Wait { done_until: time(done_until) }
+    }
+
+    fn every(seconds: u64, missed: Missed) -> Timetable {
+        let schedule = Schedule::every(Duration::from_secs(seconds));
+        Timetable { schedule, missed, max_late: None, retries: 0, retry_delay: Duration::ZERO }
+    }
+
+    /// What a leader that is promoted at 135 s finds.
+    fn progress(stored: [Option<u64>; 3]) -> Progress {
         let [done_until, announced, unfinished] = stored.map(|it| it.map(time));
-        let progress = Progress { now: time(135), done_until, announced, unfinished };
-        let step = progress.step(&Schedule::every(Duration::from_secs(10)).missed(missed), progress.now);
-        (step.due.map(seconds), seconds(step.done_until), step.skipped.map(seconds))
+        Progress {
+            now: time(135),
+            done_until,
+            announced,
+            unfinished,
+            resumed_at: None,
+            ran_unscheduled_at: None,
+        }
+    }
+
+    fn step(missed: Missed, stored: [Option<u64>; 3]) -> Step {
+        progress(stored).step(&every(10, missed), time(135))
     }
 
     #[test]
     fn the_policy_applies_to_missed_times_but_not_to_an_interrupted_run() {
         for (missed, expected) in [
-            (Missed::Once, (Some(110), 135, None)),
-            (Missed::Skip, (None, 135, Some(110))),
-            (Missed::All, (Some(110), 110, None)),
+            (Missed::Once, run(110, 135)),
+            (Missed::Skip, skip(110, 135, SkipReason::Missed)),
+            (Missed::All, run(110, 110)),
         ] {
             assert_eq!(step(missed, [Some(100), Some(110), None]), expected);
             let done_until = if missed == Missed::Once { 135 } else { 110 };
-            assert_eq!(step(missed, [Some(100), Some(110), Some(110)]), (Some(110), done_until, None));
+            assert_eq!(step(missed, [Some(100), Some(110), Some(110)]), run(110, done_until));
         }
     }
 
     #[test]
     fn a_new_or_changed_schedule_does_not_catch_up_on_its_past() {
-        assert_eq!(step(Missed::All, [None; 3]), (None, 135, None));
-        assert_eq!(step(Missed::All, [Some(0), Some(3600), None]), (None, 135, None));
-        assert_eq!(
-            step(Missed::All, [Some(0), Some(120), None]),
-            (Some(120), 120, None),
-            "the old one was overdue"
-        );
+        assert_eq!(step(Missed::All, [None; 3]), wait(135));
+        assert_eq!(step(Missed::All, [Some(0), Some(3600), None]), wait(135));
+        assert_eq!(step(Missed::All, [Some(0), Some(120), None]), run(120, 120), "the old one was overdue");
     }
 
     #[test]
     fn a_clock_that_is_set_back_repeats_nothing_unless_the_jump_is_large() {
-        assert_eq!(step(Missed::All, [Some(150), Some(160), None]), (None, 150, None));
-        assert_eq!(step(Missed::All, [Some(9000), Some(9010), Some(9010)]), (None, 135, None));
+        assert_eq!(step(Missed::All, [Some(230), Some(240), None]), wait(230));
+        assert_eq!(step(Missed::All, [Some(9000), Some(9010), Some(9010)]), wait(135));
+        let daily =
+            progress([Some(86_400), Some(2 * 86_400), None]).step(&every(86_400, Missed::Once), time(135));
+        assert_eq!(daily, wait(86_400));
+    }
+
+    #[test]
+    fn due_times_are_skipped_if_they_are_too_late_or_paused_or_were_run_by_hand() {
+        let (behind, once) = (progress([Some(100), Some(110), None]), every(10, Missed::Once));
+        let limited = Timetable { max_late: Some(Duration::from_secs(10)), ..once.clone() };
+        assert_eq!(behind.step(&limited, time(135)), skip(110, 125, SkipReason::TooLate));
+        assert_eq!(
+            Progress { done_until: Some(time(125)), ..behind }.step(&limited, time(135)),
+            run(130, 135)
+        );
+        let resumed = Progress { resumed_at: Some(time(132)), ..behind };
+        assert_eq!(resumed.step(&once, time(135)), skip(110, 132, SkipReason::Paused));
+        let by_hand = Progress { ran_unscheduled_at: Some(time(115)), ..behind };
+        assert_eq!(by_hand.step(&once, time(135)), skip(110, 115, SkipReason::Covered));
+        assert_eq!(by_hand.step(&every(10, Missed::All), time(135)), run(110, 110));
     }
 }

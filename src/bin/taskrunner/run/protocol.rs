@@ -100,7 +100,7 @@ impl Report {
 }
 
 /// The time since the machine's start, on the clock by which leadership is proved.
-pub(super) fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     #[cfg(target_os = "linux")]
     const CLOCK: ClockId = ClockId::Boottime;
     #[cfg(not(target_os = "linux"))]

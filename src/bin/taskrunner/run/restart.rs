@@ -6,6 +6,7 @@ use super::candidate::Candidate;
 use super::exit::{EarlyExit, Ending};
 use super::job::Job;
 use super::protocol::now;
+use crate::args::RunOptions;
 use crate::output::report;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
@@ -15,10 +16,14 @@ const STARTUP: Duration = Duration::from_secs(10);
 const MAX_FAILED_STARTS: u32 = 3;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
 
-pub(super) fn run(candidate: &Candidate<'_>, job: &mut Job<'_>) -> Result<Ending, EarlyExit> {
+pub(super) fn run(
+    candidate: &Candidate<'_>,
+    job: &Job<'_>,
+    options: &RunOptions,
+) -> Result<Ending, EarlyExit> {
     let mut failed_starts = FailedStarts::default();
     loop {
-        let term = candidate.next_term()?;
+        let term = candidate.next_term(|| Ok(()))?;
         while term.leadership.is_valid() {
             let started = now();
             let ending = job.run(&term)?;
@@ -26,7 +31,7 @@ pub(super) fn run(candidate: &Candidate<'_>, job: &mut Job<'_>) -> Result<Ending
             if let Ending::Stopped(_) = ending {
                 return Ok(ending);
             }
-            if let Some(pause) = failed_starts.backoff(job.options.lease.wait) {
+            if let Some(pause) = failed_starts.backoff(options.lease.wait) {
                 report(&format!(
                     "the command has failed {} times in a row ({ending}); leaving it to other machines for {pause:?}",
                     failed_starts.0

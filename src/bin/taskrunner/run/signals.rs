@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use crossbeam_channel::{Receiver, RecvError, bounded, select, unbounded};
+use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
 use rustix::process::{Signal, getpid};
 #[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
@@ -18,7 +18,7 @@ use super::{processes, terminal};
 use crate::output::{CliError, io_error, report};
 
 /// These stop the command, and then this process.
-pub(super) const STOP_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
+pub(crate) const STOP_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
 /// The longest that an idle process goes without calling [`Signals::check`].
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,7 +44,7 @@ pub(super) fn from_number(number: i32) -> Option<Signal> {
 }
 
 /// The signals that the supervisor receives.
-pub(super) struct Signals {
+pub(crate) struct Signals {
     /// Pass each one to [`note`](Self::note).
     pub(super) incoming: Receiver<i32>,
     had_terminal: bool,
@@ -69,6 +69,12 @@ impl Signals {
             got_hangup: Cell::default(),
             stop: Cell::default(),
         })
+    }
+
+    /// Signals that another part of this process passes on. The sender has to outlive them.
+    pub(crate) fn relayed() -> (Sender<i32>, Self) {
+        let (sender, incoming) = unbounded();
+        (sender, Self { incoming, had_terminal: false, got_hangup: Cell::default(), stop: Cell::default() })
     }
 
     /// Remembers a signal that may end this process, and returns its number.

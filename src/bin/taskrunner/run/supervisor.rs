@@ -1,25 +1,28 @@
 //! One run of the command, as the first process sees it: starts the keeper, directs it, and cleans up after it.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{io, thread};
 
-use crossbeam_channel::{never, select};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use crossbeam_channel::{Receiver, never, select};
+use humantime::format_duration;
+use rustix::process::Pid;
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use taskrunner::election::Reason;
 
+use super::capture::Capture;
+use super::children::Keepers;
 use super::exit::Ending;
+use super::invocation::Invocation;
 use super::link::KeeperLink;
-use super::processes::{self, Children, KILL_INTERVAL};
+use super::processes::KILL_INTERVAL;
 use super::protocol::{Cause, Order, Report, now, own_program};
 use super::signals::{STOP_SIGNALS, Signals};
 use super::term::Term;
-use crate::args::RunOptions;
-use crate::lines::rfc3339;
+use crate::output::report;
 
 /// How much longer than the grace period the keeper may take to stop the command.
 pub(super) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
@@ -31,10 +34,13 @@ const KILL_LIMIT: Duration = Duration::from_secs(10);
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
 
 pub(super) struct Supervisor<'a> {
-    options: &'a RunOptions,
-    signals: &'a Signals,
-    /// Children inherited from a shell that has `exec`ed this program.
-    earlier_children: Vec<Pid>,
+    pub(super) keepers: &'a Keepers,
+    pub(super) signals: &'a Signals,
+    pub(super) invocation: &'a Invocation,
+    /// Has a message when an operator aborts the run.
+    pub(super) aborts: Receiver<()>,
+    /// Whether the end of the term stops the command. Otherwise it runs for as long as the lease is kept.
+    pub(super) ends_with_term: bool,
 }
 
 /// What happened while the keeper ran.
@@ -42,32 +48,31 @@ pub(super) struct Supervisor<'a> {
 struct Observed {
     /// `None` if the keeper was killed, or must be.
     report: Option<Report>,
-    /// The timeout, if that was the first reason to stop the command.
-    timed_out: Option<Duration>,
+    /// How the run ends if its timeout or an operator was the first to stop it.
+    stopped_as: Option<Ending>,
     is_demoted: bool,
+    /// After SIGTERM, it was allowed to finish.
+    is_finishing: bool,
 }
 
-impl<'a> Supervisor<'a> {
-    pub(super) fn new(options: &'a RunOptions, signals: &'a Signals) -> io::Result<Self> {
-        processes::adopt_orphans()?;
-        Ok(Self { options, signals, earlier_children: processes::below_this_one(&[]) })
-    }
-
-    /// Returns when the command and everything that it has started have ended.
-    pub(super) fn run(&mut self, term: &Term<'_>, due: Option<SystemTime>) -> io::Result<Ending> {
+impl Supervisor<'_> {
+    /// Returns when the command and everything that it has started have ended, with the end of its output if that is captured.
+    pub(super) fn run(&self, term: &Term<'_>) -> io::Result<(Ending, String)> {
         // Either may have happened while the start was being recorded.
         if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
-            return Ok(Ending::Stopped(ExitStatus::from_raw(signal)));
+            return Ok((Ending::Stopped(ExitStatus::from_raw(signal)), String::new()));
         }
-        if !term.leadership.is_valid() {
-            return Ok(Ending::Demoted(term.demotion_reason()));
+        if self.ends_with_term && !term.leadership.is_valid() || term.lease_remaining().is_zero() {
+            return Ok((Ending::Demoted(term.demotion_reason()), String::new()));
         }
-        let until = deadline(term);
+        let (until, input) = (deadline(term), self.invocation.open_input()?);
         let (ours, theirs) = UnixStream::pair()?;
-        let keeper = self.start_keeper(theirs, term.leadership.token(), until, due)?;
-        let observed = KeeperLink::open(ours).map(|link| self.watch(keeper, &link, term, until));
+        let (keeper, capture) = self.start_keeper(theirs, term.leadership.token(), until)?;
+        let link = KeeperLink::open(ours, input.as_ref().map(AsFd::as_fd));
+        drop(input);
+        let observed = link.map(|link| self.watch(keeper, &link, term, until));
         self.kill_all(keeper, term)?;
-        self.ending(&observed?, term)
+        Ok((self.ending(&observed?, term)?, capture.map(Capture::finish).unwrap_or_default()))
     }
 
     /// The keeper waits for its standard input before it starts the command.
@@ -76,57 +81,87 @@ impl<'a> Supervisor<'a> {
         link: UnixStream,
         token: u64,
         until: Duration,
-        due: Option<SystemTime>,
-    ) -> io::Result<Pid> {
-        let RunOptions { target, lease, grace, linger, command, .. } = self.options;
+    ) -> io::Result<(Pid, Option<Capture>)> {
+        let Invocation { command, env, output_prefix, grace, linger, ttl, .. } = self.invocation;
         let duration = |duration: Duration| format!("{}ns", duration.as_nanos());
-        let child = Command::new(own_program()?)
+        let mut keeper = Command::new(own_program()?);
+        for (name, value) in env {
+            match value {
+                Some(value) => keeper.env(name, value),
+                None => keeper.env_remove(name),
+            };
+        }
+        keeper
             .arg0("taskrunner")
             .args(["keeper", "--grace", &duration(*grace), "--linger", &duration(*linger)])
-            .args(["--warning", &duration((lease.ttl / 10).min(*grace))])
+            .args(["--warning", &duration((*ttl / 10).min(*grace))])
             .args(["--until", &until.as_nanos().to_string(), "--"])
             .args(command)
-            .env("TASKRUNNER_GROUP", &target.group)
             .env("TASKRUNNER_TOKEN", token.to_string())
-            .envs(due.map(|due| ("TASKRUNNER_DUE", rfc3339(due))))
             .stdin(OwnedFd::from(link))
             // Not a session: if this process dies while the keeper is suspended, the kernel resumes the keeper.
-            .process_group(0)
-            .spawn()?;
-        Ok(Pid::from_child(&child))
+            .process_group(0);
+        let capture =
+            output_prefix.as_deref().map(|prefix| Capture::start(&mut keeper, prefix)).transpose()?;
+        Ok((self.keepers.spawn(&mut keeper)?, capture))
     }
 
     /// Relays signals and renewals until the keeper reports, dies or runs out of time.
     fn watch(&self, keeper: Pid, link: &KeeperLink, term: &Term<'_>, mut until: Duration) -> Observed {
+        let Invocation { timeout, finish, grace, output_prefix, .. } = self.invocation;
         let mut observed = Observed::default();
-        let mut lost = term.leadership.lost().clone();
-        let timeout_at = now().saturating_add(self.options.timeout.unwrap_or(Duration::MAX));
+        let (mut lost, mut aborts) = (term.leadership.lost().clone(), self.aborts.clone());
+        let timeout_at = now().saturating_add(timeout.unwrap_or(Duration::MAX));
+        let mut finish_by = Duration::MAX;
         // Set once the command has been asked to stop.
         let mut kill_at = None;
-        let after_grace = || now() + self.options.grace + KEEPER_ALLOWANCE;
+        let after_grace = || now() + *grace + KEEPER_ALLOWANCE;
         loop {
             // Often enough that the keeper hears of a renewal in time. After a demotion, no event announces a lost lease.
-            let pause = if observed.is_demoted { Duration::ZERO } else { until.saturating_sub(now()) / 20 };
-            let pause = pause.max(LEASE_CHECK).min(kill_at.unwrap_or(timeout_at).saturating_sub(now()));
+            let pause = match (observed.is_demoted, term.leadership.is_valid()) {
+                (true, _) => Duration::ZERO,
+                (_, true) => until.saturating_sub(now()) / 20,
+                (_, false) => until.saturating_sub(now()) / 200,
+            };
+            let next = kill_at.unwrap_or(timeout_at.min(finish_by));
             select! {
                 recv(link.report) -> report => return Observed { report: report.ok(), ..observed },
                 recv(self.signals.incoming) -> signal => match self.signals.note(signal) {
+                    SIGTERM if !finish.is_zero() && kill_at.is_none() && !observed.is_finishing => {
+                        let (job, limit) = (output_prefix.as_deref().unwrap_or_default(), format_duration(*finish));
+                        report(&format!("{job}letting the run finish for up to {limit}; another signal stops it"));
+                        (finish_by, observed.is_finishing) = (now().saturating_add(*finish), true);
+                    }
                     signal if STOP_SIGNALS.contains(&signal) => {
                         link.send(Order::StopWith(signal));
+                        observed.is_finishing &= observed.stopped_as.is_some();
                         kill_at.get_or_insert_with(after_grace);
                     }
                     signal => link.send(Order::Forward(signal)),
                 },
                 recv(lost) -> _ => {
-                    (lost, observed.is_demoted) = (never(), true);
-                    link.send(Order::Stop);
-                    kill_at.get_or_insert_with(after_grace);
+                    (lost, observed.is_demoted) = (never(), self.ends_with_term);
+                    if self.ends_with_term {
+                        link.send(Order::Stop);
+                        kill_at.get_or_insert_with(after_grace);
+                    }
                 }
-                default(pause) => {}
+                recv(aborts) -> abort => {
+                    aborts = never();
+                    if abort.is_ok() && kill_at.is_none() {
+                        link.send(Order::Stop);
+                        (kill_at, observed.stopped_as) = (Some(after_grace()), Some(Ending::Aborted));
+                    }
+                }
+                default(pause.max(LEASE_CHECK).min(next.saturating_sub(now()))) => {}
             }
-            if kill_at.is_none() && now() >= timeout_at {
+            if kill_at.is_none() && now() >= timeout_at.min(finish_by) {
                 link.send(Order::Stop);
-                (kill_at, observed.timed_out) = (Some(after_grace()), self.options.timeout);
+                kill_at = Some(after_grace());
+                match timeout.filter(|_| timeout_at <= finish_by) {
+                    Some(timeout) => observed.stopped_as = Some(Ending::TimedOut(timeout)),
+                    None => observed.is_finishing = false,
+                }
             }
             let deadline = deadline(term);
             let is_lease_gone = now() >= deadline;
@@ -140,7 +175,7 @@ impl<'a> Supervisor<'a> {
                 link.send(Order::Until(until));
                 if kill_at.is_none() {
                     // A suspended keeper would never report the command's exit.
-                    kill_process(keeper, Signal::CONT).ok();
+                    self.keepers.resume(keeper);
                 }
             }
         }
@@ -155,14 +190,21 @@ impl<'a> Supervisor<'a> {
         };
         let is_terminated =
             matches!(cause, Some(Cause::Exit | Cause::Linger)) && status.signal() == Some(SIGTERM);
-        if self.signals.stop_within(if is_terminated { SIGNAL_SKEW } else { Duration::ZERO }).is_some() {
+        let is_stopped =
+            self.signals.stop_within(if is_terminated { SIGNAL_SKEW } else { Duration::ZERO }).is_some();
+        // A service manager may have signalled the command as well.
+        let has_finished = !self.invocation.finish.is_zero()
+            && matches!(cause, Some(Cause::Exit | Cause::Linger))
+            && status.success()
+            || observed.is_finishing && !is_terminated && status.code() != Some(128 + SIGTERM);
+        if is_stopped && !has_finished {
             return Ok(Ending::Stopped(status));
         }
-        Ok(match (cause, observed.timed_out) {
+        Ok(match (cause, observed.stopped_as) {
             (Some(Cause::Exit), _) => Ending::Exited(status),
             (Some(Cause::Linger), _) => Ending::Lingered(status),
             (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
-            (Some(Cause::Order) | None, Some(timeout)) => Ending::TimedOut(timeout),
+            (Some(Cause::Order) | None, Some(ending)) => ending,
             _ if observed.is_demoted => Ending::Demoted(term.demotion_reason()),
             (Some(_), _) => Ending::Demoted(Reason::Expired),
             (None, _) => Ending::KeeperKilled,
@@ -170,32 +212,11 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Kills everything that the command has started, and returns when nothing is left.
-    fn kill_all(&mut self, keeper: Pid, term: &Term<'_>) -> io::Result<()> {
+    fn kill_all(&self, keeper: Pid, term: &Term<'_>) -> io::Result<()> {
         let from = now();
-        let earlier = &mut self.earlier_children;
-        let mut has_keeper_ended = false;
-        // The keeper was not waited for, so this is still its number.
-        kill_process_group(keeper, Signal::KILL).ok();
-        loop {
-            match processes::reap()? {
-                Children::None => return Ok(()),
-                Children::Ended(pid, _) => {
-                    has_keeper_ended |= pid == keeper;
-                    // Another process can get the number now.
-                    earlier.retain(|earlier| *earlier != pid);
-                    continue;
-                }
-                Children::Suspended(..) | Children::Alive => {}
-            }
-            let left = processes::below_this_one(earlier);
-            // Without `/proc` nobody knows what is left. macOS has none, and there only the process group is ended.
-            let is_known = !earlier.is_empty() || !cfg!(target_os = "linux");
-            if has_keeper_ended && left.is_empty() && is_known {
-                return Ok(());
-            }
-            processes::signal_all(&left, Signal::KILL);
+        while let Some(left) = self.keepers.kill_leftovers(keeper)? {
             if now() > from + KILL_LIMIT {
-                return Err(io::Error::other(format!("{} of its processes cannot be ended", left.len())));
+                return Err(io::Error::other(format!("{left} of its processes cannot be ended")));
             }
             if now() > from + KEEPER_ALLOWANCE {
                 // The other machines must not wait for ever.
@@ -203,6 +224,7 @@ impl<'a> Supervisor<'a> {
             }
             thread::sleep(KILL_INTERVAL);
         }
+        Ok(())
     }
 }
 

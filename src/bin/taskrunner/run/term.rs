@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use taskrunner::election::{Elector, Error, Leadership, Operation, Reason};
+use taskrunner::election::{Elector, Error, Leadership, Operation, Reason, ReleaseGuard};
 
 use crate::output::report;
 
@@ -11,12 +11,16 @@ use crate::output::report;
 const DEMOTION_LIMIT: Duration = Duration::from_secs(1);
 
 /// Counts as running leader work: the lease is not released until this is dropped.
-pub(super) struct Term<'a> {
-    pub(super) leadership: Leadership,
-    pub(super) elector: &'a Elector,
+pub(crate) struct Term<'a> {
+    pub(crate) leadership: Leadership,
+    pub(crate) holder: Holder<'a>,
+}
 
-    /// Dropping this lets the leader work return.
-    pub(super) work: Sender<()>,
+pub(crate) enum Holder<'a> {
+    /// Dropping the sender lets the leader work return.
+    Elector(&'a Elector, Sender<()>),
+    /// A job of a crontab. Its term also ends when it should move to another machine, which a run need not fear.
+    Shard { _guard: ReleaseGuard },
 }
 
 impl Term<'_> {
@@ -27,13 +31,15 @@ impl Term<'_> {
 
     /// Why the term has ended. Call it once.
     pub(super) fn demotion_reason(&self) -> Reason {
-        self.elector.on_demote().recv_timeout(DEMOTION_LIMIT).map_or(Reason::Lost, |demotion| demotion.reason)
+        let Holder::Elector(elector, _) = &self.holder else { return Reason::Lost };
+        elector.on_demote().recv_timeout(DEMOTION_LIMIT).map_or(Reason::Lost, |demotion| demotion.reason)
     }
 
-    /// Releases the lease, and stays out of the election for `pause`.
+    /// Releases an elector's lease, and stays out of the election for `pause`.
     pub(super) fn hand_over(self, pause: Duration) {
-        drop(self.work);
-        if let Err(error) = self.elector.step_down(pause) {
+        let Holder::Elector(elector, work) = self.holder else { return };
+        drop(work);
+        if let Err(error) = elector.step_down(pause) {
             report_unless_logged(&error);
         }
     }

@@ -89,6 +89,12 @@ impl RecordSession for MemoryRecordSession {
         })
     }
 
+    fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
+        self.with_state(|state| {
+            state.records.0.entry(lease.to_owned()).or_default().extend(fields.iter().cloned());
+        })
+    }
+
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
         self.with_state(|state| sharded(state).find(|it| it.lease() == lease).map(|it| it.name().to_owned()))
     }

@@ -79,6 +79,10 @@ impl RecordSession for RedisRecords {
         self.call(lease, script(WRITE, lease).arg(token).arg(revision).arg(fields))
     }
 
+    fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
+        self.call(lease, cmd("HSET").arg(term_key(lease)).arg(fields))
+    }
+
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
         self.call(lease, cmd("HMGET").arg(format!("{{{lease}}}:shards")).arg("name")).map(|(name,)| name)
     }
@@ -114,6 +118,8 @@ impl RedisRecords {
             for key in &keys {
                 if let Some(lease) = lease_of(key) {
                     *scan.leases.entry(lease).or_default() |= key.ends_with(b":shards");
+                } else if let Some((lease, shard)) = shard_of(key) {
+                    scan.shards.entry(lease).or_default().insert(shard);
                 }
             }
             if cursor == "0" {
@@ -178,8 +184,20 @@ impl RedisRecords {
 
 fn script(text: &str, lease: &str) -> Cmd {
     let mut command = cmd("EVAL");
-    command.arg(text).arg(2).arg(lease).arg(format!("{{{lease}}}:term"));
+    command.arg(text).arg(2).arg(lease).arg(term_key(lease));
     command
+}
+
+/// A shard's lease key has its hash tag already.
+fn term_key(lease: &str) -> String {
+    if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
+}
+
+/// The lease keys of the group and the shard, if this is a shard's term key.
+fn shard_of(key: &[u8]) -> Option<(String, String)> {
+    let shard = str::from_utf8(key).ok()?.strip_suffix(":term")?;
+    let (lease, _) = shard.strip_prefix('{')?.split_once("}:shard:")?;
+    Some((lease.to_owned(), shard.to_owned()))
 }
 
 /// The lease key, if this is a group's lease, term or membership key.

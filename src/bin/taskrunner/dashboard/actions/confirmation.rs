@@ -1,6 +1,6 @@
 //! What an action would do, and to how many tasks. It changes nothing.
 
-use taskrunner::election::inspect;
+use taskrunner::election::{JobControl, inspect};
 
 use super::{Action, dead_letter_filter, purged_state};
 use crate::dashboard::error::PageError;
@@ -77,6 +77,10 @@ impl Action {
                     "Its leader work or command is stopped, and another instance can take over.",
                 )
             }
+            Self::Job(JobControl::Abort) => (
+                "Abort this run".to_owned(),
+                "The command is stopped. Its run counts as failed, and is not retried.",
+            ),
             _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
         };
         let tone =

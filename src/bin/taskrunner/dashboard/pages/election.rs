@@ -32,6 +32,9 @@ struct ElectionPage<'a> {
     /// The terms of each instance.
     lanes: BTreeMap<&'a str, Vec<&'a TermRow<'a>>>,
     runs: Vec<RunRow<'a>>,
+    is_running: bool,
+    /// A job of a crontab, which has no standbys and cannot resign.
+    is_shard: bool,
 }
 
 struct TermRow<'a> {
@@ -70,7 +73,12 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     problems.retain(|row| row.concerns_group() && !row.is_about_shards());
     let queues = snapshot.groups.into_iter().flat_map(|group| group.queues.into_keys()).collect();
     let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
-    Ok(render("200 OK", &ElectionPage { frame, name, status, problems, queues, terms: &terms, lanes, runs }))
+    let is_running = status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running);
+    let (terms, is_shard) = (&terms[..], status.lease.key.contains(":shard:"));
+    Ok(render(
+        "200 OK",
+        &ElectionPage { frame, name, status, problems, queues, terms, lanes, runs, is_running, is_shard },
+    ))
 }
 
 /// The terms are newest first.
@@ -108,7 +116,7 @@ fn run_row(run: &RunRecord, now: SystemTime) -> RunRow<'_> {
     let (tone, end) = match run.outcome {
         RunOutcome::Running => (Tone::Active, Some(now)),
         RunOutcome::Succeeded => (Tone::Good, run.ended_at),
-        RunOutcome::Interrupted => (Tone::Neutral, run.ended_at),
+        RunOutcome::Interrupted | RunOutcome::Skipped => (Tone::Neutral, run.ended_at),
         _ => (Tone::Critical, run.ended_at),
     };
     RunRow { run, tone, duration: end.map_or_else(|| "unknown".to_owned(), |end| span(run.started_at, end)) }

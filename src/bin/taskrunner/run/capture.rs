@@ -1,0 +1,83 @@
+//! Passes a command's output on, and keeps its end.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+
+const KEPT_BYTES: usize = 4096;
+/// A longer line is printed in pieces.
+const LONGEST_LINE: u64 = 16 << 10;
+/// How long the rest of the output may take once the command has ended. It only waits for whoever reads ours.
+const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+
+type Tail = Arc<Mutex<VecDeque<u8>>>;
+
+pub(super) struct Capture {
+    tail: Tail,
+    /// Disconnects when both pipes are closed and empty.
+    ended: Receiver<()>,
+}
+
+impl Capture {
+    /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on.
+    pub(super) fn start(command: &mut Command, prefix: &str) -> io::Result<Self> {
+        let (tail, (running, ended)) = (Tail::default(), bounded(0));
+        let pipe_to = |target: BorrowedFd<'_>| {
+            let (target, (reader, writer)) = (File::from(target.try_clone_to_owned()?), io::pipe()?);
+            let (tail, prefix, running) = (Arc::clone(&tail), prefix.to_owned(), Sender::clone(&running));
+            thread::Builder::new().name("tr-output".to_owned()).spawn(move || {
+                copy(reader, target, &prefix, &tail);
+                drop(running);
+            })?;
+            Ok::<_, io::Error>(writer)
+        };
+        command.stdout(pipe_to(io::stdout().as_fd())?).stderr(pipe_to(io::stderr().as_fd())?);
+        Ok(Self { tail, ended })
+    }
+
+    /// The end of both streams, in the order in which it was read. Call it when the command has ended.
+    pub(super) fn finish(self) -> String {
+        self.ended.recv_timeout(DRAIN_LIMIT).ok();
+        let bytes = Vec::from_iter(self.tail.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
+        // A replacement character is longer than the byte that it stands for.
+        let text = String::from_utf8_lossy(&bytes);
+        let start = (text.len().saturating_sub(KEPT_BYTES)..).find(|at| text.is_char_boundary(*at));
+        text[start.unwrap_or(0)..].to_owned()
+    }
+}
+
+fn copy(reader: PipeReader, mut target: File, prefix: &str, tail: &Tail) {
+    let mut reader = BufReader::new(reader);
+    loop {
+        let mut piece = prefix.as_bytes().to_vec();
+        let read = match prefix {
+            "" => reader
+                .fill_buf()
+                .map(<[u8]>::len)
+                .and_then(|all| reader.by_ref().take(all as u64).read_to_end(&mut piece)),
+            _ => reader.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut piece),
+        };
+        match read {
+            Ok(1..) => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            _ => return,
+        }
+        let mut kept = tail.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.extend(&piece[prefix.len()..]);
+        let excess = kept.len().saturating_sub(KEPT_BYTES);
+        kept.drain(..excess);
+        drop(kept);
+        if !prefix.is_empty() && !piece.ends_with(b"\n") {
+            piece.push(b'\n');
+        }
+        // A closed log must not fail the job.
+        target.write_all(&piece).ok();
+    }
+}

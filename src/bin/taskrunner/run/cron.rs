@@ -1,0 +1,116 @@
+//! `taskrunner cron`: the jobs of a crontab, each on one machine of the group.
+//!
+//! Each job is a shard, and has a [scheduler](super::scheduler). The main thread plans for all of them ([jobs]), and a job
+//! gets a thread only while a command of its own runs. That thread holds the job's lease until it is done.
+
+mod crontab;
+mod jobs;
+mod listing;
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{bounded, select, unbounded};
+use signal_hook::consts::SIGHUP;
+use taskrunner::election::{ErrorKind, RunLog, Shards};
+
+use self::crontab::Crontab;
+use self::jobs::{JobEvent, Jobs};
+use super::children::Keepers;
+use super::exit::EarlyExit;
+use super::signals::{STOP_SIGNALS, Signals};
+use crate::args::CronOptions;
+use crate::output::{CliError, election_error, io_error, report, usage};
+use crate::text::counted;
+
+/// How long the start waits to learn whether Redis accepts this machine's login.
+const LOGIN_WAIT: Duration = Duration::from_secs(2);
+/// How long the last leases may take to be released.
+const RELEASE_LIMIT: Duration = Duration::from_secs(10);
+
+pub(crate) fn run(options: &CronOptions, out: &mut impl Write) -> Result<ExitCode, CliError> {
+    let crontab = Crontab::load(options)?;
+    match options.group.as_deref().filter(|_| !options.check) {
+        Some(group) => serve(options, group, crontab).map(|signal| EarlyExit::Signal(signal).exit()),
+        None => listing::print(&crontab, out).map(|()| ExitCode::SUCCESS),
+    }
+}
+
+/// Returns the signal that has stopped it.
+fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, CliError> {
+    if options.lease.http.is_some() {
+        return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
+    }
+    let (store, failed) = (options.server.store()?, |error| election_error(&error));
+    let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
+    let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let (sender, events) = unbounded();
+    let mut jobs =
+        Jobs::new(options, group, RunLog::open(&store, group).map_err(failed)?, keepers, sender.clone());
+    let builder = options.shards(store, group, crontab.names());
+    let builder = builder
+        .on_promote(move |name, leadership| _ = sender.send(JobEvent::Promoted(name.to_owned(), leadership)));
+    let shards = Arc::new(builder.start().map_err(failed)?);
+    if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
+        && error.kind() == ErrorKind::Permanent
+    {
+        return Err(failed(error));
+    }
+    report(&format!("scheduling {} in group {group:?}", counted(crontab.jobs.len(), "job")));
+    jobs.load(crontab);
+
+    let signal = loop {
+        events.try_iter().for_each(|event| jobs.handle(event));
+        let pause = jobs.advance();
+        select! {
+            recv(events) -> event => event.into_iter().for_each(|event| jobs.handle(event)),
+            recv(signals.incoming) -> signal => match signals.note(signal) {
+                signal if STOP_SIGNALS.contains(&signal) => break signal,
+                SIGHUP => reload(options, &shards, &mut jobs),
+                _ => {}
+            },
+            default(pause) => {}
+        }
+    };
+
+    // Idle jobs move at once. The others move when their threads let go of them.
+    let (stopping, (done, stopped)) = (Arc::clone(&shards), bounded(1));
+    let stop =
+        thread::Builder::new().name("tr-stop".to_owned()).spawn(move || _ = done.send(stopping.stop()));
+    stop.map_err(|error| io_error("cannot start a thread", &error))?;
+    jobs.signal(signal);
+    while jobs.are_busy() {
+        select! {
+            recv(events) -> event => event.into_iter().for_each(|event| jobs.handle(event)),
+            recv(signals.incoming) -> signal => match signals.note(signal) {
+                signal if STOP_SIGNALS.contains(&signal) => jobs.signal(signal),
+                _ => {}
+            },
+        }
+    }
+    match stopped.recv_timeout(RELEASE_LIMIT) {
+        Ok(result) => result.unwrap_or_else(|error| report(&error.to_string())),
+        Err(_) => report("some leases could not be released, and will expire"),
+    }
+    Ok(signal)
+}
+
+fn reload(options: &CronOptions, shards: &Shards, jobs: &mut Jobs<'_>) {
+    let loaded = Crontab::load(options).and_then(|crontab| {
+        shards.set_names(crontab.names()).map_err(|error| election_error(&error))?;
+        Ok(crontab)
+    });
+    match loaded {
+        Ok(crontab) => {
+            report(&format!("reloaded; scheduling {}", counted(crontab.jobs.len(), "job")));
+            jobs.load(crontab);
+        }
+        Err(CliError::Usage(error) | CliError::Runtime(error)) => {
+            report(&format!("not reloaded, so the old jobs go on: {error}"));
+        }
+        Err(CliError::Status(_)) => {}
+    }
+}

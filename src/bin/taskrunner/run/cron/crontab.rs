@@ -1,0 +1,351 @@
+//! Reading a crontab(5) file. No message quotes a command or a variable's value, which can hold passwords.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, File};
+use std::io::Read;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use taskrunner::runner::{Missed, Schedule};
+
+use crate::args::CronOptions;
+use crate::args::values::{duration, retries, retry_delay, timeout};
+use crate::output::{CliError, report, usage};
+use crate::run::invocation::{is_program, short_digest};
+use crate::timetable::Timetable;
+
+const MAX_BYTES: u64 = 4 << 20;
+const MAX_LINE_BYTES: usize = 64 << 10;
+const MAX_JOBS: usize = 10_000;
+const OPTIONS: &str = "name, timeout, retries, retry-delay, missed and max-late";
+/// The words that a shell does not look for in the `PATH`.
+const BUILTINS: &str = ". : [ case cd command echo eval exec exit export false for if kill printf read set source test trap true \
+    ulimit umask unset until wait while";
+
+pub(super) struct Crontab {
+    pub(super) jobs: Vec<CronJob>,
+    /// Each with its line.
+    warnings: Vec<(usize, String)>,
+}
+
+pub(super) struct CronJob {
+    pub(super) name: String,
+    pub(super) line: usize,
+    pub(super) command: String,
+    /// What follows the first `%`.
+    pub(super) input: String,
+    pub(super) env: Arc<BTreeMap<String, String>>,
+    pub(super) zone: String,
+    pub(super) timetable: Timetable,
+    pub(super) timeout: Option<Duration>,
+}
+
+/// What a file needs from its surroundings.
+pub(super) struct Setting<'a> {
+    pub(super) zone: &'a str,
+    pub(super) notifies: bool,
+    /// The contents of `/etc/passwd`.
+    pub(super) users: &'a str,
+}
+
+impl CronJob {
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.env.get(name).map(String::as_str)
+    }
+}
+
+impl Crontab {
+    /// Reads the file, and prints its warnings.
+    pub(super) fn load(options: &CronOptions) -> Result<Self, CliError> {
+        let (path, mut bytes) = (options.file.display(), Vec::new());
+        let read =
+            File::open(&options.file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+        if read.map_err(|error| usage(format!("cannot read {path}: {error}")))? as u64 > MAX_BYTES {
+            return Err(usage(format!(
+                "{path} is larger than {} MiB, so it is not a crontab",
+                MAX_BYTES >> 20
+            )));
+        }
+        let (users, zone) =
+            (fs::read_to_string("/etc/passwd").unwrap_or_default(), options.zone.as_deref().unwrap_or("UTC"));
+        check_zone(zone).map_err(|error| usage(format!("--zone: {error}")))?;
+        let setting = Setting { zone, notifies: options.notify.is_some(), users: &users };
+        let crontab = Self::parse(&bytes, &setting)
+            .map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
+        crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
+        if options.zone.is_none()
+            && crontab.jobs.iter().any(|job| job.variable("CRON_TZ").is_none())
+            && let Some(local) = local_zone()
+        {
+            report(&format!(
+                "times are in UTC, but this machine's cron would use {local}; choose with --zone or CRON_TZ"
+            ));
+        }
+        Ok(crontab)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.jobs.iter().map(|job| &*job.name)
+    }
+
+    /// The error has its line.
+    pub(super) fn parse(bytes: &[u8], setting: &Setting<'_>) -> Result<Self, (usize, String)> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let ending = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
+        let mut parser = Parser {
+            setting,
+            env: Arc::default(),
+            options: None,
+            crontab: Self { jobs: Vec::new(), warnings: Vec::new() },
+        };
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == ending)) {
+            parser.line(number, line.trim_ascii()).map_err(|error| (number, error))?;
+        }
+        match parser.options {
+            Some((line, _)) => Err((line, "no job follows these options".to_owned())),
+            None => parser.crontab.with_names(),
+        }
+    }
+
+    /// A job without a name is named after its command, so that it keeps its history if its line or its time changes.
+    fn with_names(mut self) -> Result<Self, (usize, String)> {
+        let mut counts = HashMap::<String, usize>::new();
+        let text = |job: &CronJob| format!("{}\n{}", job.command, job.input);
+        self.jobs
+            .iter()
+            .filter(|job| job.name.is_empty())
+            .for_each(|job| *counts.entry(text(job)).or_default() += 1);
+        let mut lines = HashMap::new();
+        for job in &mut self.jobs {
+            if job.name.is_empty() {
+                let timing = if counts[&text(job)] > 1 { job.timetable.schedule.timing() } else { "" };
+                job.name = format!(
+                    "{}-{}",
+                    program_name(&job.command),
+                    short_digest((text(job) + timing).as_bytes())
+                );
+            }
+            if let Some(first) = lines.insert(job.name.clone(), job.line) {
+                let advice = "give each a name of its own, with \"# taskrunner: name=NAME\" above it";
+                return Err((
+                    job.line,
+                    format!("the job on line {first} is also called {}; {advice}", job.name),
+                ));
+            }
+        }
+        Ok(self)
+    }
+}
+
+struct Parser<'a> {
+    setting: &'a Setting<'a>,
+    env: Arc<BTreeMap<String, String>>,
+    /// The options of the next job, and their first line.
+    options: Option<(usize, JobOptions)>,
+    crontab: Crontab,
+}
+
+#[derive(Default)]
+struct JobOptions {
+    name: String,
+    timeout: Option<Duration>,
+    retries: u32,
+    retry_delay: Option<Duration>,
+    missed: Missed,
+    max_late: Option<Duration>,
+}
+
+impl Parser<'_> {
+    fn line(&mut self, number: usize, line: &[u8]) -> Result<(), String> {
+        if line.contains(&0) || line.len() > MAX_LINE_BYTES {
+            return Err("this is not a line of a crontab; save the file as UTF-8 text".to_owned());
+        }
+        if let Some(comment) = line.strip_prefix(b"#") {
+            let comment = String::from_utf8_lossy(comment);
+            let Some(options) = comment.trim_start().strip_prefix("taskrunner:") else { return Ok(()) };
+            let (_, known) = self.options.get_or_insert_with(|| (number, JobOptions::default()));
+            return options.split_whitespace().try_for_each(|option| known.set(option));
+        }
+        match str::from_utf8(line).map_err(|_| "this line is not UTF-8; save the file in that encoding")? {
+            "" => Ok(()),
+            line if line.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first)) => {
+                self.job(number, line)
+            }
+            line => self.variable(number, line),
+        }
+    }
+
+    fn variable(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let parts = line.split_once('=').map(|(name, value)| (unquote(name), unquote(value)));
+        let (name, value) =
+            parts.filter(|(name, _)| !name.is_empty() && !name.contains(char::is_whitespace)).ok_or(
+                "this is neither a job nor a variable; write five time fields and a command, or NAME=VALUE",
+            )?;
+        match name {
+            "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
+            "MAILTO" if !value.is_empty() && !self.setting.notifies => self.crontab.warnings.push((
+                number,
+                r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#.to_owned(),
+            )),
+            _ => {}
+        }
+        Arc::make_mut(&mut self.env).insert(name.to_owned(), value.to_owned());
+        Ok(())
+    }
+
+    fn job(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let count = match line.split_whitespace().next().unwrap_or_default() {
+            "@reboot" => {
+                return Err(
+                    "@reboot is not a time; start the command as a service, or with `taskrunner run`"
+                        .to_owned(),
+                );
+            }
+            "@every" => 2,
+            first if first.starts_with('@') => 1,
+            _ => 5,
+        };
+        let (mut fields, mut rest) = (Vec::new(), line);
+        for _ in 0..count {
+            let (field, after) =
+                rest.split_once([' ', '\t']).ok_or("a job needs five time fields and a command")?;
+            fields.push(field.to_owned());
+            rest = after.trim_start();
+        }
+        // Unlike ours, cron's days must both match if either begins with a star.
+        if let [_, _, day, _, weekday] = &mut fields[..]
+            && [&*day, &*weekday].iter().all(|it| *it != "*")
+            && (day.starts_with('*') || weekday.starts_with('*'))
+        {
+            weekday.insert(0, '+');
+        }
+        let zone = self.env.get("CRON_TZ").map_or(self.setting.zone, String::as_str).to_owned();
+        let schedule = Schedule::cron(&fields.join(" "), &zone);
+        // With a field missing, the last one is the start of the command.
+        let is_time =
+            |field: &String| !field.contains('=') && !field.starts_with(['/', '.']) && field.len() < 200;
+        schedule.validate(SystemTime::now()).map_err(|error| match fields.iter().all(is_time) {
+            true => error.to_string(),
+            false => "a job needs five time fields before its command".to_owned(),
+        })?;
+        let (command, input) = split_input(rest);
+        self.check_command(number, &command)?;
+        if self.crontab.jobs.len() >= MAX_JOBS {
+            return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
+        }
+        let JobOptions { name, timeout, retries, retry_delay, missed, max_late } =
+            self.options.take().unwrap_or_default().1;
+        let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
+        let (timetable, env) =
+            (Timetable { schedule, missed, max_late, retries, retry_delay }, Arc::clone(&self.env));
+        self.crontab.jobs.push(CronJob { name, line: number, command, input, env, zone, timetable, timeout });
+        Ok(())
+    }
+
+    fn check_command(&mut self, number: usize, command: &str) -> Result<(), String> {
+        let mut words = command.split_whitespace();
+        let first = words.next().ok_or("the command is empty; write \\% for a percent sign")?;
+        let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
+        let is_found = BUILTINS.split(' ').any(|it| it == first)
+            || is_program(first.as_ref(), self.env.get("PATH").map(AsRef::as_ref));
+        let is_user =
+            first == "root" || self.setting.users.lines().any(|user| user.split(':').next() == Some(first));
+        if is_user && !is_found && words.next().is_some() {
+            return Err(format!(
+                "{first} is a user, as in /etc/cron.d; remove that column, and run taskrunner as that user, or start the \
+                 command with `runuser -u {first} --`"
+            ));
+        }
+        if is_plain && !is_found {
+            let warning =
+                "the command's first word is not an executable file on this machine, so its runs will fail";
+            self.crontab.warnings.push((number, warning.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl JobOptions {
+    fn set(&mut self, option: &str) -> Result<(), String> {
+        let (name, value) = option
+            .split_once('=')
+            .ok_or_else(|| format!("write each option as NAME=VALUE; there are {OPTIONS}"))?;
+        let set = match name {
+            "name" if (1..=100).contains(&value.len()) && value.chars().all(is_name_char) => {
+                value.clone_into(&mut self.name);
+                Ok(())
+            }
+            "name" => Err("use 1 to 100 letters, digits, dots, dashes and underscores".to_owned()),
+            "timeout" => timeout(value).map(|it| self.timeout = Some(it)),
+            "retries" => retries(value).map(|it| self.retries = it),
+            "retry-delay" => retry_delay(value).map(|it| self.retry_delay = Some(it)),
+            "max-late" => duration(value).map(|it| self.max_late = Some(it)),
+            "missed" => [Missed::Once, Missed::Skip, Missed::All]
+                .into_iter()
+                .find(|it| it.as_str() == value)
+                .map(|it| self.missed = it)
+                .ok_or_else(|| "use once, skip or all".to_owned()),
+            _ => return Err(format!("there is no option {name:?}; there are {OPTIONS}")),
+        };
+        set.map_err(|error| format!("invalid {name}: {error}"))
+    }
+}
+
+fn is_name_char(char: char) -> bool {
+    char.is_ascii_alphanumeric() || "._-".contains(char)
+}
+
+/// The file name of the first program that a command runs, as far as a look at its words tells.
+fn program_name(command: &str) -> String {
+    let is_preamble = |part: &&str| {
+        matches!(part.split_whitespace().next(), None | Some("cd" | "test" | "[" | "export" | "."))
+    };
+    let part = command.split(['&', ';', '|']).find(|part| !is_preamble(part)).unwrap_or_default();
+    // The value of a variable may be a password, and may have spaces.
+    let word = part
+        .split_whitespace()
+        .find(|word| !word.contains('='))
+        .filter(|_| !part.contains("='") && !part.contains("=\""));
+    let name = word
+        .and_then(|word| word.rsplit('/').next())
+        .filter(|name| !name.is_empty() && name.chars().all(is_name_char));
+    name.unwrap_or("job").chars().take(30).collect()
+}
+
+/// The first `%` ends the command, and the others are the line breaks of its input. `\%` is a percent sign.
+fn split_input(text: &str) -> (String, String) {
+    let (mut parts, mut chars) = (vec![String::new()], text.chars().peekable());
+    while let Some(char) = chars.next() {
+        let part = parts.last_mut().expect("it is never empty");
+        match (char, chars.peek()) {
+            ('\\', Some('%')) => part.extend(chars.next()),
+            ('\\', Some('\\')) => part.extend([char].into_iter().chain(chars.next())),
+            ('%', _) => parts.push(String::new()),
+            _ => part.push(char),
+        }
+    }
+    let (command, mut input) = (parts.remove(0), parts.join("\n"));
+    if !input.is_empty() && !input.ends_with('\n') {
+        input.push('\n');
+    }
+    (command, input)
+}
+
+fn unquote(text: &str) -> &str {
+    let text = text.trim();
+    ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(text)
+}
+
+fn check_zone(zone: &str) -> Result<(), String> {
+    Schedule::cron("* * * * *", zone).validate(SystemTime::now()).map(drop).map_err(|error| error.to_string())
+}
+
+/// This machine's time zone, unless that is UTC or unknown.
+fn local_zone() -> Option<String> {
+    let link = fs::read_link("/etc/localtime").ok()?;
+    Some(link.to_str()?.split_once("zoneinfo/")?.1.to_owned())
+        .filter(|zone| !zone.ends_with("UTC") && !zone.ends_with("GMT"))
+}

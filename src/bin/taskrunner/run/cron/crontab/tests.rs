@@ -1,0 +1,144 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn parse(text: impl AsRef<[u8]>) -> Result<Crontab, (usize, String)> {
+    Crontab::parse(
+        text.as_ref(),
+        &Setting { zone: "UTC", notifies: false, users: "www-data:x:33:33::/:/bin/false\n" },
+    )
+}
+
+/// Everything about each job but its line, by name.
+fn jobs(text: impl AsRef<[u8]>) -> BTreeMap<String, String> {
+    let describe = |job: CronJob| {
+        let Timetable { schedule, missed, max_late, retries, retry_delay } = &job.timetable;
+        let options = (job.timeout, missed, max_late, retries, retry_delay);
+        (
+            job.name,
+            format!("{} {:?} {:?} {:?} {options:?}", schedule.timing(), job.command, job.input, job.env),
+        )
+    };
+    parse(text).unwrap_or_else(|error| panic!("{error:?}")).jobs.into_iter().map(describe).collect()
+}
+
+#[test]
+fn variables_and_options_apply_to_the_jobs_below_them() {
+    let text = "A = ' 1 '\n@daily true\nCRON_TZ=Asia/Tokyo\n# taskrunner: name=b timeout=1h\n#taskrunner: retries=2 missed=skip\n\
+                5 4 * jan-mar Sun date +\\%s%one%two\n";
+    let found = Vec::from_iter(jobs(text));
+    assert_eq!(
+        found[0].1,
+        r#"5 4 * jan-mar Sun Asia/Tokyo "date +%s" "one\ntwo\n" {"A": " 1 ", "CRON_TZ": "Asia/Tokyo"} (Some(3600s), Skip, None, 2, 60s)"#
+    );
+    assert_eq!(found[1].1, r#"@daily UTC "true" "" {"A": " 1 "} (None, Once, None, 0, 60s)"#);
+    assert_eq!([&found[0].0, &found[1].0], ["b", "true-d9b2a0"]);
+}
+
+#[test]
+fn both_days_must_match_if_either_begins_with_a_star() {
+    let first = |line: &str| {
+        let next = parse(line).expect("valid").jobs[0].timetable.schedule.next_after(SystemTime::UNIX_EPOCH);
+        next.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
+            .map(|time| time.as_secs() / 86_400 + 1)
+    };
+    // 1 January 1970 was a Thursday.
+    assert_eq!(
+        ["0 0 */2 * fri true", "0 0 3-31/2 * fri true", "0 0 * * 7 true"].map(first),
+        [Some(9), Some(2), Some(4)]
+    );
+}
+
+#[test]
+fn a_job_is_named_after_its_program_and_never_after_a_variable() {
+    for (command, expected) in [
+        ("cd /srv && ./bin/backup.sh --all", "backup.sh"),
+        ("PASSWORD=hunter2 pg_dump shop", "pg_dump"),
+        ("PASSWORD='my hunter2 x' pg_dump", "job"),
+        ("test -x /usr/bin/a || { b; }", "job"),
+    ] {
+        assert_eq!(program_name(command), expected);
+    }
+    assert_eq!(jobs("@daily true").into_keys().next(), jobs("@hourly true").into_keys().next());
+    assert_eq!(jobs("@daily true\n@hourly true").len(), 2);
+}
+
+#[test]
+fn an_error_has_its_line_and_says_what_to_do() {
+    for (line, advice) in [
+        ("@reboot true", "as a service"),
+        ("17 * * * * root cd / && run-parts /etc/cron.hourly", "remove that column"),
+        ("@daily www-data php cron.php", "runuser -u www-data"),
+        ("* * * * PASSWORD=hunter2 true", "five time fields"),
+        ("* * * * *", "five time fields"),
+        ("61 * * * * true", "not a cron expression"),
+        ("0 0 30 2 * true", "never due"),
+        ("export A=hunter2", "NAME=VALUE"),
+        ("CRON_TZ=Mars", "no time zone"),
+        ("@hourly true", "a name of its own"),
+        ("# taskrunner: name=a/b", "letters"),
+        ("# taskrunner: retry=3", "retries"),
+        ("# taskrunner: timeout=5", "invalid timeout"),
+        ("# taskrunner: name=a", "no job follows"),
+        ("@\0d\0", "UTF-8"),
+    ] {
+        let (number, error) =
+            parse(format!("@hourly true\n{line}\n")).err().unwrap_or_else(|| panic!("{line} passes"));
+        assert!(number == 2 && error.contains(advice) && !error.contains("hunter2"), "{line}: {error}");
+    }
+    let warnings =
+        parse("MAILTO=ops\nMAILTO=\"\"\n@daily ./no-such-program\n@daily cd /").expect("valid").warnings;
+    assert!(matches!(&warnings[..], [(1, mail), (3, _)] if mail.contains("--notify")), "{warnings:?}");
+}
+
+#[test]
+fn the_files_of_this_machine_parse_or_get_advice() {
+    let paths = fs::read_dir("/etc/cron.d").into_iter().flatten().flatten().map(|entry| entry.path());
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    for bytes in paths.chain(["/etc/crontab".into()]).filter_map(|path| fs::read(path).ok()) {
+        match Crontab::parse(&bytes, &Setting { zone: "UTC", notifies: true, users: &users }) {
+            Ok(crontab) => assert!(crontab.jobs.is_empty(), "a user was taken for a command"),
+            Err((_, error)) => {
+                assert!(error.contains("remove that column") || error.contains("as a service"), "{error}")
+            }
+        }
+    }
+}
+
+fn job_line() -> impl Strategy<Value = (Vec<&'static str>, String)> {
+    let fields = [
+        &["*", "0", "*/5", "1-9,30"][..],
+        &["*", "3", "8-18/2"],
+        &["*", "1", "*/2"],
+        &["*", "jan", "2-11"],
+        &["*", "7", "mon-fri"],
+    ];
+    (fields.map(proptest::sample::select).to_vec(), "echo [a-z%\\\\#=' ü]{0,12}x")
+}
+
+proptest! {
+    #![proptest_config(crate::cases::cases(4))]
+
+    #[test]
+    fn neither_the_order_of_lines_nor_the_editor_changes_a_job(
+        lines in proptest::collection::vec(job_line(), 1..6),
+        (start, ending, space, end) in ("\u{feff}?", "\n|\r\n|\r", "[ \t]{1,3}", any::<bool>()),
+    ) {
+        let render = |space: &str| Vec::from_iter(lines.iter().enumerate().map(|(number, (fields, command))| {
+            format!("{}{space}{command}{number}", fields.join(space))
+        }));
+        let mut saved = render(&space);
+        saved.reverse();
+        let saved = format!("{start}# \u{e9}{ending}{space}{}{}", saved.join(&format!("{space}{ending}")), if end { &ending } else { "" });
+        let clean = jobs(render(" ").join("\n") + "\n");
+        prop_assert_eq!(clean.len(), lines.len());
+        prop_assert_eq!(jobs(saved), clean);
+    }
+
+    #[test]
+    fn any_text_gives_jobs_or_an_error_on_one_of_its_lines(text in "([*0-9@a-z#=%/,\\- \t\"\\\\]{0,9}|\\* |\n|# taskrunner: |.){0,30}") {
+        if let Err((line, error)) = parse(&text) {
+            prop_assert!(line <= text.split(['\n', '\r']).count() && !error.is_empty());
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The jobs of a crontab on this machine: when each needs attention, and the threads of those that run.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crossbeam_channel::Sender;
+use taskrunner::election::{Leadership, RunLog};
+
+use super::crontab::{CronJob, Crontab};
+use crate::args::{CronOptions, PASSWORD_VARIABLE};
+use crate::output::{CliError, report};
+use crate::run::children::Keepers;
+use crate::run::exit::EarlyExit;
+use crate::run::invocation::Invocation;
+use crate::run::job::{Job, POLL_INTERVAL};
+use crate::run::protocol::now;
+use crate::run::scheduler::{Next, Scheduler, Work};
+use crate::run::signals::Signals;
+use crate::run::term::{Holder, Term};
+
+/// How long one round of planning may keep signals and events waiting.
+const ROUND: Duration = Duration::from_millis(100);
+/// If the server's clock moves this far against ours, all jobs are planned again.
+const CLOCK_TOLERANCE: f64 = 0.5;
+/// The pause of a job whose command or thread the system has refused.
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) enum JobEvent {
+    Promoted(String, Leadership),
+    /// A job's thread has ended, and asks for this pause.
+    Done(String, Box<Scheduler>, Duration),
+}
+
+pub(super) struct Jobs<'a> {
+    options: &'a CronOptions,
+    group: &'a str,
+    log: RunLog,
+    keepers: Arc<Keepers>,
+    events: Sender<JobEvent>,
+    slots: BTreeMap<String, Slot>,
+    poll_at: Duration,
+    /// The server's clock minus ours in seconds, and the time of the last request. `None` while Redis does not answer.
+    polled: Option<(f64, Option<SystemTime>)>,
+}
+
+struct Slot {
+    /// `None` once it has been removed from the file.
+    job: Option<CronJob>,
+    /// Its definition has changed since its scheduler last saw it.
+    is_changed: bool,
+    state: SlotState,
+    leadership: Option<Leadership>,
+    wake_at: Duration,
+}
+
+enum SlotState {
+    Idle(Box<Scheduler>),
+    /// Its thread has the scheduler, and takes signals.
+    Busy(Sender<i32>),
+}
+
+impl<'a> Jobs<'a> {
+    pub(super) fn new(
+        options: &'a CronOptions,
+        group: &'a str,
+        log: RunLog,
+        keepers: Keepers,
+        events: Sender<JobEvent>,
+    ) -> Self {
+        let (slots, poll_at, polled) = Default::default();
+        Self { options, group, log, keepers: Arc::new(keepers), events, slots, poll_at, polled }
+    }
+
+    pub(super) fn load(&mut self, crontab: Crontab) {
+        self.slots.values_mut().for_each(|slot| slot.job = None);
+        for job in crontab.jobs {
+            let slot = self.slots.remove(&job.name).unwrap_or_else(|| {
+                let scheduler =
+                    Scheduler::new(job.timetable.clone(), &self.invocation(&job), self.log.of_job(&job.name));
+                let state = SlotState::Idle(Box::new(scheduler));
+                Slot { job: None, is_changed: false, state, leadership: None, wake_at: Duration::ZERO }
+            });
+            self.slots.insert(
+                job.name.clone(),
+                Slot { job: Some(job), is_changed: true, wake_at: Duration::ZERO, ..slot },
+            );
+        }
+        self.forget_removed();
+    }
+
+    pub(super) fn handle(&mut self, event: JobEvent) {
+        match event {
+            JobEvent::Promoted(name, leadership) => {
+                if let Some(slot) = self.slots.get_mut(&name) {
+                    (slot.leadership, slot.wake_at) = (Some(leadership), now());
+                }
+            }
+            JobEvent::Done(name, scheduler, pause) => {
+                if let Some(slot) = self.slots.get_mut(&name) {
+                    (slot.state, slot.wake_at) = (SlotState::Idle(scheduler), now() + pause);
+                }
+                self.forget_removed();
+            }
+        }
+    }
+
+    pub(super) fn are_busy(&self) -> bool {
+        self.slots.values().any(|slot| matches!(slot.state, SlotState::Busy(_)))
+    }
+
+    /// Passes a stop signal to the jobs that run.
+    pub(super) fn signal(&self, signal: i32) {
+        for slot in self.slots.values() {
+            if let SlotState::Busy(signals) = &slot.state {
+                // Its thread may just have ended.
+                signals.send(signal).ok();
+            }
+        }
+    }
+
+    /// Does what is due. Returns when to call again.
+    pub(super) fn advance(&mut self) -> Duration {
+        if now() >= self.poll_at {
+            self.poll();
+        }
+        let idle = |slots: &BTreeMap<String, Slot>, by: Duration| {
+            let is_due = |slot: &Slot| matches!(slot.state, SlotState::Idle(_)) && slot.wake_at <= by;
+            Vec::from_iter(
+                slots
+                    .iter()
+                    .filter(|(_, slot)| is_due(slot))
+                    .map(|(name, slot)| (slot.wake_at, name.clone())),
+            )
+        };
+        // While Redis does not answer, each job would wait for it in turn.
+        if self.polled.is_none() {
+            return self.poll_at.saturating_sub(now());
+        }
+        let (mut due, end) = (idle(&self.slots, now()), now() + ROUND);
+        due.sort();
+        for (_, name) in due.into_iter().take_while(|_| now() < end) {
+            let slot = self.slots.remove(&name).expect("it was just listed");
+            let slot = self.visit(&name, slot);
+            self.slots.insert(name, slot);
+        }
+        let next = idle(&self.slots, self.poll_at).into_iter().map(|(at, _)| at).min();
+        next.unwrap_or(self.poll_at).saturating_sub(now())
+    }
+
+    /// One read tells whether any job has a request, and whether the clock has jumped.
+    fn poll(&mut self) {
+        let polled = self.log.poll_crontab().ok().map(|(time, requested)| {
+            (
+                time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() - now().as_secs_f64(),
+                requested,
+            )
+        });
+        let is_same = self
+            .polled
+            .zip(polled)
+            .is_some_and(|(old, new)| (old.0 - new.0).abs() < CLOCK_TOLERANCE && old.1 == new.1);
+        if !is_same {
+            let held = self.slots.values_mut().filter(|slot| slot.leadership.is_some());
+            held.for_each(|slot| slot.wake_at = slot.wake_at.min(now()));
+            self.polled = polled;
+        }
+        // A job that has moved away is watched again.
+        for slot in
+            self.slots.values_mut().filter(|slot| slot.leadership.as_ref().is_some_and(|it| !it.is_valid()))
+        {
+            (slot.leadership, slot.wake_at) = (None, now());
+        }
+        self.poll_at = now() + if polled.is_some() { POLL_INTERVAL } else { POLL_INTERVAL / 5 };
+    }
+
+    fn visit(&self, name: &str, mut slot: Slot) -> Slot {
+        let (SlotState::Idle(scheduler), Some(job)) = (&mut slot.state, &slot.job) else { return slot };
+        if std::mem::take(&mut slot.is_changed) {
+            scheduler.redefine(job.timetable.clone(), &self.invocation(job));
+        }
+        let pause = match slot.leadership.clone().filter(Leadership::is_valid) {
+            None => scheduler.log.status().map_or(POLL_INTERVAL, |status| {
+                let (pause, disagree) = scheduler.observe(&status);
+                disagree();
+                pause
+            }),
+            Some(leadership) => match scheduler.plan(&leadership) {
+                Next::Sleep(time) => time,
+                Next::Work(work) => return self.start(name, slot, leadership, work),
+                Next::HandOver(left) => {
+                    // A machine that is alone must be back in time for the next run.
+                    if left / 4 >= self.options.lease.wait {
+                        leadership.step_down();
+                    }
+                    Duration::ZERO
+                }
+            },
+        };
+        Slot { wake_at: now().saturating_add(pause), ..slot }
+    }
+
+    fn start(&self, name: &str, mut slot: Slot, leadership: Leadership, work: Work) -> Slot {
+        let (Ok(_guard), Some(job)) = (leadership.hold_release(), &slot.job) else { return slot };
+        let (invocation, notify, keepers) =
+            (self.invocation(job), self.options.notify.clone(), Arc::clone(&self.keepers));
+        let (owned_name, events, (relay, signals)) =
+            (name.to_owned(), self.events.clone(), Signals::relayed());
+        // The scheduler follows only once the thread exists, or a failure would lose it.
+        let (hand_in, handed) = crossbeam_channel::bounded::<Box<Scheduler>>(1);
+        let perform = move || {
+            let Ok(mut scheduler) = handed.recv() else { return };
+            let job = Job::new((&invocation, notify.as_deref()), &keepers, &signals, scheduler.log.clone());
+            let pause =
+                match scheduler.perform(work, &Term { leadership, holder: Holder::Shard { _guard } }, &job) {
+                    Err(EarlyExit::Error(CliError::Runtime(error))) => {
+                        report(&format!("{owned_name}: {error}"));
+                        FAILURE_PAUSE
+                    }
+                    _ => Duration::ZERO,
+                };
+            events.send(JobEvent::Done(owned_name, scheduler, pause)).ok();
+        };
+        if let Err(error) = thread::Builder::new().name("tr-job".to_owned()).spawn(perform) {
+            report(&format!("{name}: cannot start a thread: {error}"));
+            return Slot { wake_at: now() + FAILURE_PAUSE, ..slot };
+        }
+        if let SlotState::Idle(scheduler) = std::mem::replace(&mut slot.state, SlotState::Busy(relay)) {
+            hand_in.send(scheduler).ok();
+        }
+        slot
+    }
+
+    fn invocation(&self, job: &CronJob) -> Invocation {
+        let CronOptions { finish, grace, linger, lease, .. } = self.options;
+        let hidden = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
+        let set = job.env.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+        let invocation = Invocation {
+            command: [job.variable("SHELL").unwrap_or("/bin/sh"), "-c", &job.command].map(Into::into).into(),
+            env: hidden.into_iter().chain(set).collect(),
+            input: Some(job.input.as_str().into()),
+            output_prefix: Some(format!("{}: ", job.name)),
+            timeout: job.timeout,
+            finish: *finish,
+            grace: *grace,
+            linger: *linger,
+            ttl: lease.ttl,
+        };
+        invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.group, job.name))
+    }
+
+    fn forget_removed(&mut self) {
+        self.slots.retain(|_, slot| slot.job.is_some() || matches!(slot.state, SlotState::Busy(_)));
+    }
+}

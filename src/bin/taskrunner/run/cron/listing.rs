@@ -1,0 +1,29 @@
+//! `taskrunner cron --check`.
+
+use std::io::Write;
+use std::time::SystemTime;
+
+use jiff::Timestamp;
+
+use super::crontab::{CronJob, Crontab};
+use crate::output::{CliError, print_all};
+use crate::record::table;
+
+/// Commands are left out, since they can hold passwords.
+pub(super) fn print(crontab: &Crontab, out: &mut impl Write) -> Result<(), CliError> {
+    let row = |job: &CronJob| {
+        let schedule = &job.timetable.schedule;
+        let times =
+            std::iter::successors(Some(SystemTime::now()), |time| schedule.next_after(*time)).skip(1).take(3);
+        let local = times.filter_map(|time| {
+            Some(Timestamp::try_from(time).ok()?.in_tz(&job.zone).ok()?.strftime("%a %F %T").to_string())
+        });
+        [
+            job.line.to_string(),
+            job.name.clone(),
+            schedule.timing().to_owned(),
+            Vec::from_iter(local).join(", "),
+        ]
+    };
+    print_all(out, &table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)))
+}

@@ -1,0 +1,116 @@
+//! What operators ask of a scheduled command, and what its instances tell each other. Anybody may write these fields.
+
+use std::time::{Duration, SystemTime};
+
+use super::entries::{RunOutcome, encode_time, parse_time};
+use super::groups::read;
+use super::snapshot::status_fields;
+use crate::election::error::Error;
+use crate::election::key::Group;
+use crate::election::store::record::RawRecord;
+use crate::election::store::{IntoLeaseStore, lend_records};
+
+/// A standby repeats its disagreement three times as often.
+const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
+
+/// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobControl {
+    /// Run it once, as soon as no other run is in progress, even if it is paused.
+    RunNow,
+    /// Skip its due times from now on. A run in progress goes on.
+    Pause,
+    /// Go on with the next due time.
+    Resume,
+    /// Stop the run in progress. It counts as failed, and is neither repeated nor retried.
+    Abort,
+}
+
+/// For the command line: the rest of a job's record.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobState {
+    /// The next due time, which an unscheduled run does not clear.
+    pub announced: Option<SystemTime>,
+    /// A digest of the command, and the id of the leader that has declared it and the schedule.
+    pub declared: Option<(String, String)>,
+    pub resumed_at: Option<SystemTime>,
+    pub is_run_requested: bool,
+    pub is_abort_requested: bool,
+}
+
+/// Passes a request to the job's leader, which acts within about a second, or else to the next one. A job of a crontab has
+/// the group `GROUP/JOB`. Returns false if there is nothing to do: the job is in that state already, or is not running.
+///
+/// # Errors
+///
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance of this version
+/// has followed a schedule in this group.
+pub fn control_job(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    control: JobControl,
+) -> Result<bool, Error> {
+    let (store, named) = (&*store.as_store()?, Group::new(group)?);
+    let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
+    let status = record.status(&lease, Some(group));
+    let leader = status.lease.leader.as_ref().map(|leader| &leader.id);
+    if status.schedule.is_none()
+        || leader.is_some() && leader != status.job.declared.as_ref().map(|(_, id)| id)
+    {
+        return Err(Error::options(format!(
+            "group {group:?} has no scheduled command, or its leader is of an older version; a job of a crontab is GROUP/JOB"
+        )));
+    }
+    let (now, run) = (encode_time(Some(status.now)), record.last_start());
+    let is_running = status.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
+    let fields = match (control, status.paused_since) {
+        (JobControl::RunNow, _) if !status.job.is_run_requested => vec![("run_request", run)],
+        (JobControl::Pause, None) => vec![("paused", now.clone())],
+        (JobControl::Resume, Some(_)) => vec![("paused", encode_time(None)), ("resumed", now.clone())],
+        (JobControl::Abort, _) if is_running => vec![("abort", run)],
+        _ => return Ok(false),
+    };
+    let mut session = lend_records(store).map_err(Error::session)?;
+    let mut set = |lease: &str, fields: Vec<(&str, String)>| {
+        let fields = Vec::from_iter(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        session.set(lease, &fields).map_err(|error| Error::reading("send a request to", group, error))
+    };
+    set(&lease, fields)?;
+    // The instances of a crontab poll only its own record.
+    if let Some((crontab, _)) = group.rsplit_once('/').filter(|_| lease != named.lease()) {
+        set(&Group::crontab_of(Group::new(crontab)?.lease()), vec![("requested", now)])?;
+    }
+    Ok(true)
+}
+
+impl RawRecord {
+    pub(super) fn job_state(&self) -> JobState {
+        let text = |name| self.field(name).map(str::to_owned);
+        // A request names the last run, so the start of the next one answers it.
+        let is_open = |name| self.field(name) == Some(&self.last_start());
+        JobState {
+            announced: self.time_in("next_due").or(self.time_in("announced")),
+            declared: text("command").zip(text("declared_by")),
+            resumed_at: self.time_in("resumed").filter(|at| *at <= self.now()),
+            is_run_requested: is_open("run_request"),
+            is_abort_requested: is_open("abort"),
+        }
+    }
+
+    /// The field is `SINCE SEEN TEXT`.
+    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
+        let mut words = self.field("disagreement")?.splitn(3, ' ');
+        let (since, seen, text) = (parse_time(words.next()?)?, parse_time(words.next()?)?, words.next()?);
+        self.now()
+            .duration_since(seen)
+            .is_ok_and(|age| age < DISAGREEMENT_LASTS)
+            .then(|| (since, text.to_owned()))
+    }
+
+    fn last_start(&self) -> String {
+        encode_time(self.last_run().map(|run| run.started_at))
+    }
+}
