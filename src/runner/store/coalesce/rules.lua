@@ -1,4 +1,5 @@
 -- How a task replaces the one that waits with the same key. mod.rs has the design.
+--#include "../includes/access.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/queue_keys.lua"
 --#include "../includes/sets.lua"
@@ -42,6 +43,17 @@ local function find_admitted(task, place)
   return entry and entry_task(task.id, task.entry, entry[2], pending), place
 end
 
+-- Fails now if a replacement would, for a script that adds a task after its first write. `text` has the task's lane list.
+function coalescing.check(text)
+  if coalescing.is_checked or not string.find(text, 'coalesce ', 1, true) then return end
+  local stream = queue_keys.stream
+  if queue_stream(stream, queue_options.group).has_group then redis.call('XPENDING', stream, queue_options.group, '-', '+', 1) end
+  redis.call('XRANGE', stream, '+', '-')
+  check_access(stream, 'XACK')
+  check_access(queue_keys.cancelled, 'ZREM')
+  coalescing.is_checked = true
+end
+
 -- Starts or extends the quiet time of a lane.
 local function debounce(lane, rule, now, is_extended)
   local quiet, at_most = string.match(rule, '(%d+),(%d+)')
@@ -50,7 +62,8 @@ local function debounce(lane, rule, now, is_extended)
 end
 
 -- Takes the place of `advance` for a new task. Returns whether it has all its permits, or nil, without a change, if it is
--- outdated. A task that `has_run` before replaces no other. A script that `has_written` must not fail.
+-- outdated. A task that `has_run` before replaces no other. A script that `has_written` must not fail, and
+-- calls `coalescing.check` first.
 function coalescing.enter(limits, task, rule, has_run, has_written)
   local lane = limits.lane(task.lanes[1])
   local last = lane.last or lane.admitted > 0 and lane.latest

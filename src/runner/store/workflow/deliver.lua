@@ -3,6 +3,7 @@
 -- ARGV: that queue; the channel for cancellations; for a single unique task, the key of the lock that it has taken, or
 -- 'duplicate'; the batches that are cancelled in that queue; the messages.
 -- Returns whether any was new.
+--#include "../coalesce/rules.lua"
 --#include "../locks/rules.lua"
 --#include "records.lua"
 --#include "enqueue.lua"
@@ -14,6 +15,7 @@ local source, channel, lock, cancelled_at_source = unpack(ARGV, 1, 4)
 
 check_endings()
 workflow.check()
+for i = 5, #ARGV do coalescing.check(ARGV[i]) end
 local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
 for i = 5, #ARGV do

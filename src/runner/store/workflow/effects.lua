@@ -1,3 +1,4 @@
+--#include "../coalesce/rules.lua"
 --#include "../includes/queue_keys.lua"
 --#include "../limits/opened.lua"
 --#include "records.lua"
@@ -91,6 +92,11 @@ end
 -- Adds a list of follow-ups, which may still be packed. Each has what `enqueue` takes, and if it has to go through the outbox,
 -- also its queue and its lock. A delayed one has its delay in µs, and what `add_delayed` takes.
 function workflow.follow(part, tag)
+  if type(part) == 'string' then coalescing.check(part) end
+  for _, follow_up in ipairs(type(part) == 'table' and part or {}) do
+    local task = follow_up[1]
+    if type(task) == 'table' and not follow_up[2] then coalescing.check(task[#task]) end
+  end
   workflow.is_used = true
   push_pair(workflow.follow_ups, part, tag)
 end
