@@ -8,7 +8,7 @@ mod test_client;
 
 use std::sync::Mutex;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use taskrunner::runner::{
     Batch, Client, Completion, Context, Error, Retry, Task, TaskResult, TaskWithResult,
@@ -18,6 +18,8 @@ use crate::logins::set_user;
 use crate::support::{CAP, Server, rounds};
 
 const HOUR: Duration = Duration::from_secs(3600);
+/// The time to reach a state that an expired task would never get into.
+const SOON: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
@@ -42,44 +44,66 @@ enum Ending {
     DropBatch,
     /// Another task holds its lock when it is due.
     Duplicate,
+    /// A later task has its coalescing key. If its turn comes first, it fails and is not retried.
+    Replaced(Successor),
+    Expired,
 }
 
-const UNIQUE: u8 = 1;
-const LIMIT: u8 = 2;
-const BATCH: u8 = 4;
-const RESULT: u8 = 8;
-const CHECKPOINT: u8 = 16;
-const SECOND_QUEUE: u8 = 32;
+/// Where the task comes from that replaces the subject.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Successor {
+    Dispatch,
+    FollowUp,
+    /// Its producer does not know that it coalesces, so a worker has to find that out.
+    ByName,
+}
+
+const UNIQUE: u16 = 1;
+const LIMIT: u16 = 2;
+const BATCH: u16 = 4;
+const RESULT: u16 = 8;
+const CHECKPOINT: u16 = 16;
+const SECOND_QUEUE: u16 = 32;
 /// Its producer knows none of its options.
-const BY_NAME: u8 = 64;
-const ALL: u8 = 127;
+const BY_NAME: u16 = 64;
+const COALESCING: u16 = 128;
+const IDEMPOTENCY_KEY: u16 = 256;
+const ALL: u16 = 511;
+/// No task can have both features of a pair.
+const CONFLICTS: [u16; 2] = [UNIQUE | COALESCING, BATCH | IDEMPOTENCY_KEY];
 
 #[derive(Clone, Debug)]
 struct Case {
     group: String,
     state: State,
     ending: Ending,
-    features: Vec<u8>,
+    features: Vec<u16>,
 }
 
 /// Every case that is possible with some of these sets of features.
-fn cases(features: &[u8]) -> Vec<Case> {
+fn cases(features: &[u16]) -> Vec<Case> {
     use {Ending::*, State::*};
-    let is_possible = |state, ending, features: u8| {
+    let is_possible = |state: State, ending, features: u16| {
         let has = |feature| features & feature != 0;
-        (state != Limited || has(LIMIT))
+        CONFLICTS.iter().all(|pair| features & pair != *pair)
+            && (state != Limited || has(LIMIT | COALESCING))
             && match ending {
                 // A purge spares running tasks.
                 Purge => state != Running,
                 CancelBatch | DropBatch => has(BATCH),
                 // A member has only the lock that its producer knows of.
                 Duplicate => state == Delayed && has(UNIQUE) && !(has(BATCH) && has(BY_NAME)),
+                Replaced(_) => has(COALESCING),
+                // A member takes no deadline, and a task that has started never expires.
+                Expired => !has(BATCH) && !state.has_run(),
                 _ => true,
             }
     };
+    let replaced = [Successor::Dispatch, Successor::FollowUp, Successor::ByName].map(Replaced);
+    let others = [Success, DeadLetter, Callback, Cancel, Purge, CancelBatch, DropBatch, Duplicate, Expired];
     let mut cases = Vec::new();
     for state in [Delayed, Limited, Waiting, Unhandled, Running, HandedBack, Failing] {
-        for ending in [Success, DeadLetter, Callback, Cancel, Purge, CancelBatch, DropBatch, Duplicate] {
+        for ending in others.into_iter().chain(replaced) {
             let features = Vec::from_iter(
                 features.iter().copied().filter(|features| is_possible(state, ending, *features)),
             );
@@ -91,24 +115,28 @@ fn cases(features: &[u8]) -> Vec<Case> {
     cases
 }
 
-/// Every set of features in a full soak run. Otherwise none, each alone, each in a batch, and all.
-fn feature_sets() -> Vec<u8> {
-    let is_picked = |features: &u8| (features & !BATCH).count_ones() <= 1 || features | BY_NAME == ALL;
+/// Every set of features in a full soak run. Otherwise none, each alone, each in a batch, and two sets of as many as
+/// fit together.
+fn feature_sets() -> Vec<u16> {
+    let full = [ALL & !(COALESCING | IDEMPOTENCY_KEY), ALL & !(UNIQUE | BATCH)];
+    let is_picked =
+        |features: &u16| (features & !BATCH).count_ones() <= 1 || full.contains(&(features | BY_NAME));
     (0..=ALL).filter(|features| rounds(true, is_picked(features))).collect()
 }
 
 /// The task that a case is about. Other tasks of its name are told apart by their payloads.
 struct Subject {
-    features: u8,
+    features: u16,
     /// As its runner knows it.
     task: Task<String>,
     id: String,
+    expires_at: Option<SystemTime>,
     batch: Option<Batch>,
     batch_id: Option<String>,
 }
 
 impl Subject {
-    fn new(case: &Case, features: u8) -> Self {
+    fn new(case: &Case, features: u16) -> Self {
         let mut task = Task::<String>::new(format!("{}-{features}", case.group)).queue(queue_of(features));
         if features & UNIQUE != 0 {
             task = task.unique_by(HOUR, |payload| payload.replace("twin", "subject"));
@@ -116,28 +144,37 @@ impl Subject {
         if features & LIMIT != 0 {
             task = task.concurrency(1);
         }
+        if features & COALESCING != 0 {
+            // Under another limit, the subject waits in that one's line. Otherwise it waits in its key's.
+            let shares_key =
+                move |payload: &str| payload == "successor" || payload == "blocker" && features & LIMIT == 0;
+            task = task.coalesce_by(
+                move |payload| if shares_key(payload) { "subject".to_owned() } else { payload.clone() },
+            );
+        }
         if features & RESULT != 0 {
             task = task.returning::<()>(HOUR).into();
         }
-        Self { features, task, id: String::new(), batch: None, batch_id: None }
+        Self { features, task, id: String::new(), expires_at: None, batch: None, batch_id: None }
     }
 
-    fn has(&self, feature: u8) -> bool {
+    fn has(&self, feature: u16) -> bool {
         self.features & feature != 0
     }
 
-    fn dispatch(&mut self, case: &Case, client: &Client) -> Result<(), Error> {
+    /// The task as a producer knows it.
+    fn declared(&self, case: &Case, is_by_name: bool) -> Task<String> {
         let by_name = Task::new(format!("{}-{}", case.group, self.features)).queue(queue_of(self.features));
-        let (task, is_delayed) =
-            (if self.has(BY_NAME) { &by_name } else { &self.task }, case.state == State::Delayed);
+        if is_by_name { by_name } else { self.task.clone() }
+    }
+
+    fn dispatch(&mut self, case: &Case, client: &Client) -> Result<(), Error> {
         if !self.has(BATCH) {
-            self.id = match is_delayed {
-                true => task.dispatch_after(client, "subject", HOUR)?.id().to_owned(),
-                false => task.dispatch(client, "subject")?,
-            };
+            self.id = self.send(case, client)?;
             return Ok(());
         }
-        let mut batch = client.batch(Task::<u8>::new("final"), &self.features)?;
+        let (task, is_delayed) = (self.declared(case, self.has(BY_NAME)), case.state == State::Delayed);
+        let mut batch = client.batch(Task::<u16>::new("final"), &self.features)?;
         self.id =
             if is_delayed { batch.add_after(task, "subject", HOUR)? } else { batch.add(task, "subject")? };
         if case.ending != Ending::DropBatch {
@@ -147,12 +184,46 @@ impl Subject {
         Ok(())
     }
 
+    /// Dispatches it outside a batch, and returns its id.
+    fn send(&self, case: &Case, client: &Client) -> Result<String, Error> {
+        let mut dispatch = self.declared(case, self.has(BY_NAME)).prepare(client);
+        if case.state == State::Delayed {
+            dispatch = dispatch.delay(HOUR);
+        }
+        if self.has(IDEMPOTENCY_KEY) {
+            dispatch = dispatch.idempotency_key("key", HOUR);
+        }
+        if case.ending == Ending::Expired {
+            dispatch = dispatch.expires_at(self.expires_at.unwrap_or(UNIX_EPOCH + HOUR));
+        }
+        Ok(dispatch.send("subject")?.id().to_owned())
+    }
+
+    /// Repeats its dispatch if that had an idempotency key.
+    fn repeat(&self, case: &Case, client: &Client) -> Result<(), Error> {
+        if self.has(IDEMPOTENCY_KEY) {
+            assert_eq!(
+                self.send(case, client)?,
+                self.id,
+                "{case:?}: the repeat with features {}",
+                self.features
+            );
+        }
+        Ok(())
+    }
+
     /// Does nothing if the task has to end by itself.
     fn cancel(&mut self, case: &Case, client: &Client) -> Result<(), Error> {
         match (case.ending, &self.batch_id) {
             (Ending::Cancel, _) => _ = self.task.cancel(client, &self.id)?,
             (Ending::CancelBatch, Some(id)) => assert!(client.cancel_batch(id)?),
             (Ending::DropBatch, _) => self.batch = None,
+            (Ending::Replaced(Successor::FollowUp), _) => {
+                Task::<u16>::new("parent").queue(case.queue_of_parents()).dispatch(client, &self.features)?;
+            }
+            (Ending::Replaced(by), _) => {
+                self.declared(case, by == Successor::ByName).dispatch(client, "successor")?;
+            }
             _ => {}
         }
         Ok(())
@@ -184,13 +255,39 @@ impl Subject {
     }
 }
 
+impl State {
+    fn has_run(self) -> bool {
+        matches!(self, Self::Running | Self::HandedBack | Self::Failing)
+    }
+}
+
 impl Case {
+    fn is_replaced(&self) -> bool {
+        matches!(self.ending, Ending::Replaced(_))
+    }
+
+    /// Whether the subjects' queues are paused until they end.
+    fn is_paused(&self) -> bool {
+        matches!(self.state, State::Waiting | State::HandedBack)
+            || self.state == State::Delayed && self.is_replaced()
+    }
+
+    /// A follow-up for another queue goes through the outbox.
+    fn queue_of_parents(&self) -> &'static str {
+        if self.is_paused() { "third" } else { "queue" }
+    }
+
+    /// The handler of the task whose follow-up replaces a subject.
+    fn run_parent(&self, context: &Context, features: u16) -> Result<(), Error> {
+        context.then(Subject::new(self, features).task, "successor")
+    }
+
     fn runs_to_the_end(&self) -> bool {
         matches!(self.ending, Ending::Success | Ending::DeadLetter | Ending::Callback)
     }
 
     /// The subject's handler. `hold` returns when a running task may go on.
-    fn run_subject(&self, context: &Context, features: u8, hold: impl FnOnce() -> TaskResult) -> TaskResult {
+    fn run_subject(&self, context: &Context, features: u16, hold: impl FnOnce() -> TaskResult) -> TaskResult {
         if features & CHECKPOINT != 0 {
             context.save_checkpoint(&1)?;
         }
@@ -199,13 +296,14 @@ impl Case {
             _ if self.state == State::Failing && context.attempt() == 1 => {
                 Err(Retry::after(HOUR, "no luck").into())
             }
+            Ending::Replaced(_) => Err(Retry::after(HOUR, "outdated").into()),
             Ending::DeadLetter | Ending::Callback => Err(Retry::never("hopeless").into()),
-            _ => Ok(context.then(Task::<u8>::new("follow-up"), &features)?),
+            _ => Ok(context.then(Task::<u16>::new("follow-up"), &features)?),
         }
     }
 }
 
-fn queue_of(features: u8) -> &'static str {
+fn queue_of(features: u16) -> &'static str {
     if features & SECOND_QUEUE != 0 { "second" } else { "queue" }
 }
 

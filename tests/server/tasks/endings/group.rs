@@ -1,26 +1,30 @@
 //! One case on a real server.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, bounded, select};
-use taskrunner::runner::{Client, Context, Error, Task, TaskLookup, TaskResult, TaskRunner, TaskState};
+use taskrunner::runner::{
+    Client, Context, Error, Task, TaskLookup, TaskQuery, TaskResult, TaskRunner, TaskState,
+};
 
-use super::{Case, Ending, LIMIT, State, Subject, UNIQUE, queue_of};
+use super::{
+    BY_NAME, Case, Ending, HOUR, IDEMPOTENCY_KEY, LIMIT, SOON, State, Subject, Successor, UNIQUE, queue_of,
+};
 use crate::support::{CAP, Reply, Server, eventually};
 
 const QUEUES: [&str; 2] = ["queue", "second"];
 
 /// The features and the payload of each run that has begun.
 #[derive(Clone, Default)]
-struct Runs(Arc<Mutex<Vec<(u8, String)>>>);
+struct Runs(Arc<Mutex<Vec<(u16, String)>>>);
 
 impl Runs {
-    fn add(&self, features: u8, payload: &str) {
+    fn add(&self, features: u16, payload: &str) {
         self.0.lock().expect("no panic with it").push((features, payload.to_owned()));
     }
 
-    fn count(&self, features: u8, payload: &str) -> usize {
+    fn count(&self, features: u16, payload: &str) -> usize {
         self.0
             .lock()
             .expect("no panic with it")
@@ -30,7 +34,7 @@ impl Runs {
     }
 
     #[track_caller]
-    fn wait_for(&self, case: &Case, features: u8, payload: &str) {
+    fn wait_for(&self, case: &Case, features: u16, payload: &str) {
         eventually(CAP, || {
             (self.count(features, payload) > 0).then_some(()).ok_or((case, features, payload))
         });
@@ -45,7 +49,7 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
     let pause = || QUEUES.iter().try_for_each(|queue| inspector.pause(queue).map(drop));
 
     // The subjects get into their state.
-    if case.state == State::Waiting {
+    if case.is_paused() && case.state != State::HandedBack {
         pause()?;
     }
     let mut runner = start(case.state != State::Unhandled)?;
@@ -64,20 +68,33 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
             subject.task.dispatch(&client, blocker)?;
             runs.wait_for(case, subject.features, blocker);
         }
+        if case.ending == Ending::Expired && matches!(case.state, State::Limited | State::Unhandled) {
+            subject.expires_at = Some(SystemTime::now() + SOON);
+        }
         subject.dispatch(case, &client)?;
     }
-    let has_run = matches!(case.state, State::Running | State::HandedBack | State::Failing);
+    let has_run = case.state.has_run();
     subjects.iter().filter(|_| has_run).for_each(|subject| runs.wait_for(case, subject.features, "subject"));
     if case.state == State::HandedBack {
         pause()?;
         runner.stop(CAP)?;
         runner = start(true)?;
     }
-    for subject in &subjects {
-        eventually(CAP, || match inspector.task_within(queue_of(subject.features), &subject.id, CAP) {
-            Ok(TaskLookup::Found(task)) if task.state == listed_state(case.state) => Ok(()),
-            other => Err((case, subject.features, other)),
-        });
+    let wait_for_state = |state| {
+        for subject in &subjects {
+            eventually(CAP, || match inspector.task_within(queue_of(subject.features), &subject.id, CAP) {
+                Ok(TaskLookup::Found(task)) if task.state == state => Ok(()),
+                // On a slow machine it expires on its way there.
+                _ if subject.expires_at.is_some_and(is_past) => Ok(()),
+                other => Err((case, subject.features, other)),
+            });
+        }
+    };
+    wait_for_state(listed_state(case.state));
+    // A task can be replaced only once it is due.
+    if case.state == State::Delayed && case.is_replaced() {
+        make_due(server, &case.group);
+        wait_for_state(TaskState::Waiting);
     }
     let send_next = |subjects: &[Subject]| {
         subjects
@@ -92,12 +109,14 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
     }
     send_next(&subjects)?;
     subjects.iter_mut().try_for_each(|subject| subject.cancel(case, &client))?;
-    if case.runs_to_the_end() || case.ending == Ending::Duplicate {
+    eventually(CAP, || subjects.iter().filter_map(|it| it.expires_at).all(is_past).then_some(()).ok_or(case));
+    if case.runs_to_the_end() || matches!(case.ending, Ending::Duplicate | Ending::Expired) {
         make_due(server, &case.group);
         QUEUES.iter().try_for_each(|queue| client.for_queue(queue)?.retry_now(None).map(drop))?;
     }
     // A task that is cancelled must not need its turn for that.
-    if !case.runs_to_the_end() {
+    let is_cancelled = !(case.runs_to_the_end() || case.is_replaced() || case.ending == Ending::Expired);
+    if is_cancelled {
         subjects.iter().try_for_each(|subject| subject.check_answers(case, &client))?;
         if case.ending != Ending::Duplicate && case.state != State::Running {
             subjects
@@ -106,25 +125,43 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
                 .for_each(|subject| send_twin(case, &client, subject));
         }
     }
-    if case.state == State::Running && !case.runs_to_the_end() {
+    if case.state == State::Running && is_cancelled {
         subjects
             .iter()
             .filter(|subject| subject.has(UNIQUE))
             .for_each(|subject| send_twin(case, &client, subject));
         subjects.iter().for_each(|subject| runs.wait_for(case, subject.features, "cancelled"));
     }
-    drop(let_go);
+    for subject in subjects.iter().filter(|subject| is_replaced_at_once(case, subject)) {
+        eventually(CAP, || has_ended(&client, subject).then_some(()).ok_or((case, subject.features)));
+        subject.check_answers(case, &client)?;
+    }
+    // A successor is held until its subject has met it.
+    let let_go = case.is_replaced().then_some(let_go);
     if case.state == State::Unhandled {
         runner.stop(CAP)?;
         runner = start(true)?;
     }
     QUEUES.iter().try_for_each(|queue| inspector.resume(queue).map(drop))?;
+    for subject in subjects.iter().filter(|_| case.is_replaced()) {
+        let is_running =
+            || runs.count(subject.features, "subject") > usize::from(has_run && case.state != State::Running);
+        eventually(CAP, || {
+            let has_met =
+                has_ended(&client, subject) || is_running() && has_successor_in_line(&client, case, subject);
+            has_met.then_some(()).ok_or((case, subject.features))
+        });
+    }
+    drop(let_go);
 
     // Nothing is left of them.
     for subject in &subjects {
         subject.check_answers(case, &client)?;
         if subject.has(LIMIT) {
             runs.wait_for(case, subject.features, "next");
+        }
+        if case.is_replaced() {
+            runs.wait_for(case, subject.features, "successor");
         }
     }
     eventually(CAP, || {
@@ -133,6 +170,11 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
             .map_or(Ok(()), |left| Err((case, left)))
     });
     runner.stop(CAP)?;
+    subjects.iter().try_for_each(|subject| subject.repeat(case, &client))?;
+    let added = leftovers(server, &case.group);
+    assert!(added.is_empty(), "{case:?}: a repeat has added {added:?}");
+    let remembered = keys(server, &case.group).iter().filter(|key| key.contains(":sent:")).count();
+    assert_eq!(remembered, subjects.iter().filter(|it| it.has(IDEMPOTENCY_KEY)).count(), "{case:?}");
     let letters = QUEUES
         .iter()
         .map(|queue| Ok(client.for_queue(queue)?.stats()?.dead_letters as usize))
@@ -143,7 +185,10 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
             ["subject", "follow-up", "final"].map(|payload| runs.count(subject.features, payload));
         let runs_again = case.runs_to_the_end() && case.state != State::Running;
         let has_final = subject.batch_id.is_some() && case.ending != Ending::DropBatch;
-        assert_eq!(own, usize::from(has_run) + usize::from(runs_again), "{case:?}: {}", subject.features);
+        let least = usize::from(has_run) + usize::from(runs_again);
+        let most = least + usize::from(may_get_its_turn(case, subject));
+        assert!((least..=most).contains(&own), "{case:?}: {} ran {own} times", subject.features);
+        assert_eq!(runs.count(subject.features, "successor"), usize::from(case.is_replaced()), "{case:?}");
         assert_eq!(follow_ups, usize::from(case.ending == Ending::Success), "{case:?}: {}", subject.features);
         // A purge can delete the final task too.
         assert!(
@@ -153,6 +198,43 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
         );
     }
     Ok(())
+}
+
+/// Whether the subject has to end while its queue is still paused, or its blocker still runs.
+fn is_replaced_at_once(case: &Case, subject: &Subject) -> bool {
+    let Ending::Replaced(by) = case.ending else { return false };
+    match case.state {
+        State::Limited | State::Failing => true,
+        // No worker has seen the successor yet.
+        _ if by == Successor::ByName => false,
+        State::HandedBack => true,
+        // Its key is known only if its producer knew it.
+        State::Waiting | State::Unhandled => !subject.has(BY_NAME),
+        State::Delayed | State::Running => false,
+    }
+}
+
+/// Whether a worker can start the subject before its successor has reached their key.
+fn may_get_its_turn(case: &Case, subject: &Subject) -> bool {
+    matches!(case.ending, Ending::Replaced(Successor::FollowUp | Successor::ByName))
+        && case.state != State::Running
+        && !is_replaced_at_once(case, subject)
+}
+
+fn has_ended(client: &Client, subject: &Subject) -> bool {
+    let found = client.inspector().task_within(queue_of(subject.features), &subject.id, CAP);
+    matches!(found, Ok(TaskLookup::NotFound))
+}
+
+fn has_successor_in_line(client: &Client, case: &Case, subject: &Subject) -> bool {
+    let query = TaskQuery::new(TaskState::Limited).task(format!("{}-{}", case.group, subject.features));
+    let page = client.inspector().list(queue_of(subject.features), &query).expect("the server answers");
+    page.tasks.iter().any(|task| task.payload.as_deref() == Some("\"successor\""))
+}
+
+/// Deadlines are stored in ms.
+fn is_past(deadline: SystemTime) -> bool {
+    SystemTime::now() > deadline + Duration::from_millis(2)
 }
 
 fn start(
@@ -167,9 +249,15 @@ fn start(
     if case.ending == Ending::Callback {
         builder = builder.on_failed_task(|_| Ok::<_, String>(()));
     }
+    if case.ending == Ending::Replaced(Successor::FollowUp) {
+        let case = case.clone();
+        builder = builder
+            .add_queue("third")
+            .task("parent", move |context: &Context, features| case.run_parent(context, features));
+    }
     for name in ["follow-up", "final"] {
         let runs = runs.clone();
-        builder = builder.task(Task::<u8>::new(name), move |_: &Context, features| {
+        builder = builder.task(Task::<u16>::new(name), move |_: &Context, features| {
             runs.add(features, name);
             Ok::<_, String>(())
         });
@@ -193,9 +281,11 @@ fn start(
             };
             match &*payload {
                 "subject" => case.run_subject(context, features, || {
-                    hold(matches!(case.state, State::Running | State::HandedBack))
+                    let awaits_successor = case.is_replaced() && case.state != State::Failing;
+                    hold(awaits_successor || matches!(case.state, State::Running | State::HandedBack))
                 }),
-                _ => hold(payload == "blocker" || case.ending == Ending::Duplicate && payload == "twin"),
+                "blocker" | "successor" => hold(true),
+                _ => hold(case.ending == Ending::Duplicate && payload == "twin"),
             }
         };
         builder = if has_handlers { builder.task(task, work) } else { builder.declare(task) };
@@ -253,7 +343,12 @@ fn leftovers(server: &Server, group: &str) -> Vec<String> {
                     .map(str::to_owned),
             );
             left.extend((server.command(&["TTL", &key]).int() == -1).then(|| format!("{key} has no expiry")));
-        } else if QUEUES.iter().any(|queue| key == format!("{group}:{queue}")) {
+        } else if is(&[":sent:"]) {
+            let lasts = server.command(&["TTL", &key]).int();
+            left.extend(
+                (!(1..=HOUR.as_secs() as i64).contains(&lasts)).then(|| format!("{key} lasts {lasts} s")),
+            );
+        } else if QUEUES.iter().chain(&["third"]).any(|queue| key == format!("{group}:{queue}")) {
             let pending = server.command(&["XPENDING", &key, group, "-", "+", "1"]);
             if server.command(&["XLEN", &key]).int() > 0
                 || matches!(pending, Reply::List(rows) if !rows.is_empty())

@@ -10,10 +10,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, iter, thread};
 
-use super::{ALL, BY_NAME, RESULT, SECOND_QUEUE, cases, run_all};
+use super::{
+    ALL, BATCH, BY_NAME, COALESCING, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases, run_all,
+};
 use crate::logins::set_user;
 use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{CAP, Server};
+use crate::support::{CAP, Server, rounds};
 
 const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
     xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
@@ -94,8 +96,15 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
             });
         }
     });
-    let typed = ALL & !BY_NAME;
-    run_all(&server, "redis", address.port(), cases(&[typed, typed & !SECOND_QUEUE, RESULT | BY_NAME]));
+    let [unique, coalescing] = [COALESCING, UNIQUE].map(|other| ALL & !(BY_NAME | IDEMPOTENCY_KEY | other));
+    let with_key = coalescing & !(BATCH | LIMIT | SECOND_QUEUE) | IDEMPOTENCY_KEY;
+    let mut cases = cases(&[unique, unique & !SECOND_QUEUE, RESULT | BY_NAME, coalescing, with_key]);
+    // The quick run has coalescing tasks only where they are replaced.
+    for case in cases.iter_mut().filter(|case| rounds(false, !case.is_replaced())) {
+        case.features.retain(|features| features & COALESCING == 0);
+    }
+    cases.retain(|case| !case.features.is_empty());
+    run_all(&server, "redis", address.port(), cases);
 
     let (tried, faults) = {
         let trials = &mut *trials.lock().expect("no panic with it");
@@ -132,7 +141,10 @@ impl Trials {
         let group = keys.iter().find_map(|key| Some(key.split_once(":records:")?.1)).expect("a queue's key");
         self.eval(COPY, &["0", "1", &format!("*{group}*"), "*taskrunner:leader:*"]);
         let (before, expected) = (self.content_after(&[], command), self.content_after(&["all"], command));
-        let kind = |line: &String| line.split([' ', '-']).next().unwrap_or_default().replace(group, "");
+        let kind = |line: &String| match line.split([' ', '-']).next().unwrap_or_default() {
+            key if key.contains(":sent:") => "sent".to_owned(),
+            key => key.replace(group, ""),
+        };
         let is_changed = |line: &&String| !before.contains(line) || !expected.contains(line);
         let changed = BTreeSet::from_iter(before.iter().chain(&expected).filter(is_changed).map(kind));
         if changed.is_empty() || !self.tried.insert((name.clone(), changed)) {

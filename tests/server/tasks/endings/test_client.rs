@@ -1,4 +1,5 @@
-//! The same cases on a `TestClient`. It has no purge and no callback for failed tasks, and hands nothing back.
+//! The same cases on a `TestClient`. It has no purge and no callback for failed tasks, and hands nothing back. A
+//! delayed task runs as soon as it is due, so nothing can replace it.
 
 use std::cell::{Cell, RefCell};
 
@@ -9,7 +10,13 @@ use super::{ALL, Case, Ending, LIMIT, State, Subject, UNIQUE, cases};
 #[test]
 fn on_the_test_client() {
     for case in cases(&Vec::from_iter(0..=ALL)) {
-        if !matches!(case.ending, Ending::Purge | Ending::Callback) && case.state != State::HandedBack {
+        let is_missing = matches!(
+            (case.state, case.ending),
+            (_, Ending::Purge | Ending::Callback)
+                | (State::HandedBack, _)
+                | (State::Delayed, Ending::Replaced(_))
+        );
+        if !is_missing {
             for &features in &case.features {
                 run(&case, features).unwrap_or_else(|error| panic!("{case:?}: {features}: {error}"));
             }
@@ -17,10 +24,15 @@ fn on_the_test_client() {
     }
 }
 
-fn run(case: &Case, features: u8) -> TaskResult {
+fn run(case: &Case, features: u16) -> TaskResult {
     let (client, subject) = (TestClient::new(), RefCell::new(Subject::new(case, features)));
     let (task, runs, next_runs) = (subject.borrow().task.clone(), Cell::new(0), Cell::new(0));
-    let cancel = || Ok(subject.borrow_mut().cancel(case, &client)?);
+    let successors = Cell::new(0);
+    let cancel = || {
+        subject.borrow_mut().cancel(case, &client)?;
+        client.run("parent", |context: &Context, features| case.run_parent(context, features))?;
+        Ok(())
+    };
     let work =
         |context: &Context, payload: String| match &*payload {
             "subject" => {
@@ -35,6 +47,7 @@ fn run(case: &Case, features: u8) -> TaskResult {
             }
             _ => {
                 next_runs.set(next_runs.get() + usize::from(payload == "next"));
+                successors.set(successors.get() + usize::from(payload == "successor"));
                 Ok(())
             }
         };
@@ -56,7 +69,10 @@ fn run(case: &Case, features: u8) -> TaskResult {
         task.dispatch(&client, "next")?;
     }
     client.run(&task, work)?;
-    let follow_ups = client.run("follow-up", |_: &Context, _: u8| Ok::<_, Error>(()))?;
+    subject.borrow().repeat(case, &client)?;
+    assert_eq!(client.run(&task, work)?, 0, "{case:?}: {features}");
+    assert_eq!(successors.get(), usize::from(case.is_replaced()), "{case:?}: {features}");
+    let follow_ups = client.run("follow-up", |_: &Context, _: u16| Ok::<_, Error>(()))?;
     subject.borrow().check_answers(case, &client)?;
     if features & UNIQUE != 0 {
         task.dispatch(&client, "twin")?;
