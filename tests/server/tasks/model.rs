@@ -98,7 +98,7 @@ fn assert_nothing_is_left(server: &Server) {
     for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
         match server.command(&["TYPE", key]).text() {
             "stream" => assert_eq!(server.command(&["XLEN", key]).int(), 0, "{key}"),
-            _ if key.contains(":records:") || key.contains(":expiries:") => {
+            _ if [":records:", ":expiries:", ":sent:"].iter().any(|part| key.contains(part)) => {
                 assert!(server.command(&["TTL", key]).int() > 0, "{key} never expires");
             }
             _ => assert!(of_group.iter().any(|part| key.contains(part)), "{key} is left behind"),

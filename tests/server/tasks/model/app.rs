@@ -1,12 +1,12 @@
 //! The application under test, in two versions: its tasks, payloads and schedules.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
-use taskrunner::runner::{Queue, Retry, Task};
+use taskrunner::runner::{Client, Dispatched, Error, Queue, Retry, Task};
 
 /// Longer than any sequence.
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
@@ -65,10 +65,12 @@ pub(super) enum Kind {
     Ordered,
     /// One at a time, with a rate that is checked at each start and never reached.
     Metered,
+    /// One at a time per key, and only the latest of those that wait.
+    Coalescing,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Plain,
         Self::NoRetries,
         Self::UniqueByKey,
@@ -78,6 +80,7 @@ impl Kind {
         Self::Changed,
         Self::Ordered,
         Self::Metered,
+        Self::Coalescing,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -91,6 +94,7 @@ impl Kind {
             Self::Changed => "retry",
             Self::Ordered => "1 0 1 %d+",
             Self::Metered => "1 0 1",
+            Self::Coalescing => "coalesce 0,0",
         }
     }
 
@@ -104,7 +108,10 @@ impl Kind {
 
     /// Whether it returns its job's number.
     pub(super) fn has_result(self) -> bool {
-        matches!(self, Self::NoRetries | Self::UniqueByKey | Self::Ordered | Self::TimesOut)
+        matches!(
+            self,
+            Self::NoRetries | Self::UniqueByKey | Self::Ordered | Self::TimesOut | Self::Coalescing
+        )
     }
 
     pub(super) fn task(self) -> Task<Job> {
@@ -116,6 +123,7 @@ impl Kind {
             Self::TimesOut => task.timeout(Duration::from_millis(50)),
             Self::Ordered => task.concurrency_by(1, |job| job.key.clone()),
             Self::Metered => task.concurrency(1).rate_limit(1000, Duration::from_secs(1)),
+            Self::Coalescing => task.coalesce_by(|job| job.key.clone()),
             _ => task,
         }
     }
@@ -140,8 +148,14 @@ impl Job {
     pub(super) fn draw(number: usize, random: &mut StdRng) -> Self {
         let keys = ["a", "a", "}\0\n\u{1b}\u{85}😀\",\"payload\":"];
         // Unique and limited tasks are more frequent, so that they meet.
-        let kinds =
-            [&Kind::ALL[..], &[Kind::UniqueByKey; 2], &[Kind::Ordered; 3], &[Kind::Metered; 2]].concat();
+        let kinds = [
+            &Kind::ALL[..],
+            &[Kind::UniqueByKey; 2],
+            &[Kind::Ordered; 3],
+            &[Kind::Metered; 2],
+            &[Kind::Coalescing; 2],
+        ]
+        .concat();
         Self {
             number,
             kind: kinds[random.random_range(0..kinds.len())],
@@ -157,10 +171,15 @@ impl Job {
         }
     }
 
+    /// The same job in the lane of another.
+    pub(super) fn in_lane_of(self, other: &Self) -> Self {
+        Self { kind: other.kind, queue: other.queue, key: other.key.clone(), ..self }
+    }
+
     /// Jobs of one group run in order if this is the same.
     pub(super) fn lane(&self) -> Option<(usize, Kind, &str)> {
         match self.kind {
-            Kind::Ordered => Some((self.queue, self.kind, &self.key)),
+            Kind::Ordered | Kind::Coalescing => Some((self.queue, self.kind, &self.key)),
             Kind::Metered => Some((self.queue, self.kind, "")),
             _ => None,
         }
@@ -172,6 +191,62 @@ impl Job {
             Kind::UniqueByKey => Some((self.queue, self.kind, &self.key)),
             Kind::UniqueByName => Some((self.queue, self.kind, "")),
             _ => None,
+        }
+    }
+}
+
+/// The options of a dispatch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Options {
+    /// `None` for a dispatch without an idempotency key.
+    pub(super) form: Option<Form>,
+    pub(super) is_delayed: bool,
+    /// Its deadline is long past.
+    pub(super) is_expired: bool,
+}
+
+/// The call that sends a dispatch with an idempotency key.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Form {
+    Single,
+    Text,
+    Bulk,
+}
+
+impl Options {
+    /// They have an idempotency key, a deadline, or both.
+    pub(super) fn draw(random: &mut StdRng) -> Self {
+        let form = [None, Some(Form::Single), Some(Form::Text), Some(Form::Bulk)][random.random_range(0..4)];
+        Self {
+            form,
+            is_delayed: random.random_ratio(1, 3),
+            is_expired: form.is_none() || random.random_ratio(1, 5),
+        }
+    }
+
+    /// Sends the last job, or in bulk all of them. They get the last one's headers.
+    pub(super) fn send(
+        self,
+        client: &Client,
+        task: &Task<Job>,
+        key: &str,
+        jobs: &[&Job],
+    ) -> Vec<Result<Dispatched, Error>> {
+        let job = *jobs.last().expect("a job");
+        let mut dispatch = task.prepare(client).headers(&job.headers);
+        if self.form.is_some() {
+            dispatch = dispatch.idempotency_key(key, HOUR);
+        }
+        if self.is_delayed {
+            dispatch = dispatch.delay(HOUR);
+        }
+        if self.is_expired {
+            dispatch = dispatch.expires_at(UNIX_EPOCH + HOUR);
+        }
+        match self.form {
+            None | Some(Form::Single) => vec![dispatch.send(job)],
+            Some(Form::Text) => vec![dispatch.to_text(job).and_then(|text| client.send_text(&text))],
+            Some(Form::Bulk) => dispatch.send_many(jobs.iter().copied()),
         }
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use taskrunner::runner::Cancellation;
 
 use self::workflow::{ModelBatch, TaskFlow};
-use super::app::{Job, Kind, QUEUES, Verdict, Version};
+use super::app::{Form, Job, Kind, QUEUES, Verdict, Version};
 use super::operation::Operation;
 
 #[derive(Debug, Default)]
@@ -19,6 +19,8 @@ pub(super) struct Model {
     pub(super) batches: Vec<ModelBatch>,
     /// How each task with a result has last ended.
     pub(super) results: BTreeMap<usize, &'static str>,
+    /// The tasks that were added with an idempotency key.
+    pub(super) keyed: BTreeMap<usize, Form>,
     /// The live instances, numbered in the order in which they started.
     pub(super) instances: BTreeMap<usize, Version>,
     pub(super) started_instances: usize,
@@ -38,6 +40,10 @@ pub(super) struct ModelTask {
     pub(super) flow: TaskFlow,
     /// How many instances were killed while it was in the queue.
     pub(super) kills: u32,
+    /// It ends when an instance fetches it.
+    pub(super) is_expired: bool,
+    /// It has returned from the retries or the dead letters, and has not been admitted since.
+    has_returned: bool,
     /// Its failures, and its runs that were lost to a kill.
     attempts: u32,
     /// How many kills may have caught it in an instance that was only passing it on.
@@ -111,6 +117,8 @@ impl ModelTask {
             job,
             state,
             kills: 0,
+            is_expired: false,
+            has_returned: false,
             attempts: 0,
             possible_attempts: 0,
             failures: 0,
@@ -183,22 +191,57 @@ impl Model {
 
     /// Admits the first task of each lane, and holds the others back.
     fn apply_limits(&mut self) {
-        let Self { tasks, lined_up, .. } = self;
-        lined_up.retain(|task| tasks[*task].is_open());
-        for task in tasks.iter_mut().filter(|task| task.state == State::Waiting && task.job.lane().is_some())
-        {
-            if !lined_up.contains(&task.job.number) {
-                lined_up.push(task.job.number);
+        self.lined_up.retain(|task| self.tasks[*task].is_open());
+        for number in 0..self.tasks.len() {
+            let task = &mut self.tasks[number];
+            if task.state == State::Waiting && task.job.lane().is_some() && !self.lined_up.contains(&number) {
                 task.state = State::Limited;
+                self.coalesce(number);
+                self.lined_up.push(number);
             }
         }
+        let Self { tasks, lined_up, .. } = self;
+        // A coalescing task is not retried if a later one waits.
+        for (position, &task) in lined_up.iter().enumerate() {
+            let waits =
+                |other: &usize| tasks[*other].is_open() && tasks[*other].job.lane() == tasks[task].job.lane();
+            if (tasks[task].job.kind, tasks[task].state) == (Kind::Coalescing, State::Failing)
+                && lined_up[position + 1..].iter().any(waits)
+            {
+                tasks[task].state = State::Ended;
+            }
+        }
+        lined_up.retain(|task| tasks[*task].is_open());
         for (position, &task) in lined_up.iter().enumerate() {
             let is_first =
                 lined_up[..position].iter().all(|other| tasks[*other].job.lane() != tasks[task].job.lane());
             if is_first && tasks[task].state == State::Limited {
-                tasks[task].state = State::Waiting;
+                (tasks[task].state, tasks[task].has_returned) = (State::Waiting, false);
             }
         }
+    }
+
+    /// Lets a task that joins its lane replace the last one there. A requeued task gives way instead.
+    fn coalesce(&mut self, new: usize) {
+        let job = &self.tasks[new].job;
+        let last = self.lined_up.iter().rfind(|other| self.tasks[**other].job.lane() == job.lane());
+        let Some(&old) = last.filter(|_| job.kind == Kind::Coalescing) else { return };
+        let is_replaceable = match self.tasks[old].state {
+            State::Limited | State::Failing => true,
+            // The lane does not know the entry of a retry that is due.
+            State::Waiting => !self.tasks[old].has_returned,
+            _ => false,
+        };
+        if is_replaceable {
+            let ended = if self.tasks[new].has_returned { new } else { old };
+            self.tasks[ended].state = State::Ended;
+        }
+    }
+
+    /// It is chance whether a job replaces a task that instances pass on.
+    pub(super) fn can_predict(&self, job: &Job) -> bool {
+        job.kind != Kind::Coalescing
+            || !self.tasks.iter().any(|task| task.job.lane() == job.lane() && task.is_passed_on())
     }
 
     /// Whether an instance fetches from this task's queue.
@@ -216,7 +259,21 @@ impl Model {
             }
             Operation::Dispatch(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Waiting)),
             Operation::Delay(ref job) => self.tasks.push(ModelTask::new(job.clone(), State::Delayed)),
+            Operation::DispatchWith(ref job, options) => {
+                let plain = if options.is_delayed { Operation::Delay } else { Operation::Dispatch };
+                let outcome = self.change(&plain(job.clone()));
+                self.tasks[job.number].is_expired = options.is_expired;
+                // A refused dispatch does not use up its key.
+                self.keyed
+                    .extend(options.form.filter(|_| outcome == Outcome::Done).map(|form| (job.number, form)));
+                return outcome;
+            }
+            Operation::Repeat(..) => {}
             Operation::MakeDue(task) if self.is_locked(&self.tasks[task].job) => {
+                self.tasks[task].state = State::Ended;
+            }
+            // It expires before it joins its lane.
+            Operation::MakeDue(task) if self.tasks[task].is_expired && self.is_served(task) => {
                 self.tasks[task].state = State::Ended;
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
@@ -226,7 +283,7 @@ impl Model {
                 for task in
                     self.tasks.iter_mut().filter(|task| (task.state, task.job.kind) == (State::Failing, kind))
                 {
-                    (task.state, count) = (State::Waiting, count + 1);
+                    (task.state, task.has_returned, count) = (State::Waiting, true, count + 1);
                 }
                 return Outcome::Count(count);
             }
@@ -235,6 +292,7 @@ impl Model {
             Operation::Requeue(task) => {
                 self.results.remove(&task);
                 self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
+                self.tasks[task].has_returned = true;
                 return Outcome::Count(1);
             }
             Operation::DeleteDeadLetter(task) => {
@@ -309,10 +367,10 @@ impl Model {
                 Vec::from_iter(self.instances.values().filter(|version| version.serves(task.job.queue)));
             if self.paused[task.job.queue] {
                 task.met_pause |= !serving.is_empty();
-            } else if task.is_cancelled && !serving.is_empty() {
+            } else if (task.is_cancelled || task.is_expired) && !serving.is_empty() {
                 task.state = State::Ended;
             } else if serving.iter().any(|version| version.runs(task.job.kind)) {
-                (task.state, task.met_pause) = (State::Running, false);
+                (task.state, task.met_pause, task.has_returned) = (State::Running, false, false);
                 self.awaited.push(Event::Started(task.job.clone()));
             }
         }

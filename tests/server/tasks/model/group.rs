@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Batch, Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
 
-use super::app::{HOUR, Job, Kind, QUEUES, TICKS, Version};
+use super::app::{Form, HOUR, Job, Kind, Options, QUEUES, TICKS, Version};
 use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
@@ -56,6 +56,8 @@ impl<'a> Group<'a> {
                     sent => _ = self.ids.insert(job.number, sent?.id().to_owned()),
                 }
             }
+            Operation::DispatchWith(ref job, options) => return self.send(job.number, options),
+            Operation::Repeat(task, options) => return self.send(task, options),
             Operation::MakeDue(task) => {
                 let delayed = self
                     .client_of(task)
@@ -118,6 +120,40 @@ impl<'a> Group<'a> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    /// Dispatches a task, or repeats that. Each repeat must return the first id.
+    fn send(&mut self, task: usize, options: Options) -> Result<Outcome, Error> {
+        let (job, is_bulk) = (&self.model.tasks[task].job, options.form == Some(Form::Bulk));
+        let earlier = self.model.keyed.range(..task).filter(|(_, form)| (**form == Form::Bulk) == is_bulk);
+        let earlier = earlier.map(|(other, _)| &self.model.tasks[*other].job);
+        let mut jobs =
+            Vec::from_iter(earlier.filter(|other| (other.kind, other.queue) == (job.kind, job.queue)));
+        // Other kinds, queues and groups use the same keys.
+        let key =
+            if is_bulk { "bulk".to_owned() } else { format!("{{key}} {}", std::mem::take(&mut jobs).len()) };
+        jobs.extend([job, job]);
+        let mut outcome = Outcome::Done;
+        for (sent, one) in options
+            .send(&self.client, &job.kind.task().queue(QUEUES[job.queue]), &key, &jobs)
+            .into_iter()
+            .zip(jobs)
+        {
+            match sent {
+                Err(error) if error.kind() == ErrorKind::Duplicate && one.number == task => {
+                    outcome = Outcome::Duplicate;
+                }
+                sent => {
+                    let id = sent?.id().to_owned();
+                    assert_eq!(
+                        *self.ids.entry(one.number).or_insert_with(|| id.clone()),
+                        id,
+                        "a repeat of {one:?}"
+                    );
+                }
+            }
+        }
+        Ok(outcome)
     }
 
     /// Waits until the rates have forgotten the last starts.

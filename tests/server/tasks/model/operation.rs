@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::app::{Job, Kind, QUEUES, Verdict, Version};
+use super::app::{Form, Job, Kind, Options, QUEUES, Verdict, Version};
 use super::expected::{Model, ModelTask, State};
 
 /// Fewer than an instance has workers, so every task that can run must start.
@@ -18,6 +18,10 @@ const MAX_KILLS: u32 = 3;
 pub(super) enum Operation {
     Dispatch(Job),
     Delay(Job),
+    /// In bulk, it also repeats the earlier jobs of its kind and queue, and has the new one twice.
+    DispatchWith(Job, Options),
+    /// Repeats a dispatch that had an idempotency key, perhaps with other options.
+    Repeat(usize, Options),
     /// A delayed task becomes due.
     MakeDue(usize),
     Finish(usize, Verdict),
@@ -55,7 +59,12 @@ pub(super) enum WorkflowStep {
 pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     use Operation::*;
     let random = &mut StdRng::seed_from_u64(seed);
-    let job = Job::draw(model.tasks.len(), random);
+    let (job, options) = (draw_job(model, random), Options::draw(random));
+    let repeat = Vec::from_iter(&model.keyed).choose(random).map(|&(&task, &first)| {
+        // A key means something else in bulk.
+        let form = options.form.filter(|form| ![*form, first].contains(&Form::Bulk)).unwrap_or(first);
+        Repeat(task, Options { form: Some(form), ..options })
+    });
     let verdict =
         [Verdict::Succeed, Verdict::Fail, Verdict::Fail, Verdict::GiveUp, Verdict::Panic, Verdict::Postpone]
             [random.random_range(0..6)];
@@ -73,10 +82,16 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     let is_up = instance.is_some();
     let has_room = model.tasks.iter().filter(|task| task.is_open()).count() < MAX_TASKS;
     let survives_kill = model.tasks.iter().all(|task| !task.is_in_queue() || task.kills < MAX_KILLS);
+    // After a crash, a task counts as started and no longer expires.
+    let survives_kill =
+        survives_kill && !model.tasks.iter().any(|task| task.is_expired && task.is_passed_on());
+    let can_add = has_room && model.can_predict(&job);
     // A delayed or requeued task joins its lane when it is fetched, so several that wait for that have no fixed order.
     let joins_now = |task: &usize| model.tasks[*task].job.lane().is_none() || model.is_served(*task);
     let choices = [
-        (10, has_room.then(|| Dispatch(job.clone()))),
+        (10, can_add.then(|| Dispatch(job.clone()))),
+        (8, can_add.then(|| DispatchWith(job.clone(), options))),
+        (4, repeat),
         (4, has_room.then_some(Delay(job))),
         (4, any(|task| task.state == State::Delayed).filter(|_| is_up).filter(joins_now).map(MakeDue)),
         (12, any(|task| task.state == State::Running).map(|task| Finish(task, verdict))),
@@ -109,6 +124,18 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     choices.choose_weighted(random, |(weight, _)| *weight).expect("there is a choice").1.clone()
 }
 
+/// Draws the next job. It often has the key of an earlier coalescing one, so that they meet.
+fn draw_job(model: &Model, random: &mut StdRng) -> Job {
+    let job = Job::draw(model.tasks.len(), random);
+    let has_key = |task: &&ModelTask| {
+        task.job.kind == Kind::Coalescing && (task.is_open() || task.state == State::Dead)
+    };
+    match Vec::from_iter(model.tasks.iter().filter(has_key)).choose(random) {
+        Some(task) if random.random_ratio(1, 3) => job.in_lane_of(&task.job),
+        _ => job,
+    }
+}
+
 /// The steps of workflows that are possible now, with their weights.
 fn workflow_steps(
     model: &Model,
@@ -116,10 +143,10 @@ fn workflow_steps(
     verdict: Verdict,
     random: &mut StdRng,
 ) -> impl Iterator<Item = (i32, WorkflowStep)> {
-    let mut job = Job::draw(model.tasks.len(), random);
+    let mut job = draw_job(model, random);
     job.headers.clear();
     // It is chance when a task that instances pass on learns that its batch was cancelled.
-    let job = Some(job).filter(|job| has_room && Version::Old.runs(job.kind));
+    let job = Some(job).filter(|job| has_room && Version::Old.runs(job.kind) && model.can_predict(job));
     let running = Vec::from_iter(model.tasks.iter().filter(|task| task.state == State::Running));
     let running = running.choose(random).map(|task| &task.job);
     let open = model.batches.iter().position(|batch| !batch.is_sealed);

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::RngExt;
-use taskrunner::runner::{Client, Completion, Context, DelayedTask, TaskRunner, TestClient};
+use taskrunner::runner::{Client, Completion, Context, DelayedTask, Dispatched, TaskRunner, TestClient};
 
-use super::app::{HOUR, Job, Kind, RunResult, Verdict, queue};
+use super::app::{HOUR, Job, Kind, Options, RunResult, Verdict, queue};
 use super::clock::Clock;
 use super::{STEPS, for_each_seed};
 use crate::support::{CAP, Server, eventually};
@@ -18,6 +18,8 @@ use crate::tasks::clients::connect;
 enum Call {
     Dispatch(Job),
     Delay(Job),
+    /// With one of a few idempotency keys, so that some are repeats.
+    DispatchWith(Job, Options, u8),
     /// Of the task that was dispatched this many tasks ago.
     Cancel(usize),
     CancelDelayed(usize),
@@ -53,6 +55,15 @@ impl Side {
                     .dispatch_after(client, job, HOUR)
                     .inspect(|task| ids.push(task.id().to_owned()));
                 format!("{:?}", result.map(|task| delayed.push(task)))
+            }
+            Call::DispatchWith(job, options, key) => {
+                let results =
+                    options.send(client, &job.kind.task(), &key.to_string(), &[job, job]).into_iter();
+                let mut first_use = |sent: Dispatched| {
+                    ids.push(sent.id().to_owned());
+                    ids.iter().position(|id| id == sent.id())
+                };
+                format!("{:?}", Vec::from_iter(results.map(|sent| sent.map(&mut first_use))))
             }
             Call::Cancel(ago) => format!("{:?}", ids.iter().nth_back(*ago).map(|id| client.cancel(id))),
             Call::CancelDelayed(ago) => {
@@ -140,10 +151,15 @@ fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
         let [mut real, mut fake] =
             [connect(&server.url(), "shop"), Client::clone(&test_client)].map(Side::new);
         for step in 1..=STEPS {
-            let call = match random.random_range(0..10) {
+            let call = match random.random_range(0..14) {
                 0..5 => Call::Dispatch(Job::draw(step, random)),
                 5..7 => Call::Delay(Job::draw(step, random)),
                 7..9 => Call::Cancel(random.random_range(0..8)),
+                9..13 => Call::DispatchWith(
+                    Job::draw(step, random),
+                    Options::draw(random),
+                    random.random_range(0..2),
+                ),
                 _ => Call::CancelDelayed(random.random_range(0..4)),
             };
             log.push(format!("{call:?}"));
