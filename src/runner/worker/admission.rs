@@ -35,7 +35,7 @@ pub(super) fn is_expired(
     let settings = &instance.settings;
     let mut connection =
         queue.store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
-    queue.store.server_millis(&mut connection).ok().is_none_or(|now| now > deadline)
+    queue.store.server_millis(&mut connection).is_ok_and(|now| now > deadline)
 }
 
 /// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.

@@ -1,4 +1,5 @@
-//! The cap on the workers of one queue. The pool enforces it, and fetchers ask for no more than fits.
+//! The cap on the workers of one queue. The pool enforces it. Each fetcher asks for no more than fits, and what several
+//! of them get beyond that is handed back if it stalls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

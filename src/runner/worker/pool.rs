@@ -239,12 +239,16 @@ impl Pool {
         }
     }
 
-    /// Whether an entry of this queue has waited this long while no worker is free.
+    /// Whether an entry of this queue has waited this long while no worker is free, or while its cap is reached.
     pub(crate) fn is_stalled_for(&self, queue: usize, time: Duration) -> bool {
-        let has_waited = |shared: &Arc<SharedBatch>| {
-            shared.can_return_to(queue) && shared.left() > 0 && shared.added.elapsed() >= time
+        let is_full = self.idle() < 0;
+        let is_stalled = |shared: &Arc<SharedBatch>| {
+            shared.left() > 0
+                && (is_full || !shared.is_startable())
+                && shared.added.elapsed() >= time
+                && shared.can_return_to(queue)
         };
-        self.idle() < 0 && self.lock().batches.iter().any(has_waited)
+        self.lock().batches.iter().any(is_stalled)
     }
 
     fn wake_fetcher(&self) {

@@ -8,7 +8,7 @@ use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{NextInstance, ReturnedEntry};
+use crate::runner::model::{Entry, NextInstance, ReturnedEntry, TaskMessage};
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
 use crate::runner::text::counted;
 
@@ -125,6 +125,7 @@ pub(crate) fn return_running(
     let mut running = queue.fetched.running();
     running.retain(|fetched| {
         !fetched.batch.is_lost(fetched.index)
+            && !could_expire(fetched.entry())
             && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
     });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
@@ -135,6 +136,12 @@ pub(crate) fn return_running(
         check(queue, "return entries to", consumer, returned)?;
     }
     Ok(())
+}
+
+/// Only its delivery shows that such a task has started.
+fn could_expire(entry: &Entry) -> bool {
+    let has_deadline = |message| TaskMessage::parse(message).is_ok_and(|it| it.expires_at.is_some());
+    entry.is_first_start() && entry.message().is_some_and(has_deadline)
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,

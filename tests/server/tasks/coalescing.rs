@@ -263,3 +263,23 @@ fn options_that_contradict_each_other_are_refused() {
     }
     assert!(client.batch(sync(), &1).is_err());
 }
+
+#[test]
+fn a_requeued_task_gives_way_to_a_later_one_that_is_running() -> TaskResult {
+    let (server, gate) = (Server::start(), Gate::new());
+    let (client, held) = (client_at(&server.url()), gate.clone());
+    let work =
+        move |_: &Context, payload| if payload == 1 { Err(Retry::never("down").into()) } else { held.pass() };
+    let (_runner, next) = start(runner_at(&server.url()), &sync(), work)?;
+    send(&sync(), &client, [1])?;
+    assert_eq!(next(), 1);
+    wait_until(|| client.stats().is_ok_and(|stats| stats.length == 0));
+    send(&sync(), &client, [2])?;
+    gate.hold(|| {
+        assert_eq!(client.requeue(&taskrunner::runner::DeadLetterFilter::all()).expect("a reply").tasks, 1);
+        wait_until(|| client.stats().is_ok_and(|stats| stats.length == 1));
+        assert_eq!(payloads(&client, TaskState::Limited), [""; 0]);
+    });
+    is_emptied(&server, &client);
+    Ok(())
+}

@@ -88,3 +88,27 @@ fn a_task_that_has_started_goes_on_after_a_stop_a_failure_and_a_requeue() -> Tas
     assert_eq!(runs.recv_timeout(CAP), Ok(false));
     Ok(())
 }
+
+#[test]
+fn a_task_that_has_outlived_the_grace_period_does_not_expire() -> TaskResult {
+    let (bench, (started, starts), (end, ended)) = (Bench::new("expiry"), unbounded(), unbounded::<()>());
+    let (client, task, (note, ran)) =
+        (bench.client().connect()?, Task::<u32>::new("code").retries(1), noting::<u32>());
+    let builder = || bench.builder().queue(bench.queue().reclaim_delay(RECLAIM));
+    let stubborn = move |_: &Context, _: u32| -> TaskResult {
+        started.send(())?;
+        Ok(ended.recv_timeout(CAP)?)
+    };
+    let runner = builder().task(&task, stubborn).start()?;
+    let deadline = eventually(CAP, || {
+        let deadline = SystemTime::now() + Duration::from_millis(500);
+        task.prepare(&client).expires_at(deadline).send(&1).expect("it is added");
+        starts.recv_timeout(Duration::from_secs(5)).map(|()| deadline)
+    });
+    wait_until_past(deadline);
+    runner.stop(Duration::ZERO).ok();
+    let _runner = builder().task(&task, note).start()?;
+    assert_eq!(ran.recv_timeout(CAP)?, (1, 2));
+    drop(end);
+    Ok(())
+}

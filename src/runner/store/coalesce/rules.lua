@@ -61,6 +61,11 @@ local function debounce(lane, rule, now, is_extended)
   lane.quiet_until = quiet ~= '0' and math.min(now + 1000 * quiet, lane.deadline) or nil
 end
 
+-- An entry id for a task's age. A requeued task has a new entry, but keeps its id. That of a delayed task has no time.
+local function first_seen(task)
+  return string.find(task.id, '^%d+%-%d+$') and is_before(task.id, task.first_entry) and task.id or task.first_entry
+end
+
 -- Takes the place of `advance` for a new task. Returns whether it has all its permits, or nil, without a change, if it is
 -- outdated. A task that `has_run` before replaces no other. A script that `has_written` must not fail, and
 -- calls `coalescing.check` first.
@@ -68,7 +73,7 @@ function coalescing.enter(limits, task, rule, has_run, has_written)
   local lane = limits.lane(task.lanes[1])
   local last = lane.last or lane.admitted > 0 and lane.latest
   local old = last and limits.task(last)
-  if old and not task.fields and is_before(task.first_entry, old.first_entry) then return nil end
+  if old and not task.fields and is_before(has_run and first_seen(task) or task.first_entry, first_seen(old)) then return nil end
   local is_read, ending, place = true, old and {id = old.id}, lane.place
   if old and not old.fields then is_read, ending, place = pcall(find_admitted, old, place) end
   if not (is_read or has_written) then error(type(ending) == 'table' and ending.err or ending, 0) end

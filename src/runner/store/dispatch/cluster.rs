@@ -7,7 +7,7 @@ use super::{duplicate, entry_id};
 use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, PreparedTask};
+use crate::runner::model::{AnyTask, Fingerprint, PreparedTask};
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -44,20 +44,23 @@ impl QueueStore {
         let deadline = Instant::now() + connection.call_limit() * (1 + u32::from(has_key));
         // Each step leaves time for those after it.
         let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
-        if has_key {
-            // Otherwise the first task's lock would make its repeat a duplicate.
-            let recall = |_: &[()]| keys.eval_idempotent([prepared.fingerprint], &[], |it| RECALL.eval(it));
-            let mut first = connection.until(Instant::now() + quarters(2), |connection| {
+        let recall = |connection: &mut BoundedConnection, fingerprint: Option<Fingerprint>| {
+            let script = |_: &[()]| keys.eval_idempotent([fingerprint], &[], |it| RECALL.eval(it));
+            let send = |connection: &mut BoundedConnection| {
                 PartSender::new(connection, replicas, &keys.stream).send_repeating(
                     &[()],
                     1,
                     |()| true,
-                    recall,
+                    script,
                 )
-            });
-            if !matches!(first[0], Ok(Value::Nil)) {
-                return entry_id(task, &prepared, first.swap_remove(0));
-            }
+            };
+            let first =
+                fingerprint.map(|_| connection.until(Instant::now() + quarters(2), send).swap_remove(0));
+            first.filter(|first| !matches!(first, Ok(Value::Nil)))
+        };
+        // Otherwise the first task's lock would make its repeat a duplicate.
+        if let Some(first) = recall(connection, prepared.fingerprint) {
+            return entry_id(task, &prepared, first);
         }
         let lock_keys = keys.lock_keys(&lock.name, lock.scope());
         let request =
@@ -67,6 +70,11 @@ impl QueueStore {
         if may_be_taken {
             // If the first attempt has taken the lock, the script recognises its value.
             taken = request.take(connection, quarters(2));
+        }
+        // Another producer may have sent the same key meanwhile. No task would then release this lock.
+        if let Some(first) = recall(connection, prepared.fingerprint.filter(|_| taken.is_ok())) {
+            request.release(connection, quarters(4)).ok();
+            return entry_id(task, &prepared, first);
         }
         prepared.message = match taken {
             Ok(None) => return Err(duplicate(task, &lock.name)),
