@@ -80,7 +80,8 @@ run() {
         UPGRADE_RELEASE=$release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip a_release_without_limits
         ((!short)) || return 0
         instance=$(tests/release.sh "$basic_release" tests/soak/upgrade/basic.rs)
-        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip delays::
+        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}" \
+            --skip delays:: --skip coalescing::
         ;;
     versions)
         local server servers skip only=() status=0

@@ -5,6 +5,7 @@
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
+mod coalescing;
 mod delays;
 mod fleet;
 mod instance;
