@@ -25,6 +25,13 @@ pub(crate) fn luacheck() -> Option<PathBuf> {
     find(&["luacheck"], &["--version"]).or_else(|| skip("luacheck (Debian: lua-check)"))
 }
 
+/// SQLite's shell, or `None` if the test must be skipped.
+pub(crate) fn sqlite3() -> Option<PathBuf> {
+    // `RETURNING` needs version 3.35.
+    let sql = "CREATE TABLE t (a); DELETE FROM t RETURNING a";
+    find(&["sqlite3"], &[":memory:", sql]).or_else(|| skip("sqlite3 3.35 or later (Debian: sqlite3)"))
+}
+
 /// The first of the programs that succeeds with these arguments.
 fn find(programs: &[&str], args: &[&str]) -> Option<PathBuf> {
     // `env` turns a missing program into an exit status.

@@ -3,7 +3,7 @@
 
 mod data_loss;
 mod partitions;
-mod planned;
+pub(crate) mod planned;
 mod queue;
 mod servers;
 mod slots;

@@ -43,7 +43,7 @@ fn produce(url: &str, replicas: u32, end: &Receiver<()>) -> Vec<Stamp> {
 }
 
 /// The moments of one failover, in µs.
-pub(super) struct Switch {
+pub(crate) struct Switch {
     ordered: u64,
     /// The first Sentinel named the new primary.
     announced: u64,
@@ -52,7 +52,7 @@ pub(super) struct Switch {
 }
 
 /// Orders a failover, and calls `join` before the announcement and after it.
-pub(super) fn switch(sentinel: &Server, old: &Server, mut join: impl FnMut()) -> Switch {
+pub(crate) fn switch(sentinel: &Server, old: &Server, mut join: impl FnMut()) -> Switch {
     let (mut sentinel, mut admin, ordered) = (sentinel.admin(), old.admin(), now_us());
     eventually(CAP, || match sentinel.command(&["SENTINEL", "FAILOVER", MASTER]) {
         Reply::Text(_) => Ok(()),
@@ -73,7 +73,7 @@ pub(super) fn switch(sentinel: &Server, old: &Server, mut join: impl FnMut()) ->
 }
 
 /// A Sentinel that has not seen the old primary as a replica yet would undo its next promotion.
-pub(super) fn wait_until_demotion_is_known(sentinel: &Server) {
+pub(crate) fn wait_until_demotion_is_known(sentinel: &Server) {
     let is_demoted = |replica: &Reply| {
         replica.list().chunks(2).any(|field| (field[0].text(), field[1].text()) == ("role-reported", "slave"))
     };
