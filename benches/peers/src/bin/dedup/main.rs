@@ -1,0 +1,158 @@
+//! Compares taskrunner's idempotency keys, coalescing and debouncing with BullMQ's deduplication.
+//!
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin dedup` prints two tables. It fails unless
+//! taskrunner dispatches twice as fast with an idempotency key, and frees each key's memory after its window.
+//! `-- --quick` runs one tiny round.
+//!
+//! A trial dispatches from one thread to a fresh server without workers, and checks how many tasks are stored.
+
+mod bullmq;
+#[path = "../../../../support/report.rs"]
+mod report;
+#[path = "../../../../../tests/support/server.rs"]
+mod server;
+mod taskrunner;
+
+use std::ops::Range;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use report::{median, number};
+use server::Server;
+
+const MIN_RATIO: f64 = 2.0;
+/// Tasks per bulk call.
+const BULK: usize = 1000;
+/// How many keys the coalescing and debounced tasks share.
+const KEYS: usize = 100;
+/// A window or a quiet time that outlasts every trial.
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy)]
+enum Mode {
+    /// Each task has its own key, which is remembered for this window.
+    Idempotent(Duration),
+    Coalesce,
+    Debounce,
+}
+
+/// A task's payload is its number. In the idempotent mode, that is also its key.
+trait Producer {
+    fn dispatch(&self, number: usize) -> Result<()>;
+    fn dispatch_many(&self, numbers: Range<usize>) -> Result<()>;
+    fn stored_tasks(&self, server: &Server) -> Result<usize>;
+    /// Deletes the tasks, and leaves what remembers their keys.
+    fn delete_tasks(&self, server: &Server);
+}
+
+type Connect = fn(&str, Mode) -> Result<Box<dyn Producer>>;
+
+const ENGINES: [Connect; 2] = [taskrunner::connect, bullmq::connect];
+
+fn main() -> Result<()> {
+    let is_quick = report::is_quick();
+    let (rounds, single, bulk, window) = if is_quick { (1, 500, 2000, 2) } else { (5, 10_000, 50_000, 15) };
+    let mut lowest = f64::MAX;
+    report::setup(&Server::start());
+    report::header(&["dispatches/s", "taskrunner", "BullMQ", "ratio"]);
+    let modes = [
+        ("idempotency key", Mode::Idempotent(HOUR)),
+        ("coalescing", Mode::Coalesce),
+        ("debouncing", Mode::Debounce),
+    ];
+    for (name, mode) in modes {
+        for (how, is_bulk, tasks) in [("one by one", false, single), ("in bulk", true, bulk)] {
+            let mut trials = [Vec::new(), Vec::new()];
+            for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
+                trials[index].push(trial(ENGINES[index], mode, is_bulk, tasks)?);
+            }
+            let [ours, theirs] = trials.map(|rates| median(&rates));
+            report::row(&format!("{name}, {how}"), [ours, theirs, ours / theirs].map(number));
+            if matches!(mode, Mode::Idempotent(_)) {
+                lowest = lowest.min(ours / theirs);
+            }
+        }
+    }
+    let rates = (0..rounds).map(|_| taskrunner::send_texts(single)).collect::<Result<Vec<_>>>()?;
+    report::row("`send_text`", [number(median(&rates)), String::new(), String::new()]);
+
+    let [ours, theirs] = ENGINES.map(|connect| memory(connect, bulk, Duration::from_secs(window)));
+    let (ours, theirs) = (ours?, theirs?);
+    report::header(&["bytes of Redis memory per key", "taskrunner", "BullMQ"]);
+    report::row("within the window", [ours.held, theirs.held].map(number));
+    report::row("after the window", [ours.left, theirs.left].map(number));
+    ensure!(is_quick || ours.is_freed(), "taskrunner keeps {:.1} bytes per key after the window", ours.left);
+    ensure!(is_quick || lowest >= MIN_RATIO, "taskrunner is only {lowest:.2} times as fast as BullMQ");
+    Ok(())
+}
+
+/// Returns the dispatches per second.
+fn trial(connect: Connect, mode: Mode, is_bulk: bool, tasks: usize) -> Result<f64> {
+    let server = Server::start();
+    let producer = connect(&server.url(), mode)?;
+    let dispatch = |mut numbers: Range<usize>| match is_bulk {
+        true => in_bulk(&*producer, numbers),
+        false => numbers.try_for_each(|number| producer.dispatch(number)),
+    };
+    // This loads the scripts. Its repeat below must add nothing.
+    dispatch(0..KEYS)?;
+    let began = Instant::now();
+    dispatch(KEYS..KEYS + tasks)?;
+    let took = began.elapsed();
+    dispatch(0..KEYS)?;
+    let expected = if matches!(mode, Mode::Idempotent(_)) { KEYS + tasks } else { KEYS };
+    let stored = producer.stored_tasks(&server)?;
+    ensure!(stored == expected, "{stored} tasks are stored instead of {expected}");
+    Ok(tasks as f64 / took.as_secs_f64())
+}
+
+fn in_bulk(producer: &dyn Producer, numbers: Range<usize>) -> Result<()> {
+    let end = numbers.end;
+    numbers.step_by(BULK).try_for_each(|first| producer.dispatch_many(first..end.min(first + BULK)))
+}
+
+/// Bytes per remembered key, without its task.
+struct Memory {
+    held: f64,
+    left: f64,
+}
+
+impl Memory {
+    /// The server's own statistics and buffers account for a little.
+    fn is_freed(&self) -> bool {
+        self.left < self.held / 20.0
+    }
+}
+
+fn memory(connect: Connect, keys: usize, window: Duration) -> Result<Memory> {
+    let server = Server::start();
+    let used = || -> Result<f64> {
+        let info = server.command(&["INFO", "memory"]);
+        let bytes: f64 =
+            report::field(info.text(), "used_memory").context("INFO has no used_memory")?.parse()?;
+        Ok(bytes / keys as f64)
+    };
+    // The producer is gone before each reading, so that its connection's buffers do not count.
+    let fill = |numbers| -> Result<()> {
+        let producer = connect(&server.url(), Mode::Idempotent(window))?;
+        in_bulk(&*producer, numbers)?;
+        producer.delete_tasks(&server);
+        Ok(())
+    };
+    fill(0..KEYS)?;
+    server.command(&["FLUSHALL"]);
+    let (before, began) = (used()?, Instant::now());
+    fill(0..keys)?;
+    let held = used()? - before;
+    ensure!(began.elapsed() < window, "the first keys expired before the last were measured");
+    thread::sleep(window);
+    // Nothing reads the keys, so the server has to find them by itself.
+    loop {
+        thread::sleep(Duration::from_secs(1));
+        let memory = Memory { held, left: (used()? - before).max(0.0) };
+        if memory.is_freed() || began.elapsed() > 3 * window {
+            return Ok(memory);
+        }
+    }
+}
