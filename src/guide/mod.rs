@@ -3,7 +3,7 @@
 //! | Topic | Pages |
 //! |---|---|
 //! | Getting started | [Leader election], [Tasks], [Command line], [Testing] |
-//! | Elections | [Shards], [Fenced writes], [Following the leader], [Scheduled commands], [History] |
+//! | Elections | [Shards], [Fenced writes], [Following the leader], [A crontab on many machines], [Scheduled commands], [History] |
 //! | Task queue | [Task lifecycle], [Dispatching], [Enqueuing with a commit], [Retries], [Dead letters], [Timeouts and cancellation], [Periodic tasks], [Avoiding repeated work], [Workers], [Several queues], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
 //! | Operations | [Redis], [Failover], [Problems and alerts], [Dashboard], [Monitoring], [Monitoring the queue], [Inspecting tasks], [Troubleshooting], [Upgrading], [Coming from the Go version] |
 //! | Reference | [Guarantees], [Runner options], [Limits], [Redis keys], [Performance], [Design] |
@@ -36,6 +36,10 @@ pub mod history {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("scheduled_commands.md")]
 pub mod scheduled_commands {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("crontab.md")]
+pub mod crontab {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("fenced_writes.md")]

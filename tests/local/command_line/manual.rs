@@ -7,6 +7,7 @@ use crate::support::run;
 
 const COMMAND_LINE: &str = include_str!("../../../src/guide/command_line.md");
 const SCHEDULED: &str = include_str!("../../../src/guide/scheduled_commands.md");
+const CRONTAB: &str = include_str!("../../../src/guide/crontab.md");
 const README: &str = include_str!("../../../README.md");
 
 #[track_caller]
@@ -25,7 +26,7 @@ fn bash(script: &str) -> String {
 #[test]
 fn every_documented_command_line_uses_existing_options() {
     let help = output(&mut taskrunner(&["run", "--help"]));
-    let texts = [COMMAND_LINE, SCHEDULED, README, &help];
+    let texts = [COMMAND_LINE, SCHEDULED, CRONTAB, README, &help];
     let spans = texts.iter().flat_map(|text| text.split(['\n', '`', '|', '#']));
     let examples: Vec<_> = spans
         .filter_map(|span| span.rsplit_once("taskrunner ")?.1.split(" -- ").next())
