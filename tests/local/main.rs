@@ -13,6 +13,7 @@ mod leader_work;
 mod logging;
 mod lua;
 mod one_leader;
+mod registration;
 mod shards;
 mod status;
 mod stopping;

@@ -7,8 +7,8 @@ use crossbeam_channel::bounded;
 use serde_json::value::RawValue;
 
 use super::Builder;
-use crate::election::{self, Elector};
-use crate::runner::client::{Client, TaskScope};
+use crate::election::{self, Elector, RedisStore};
+use crate::runner::client::{Client, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::leader::closures::ClosureThread;
 use crate::runner::leader::term::Chores;
@@ -28,7 +28,50 @@ use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
 use std::collections::BTreeMap;
 
+/// What the options stand for, once they are found to be valid.
+struct CheckedOptions {
+    redis: RedisStore,
+    store: Arc<QueueStore>,
+    /// Those of all configured queues, the main one first.
+    stores: Vec<Arc<QueueStore>>,
+    tasks: Arc<TasksByName<AnyTask>>,
+    schedules: Vec<QueueSchedules>,
+}
+
 impl Builder {
+    /// Returns a [`TestClient`] with this builder's handlers, queues, middleware, `on_dispatch` and `on_dead_letter`, so that
+    /// [`run_all`](TestClient::run_all) tests your real registration. It never connects to the server.
+    ///
+    /// Schedules are checked but do not fire. The other callbacks and the election's options are not used.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](ErrorKind::Permanent) for an option that [`start`](Self::start) would refuse.
+    pub fn for_test(mut self) -> Result<TestClient, Error> {
+        let tasks = self.check()?.tasks;
+        let handlers = self.handlers.into_iter().map(|handler| (handler.task, handler.bare)).collect();
+        let registration = Registration { group: self.group, settings: self.settings, tasks, handlers };
+        Ok(TestClient::registered(registration, self.hooks, self.dispatch_hooks))
+    }
+
+    fn check(&mut self) -> Result<CheckedOptions, Error> {
+        self.settings.check()?;
+        self.settings.check_queues(&self.group)?;
+        let known = || self.handlers.iter().map(|handler| &handler.task).chain(&self.declared);
+        let kept = known().map(|task| (task.name().to_string(), task.result_ms()));
+        let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
+        for queue in [&mut self.settings.queue].into_iter().chain(&mut self.settings.added_queues) {
+            queue.results.clone_from(&results);
+        }
+        let redis = self.store.clone()?;
+        let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);
+        let tasks = Arc::new(by_name(known().cloned())?);
+        let stores = self.settings.queues().map(|queue| store.sibling(queue).map(Arc::new));
+        let stores = stores.collect::<Result<Vec<_>, _>>()?;
+        let schedules = declare(std::mem::take(&mut self.periodic), &tasks, &self.handlers, &stores)?;
+        Ok(CheckedOptions { redis, store, stores, tasks, schedules })
+    }
+
     /// Checks the options and starts the threads. It does no network I/O: if the server cannot be reached, the task
     /// runner reports that to [`on_error`](Self::on_error) and tries again.
     ///
@@ -37,24 +80,8 @@ impl Builder {
     /// [`Permanent`](ErrorKind::Permanent) for an invalid option; [`System`](ErrorKind::System) if the
     /// system refuses a thread or a descriptor.
     pub fn start(mut self) -> Result<TaskRunner, Error> {
-        self.settings.check()?;
-        self.settings.check_queues(&self.group)?;
-        let known = self.declared.iter().chain(self.handlers.iter().map(|handler| &handler.task));
-        let kept = known.map(|task| (task.name().to_string(), task.result_ms()));
-        let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
-        for queue in [&mut self.settings.queue].into_iter().chain(&mut self.settings.added_queues) {
-            queue.results.clone_from(&results);
-        }
-        let redis = self.store?;
-        let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);
+        let CheckedOptions { redis, store, stores, tasks, schedules } = self.check()?;
         let settings = Arc::new(self.settings);
-        let declared = self.handlers.iter().map(|handler| handler.task.clone()).chain(self.declared);
-        let tasks = Arc::new(by_name(declared)?);
-        let stores = settings
-            .queues()
-            .map(|queue| store.sibling(queue).map(Arc::new))
-            .collect::<Result<Vec<_>, _>>()?;
-        let schedules = declare(self.periodic, &tasks, &self.handlers, &stores)?;
         warn_of_unserved_tasks(&self.handlers, &stores)?;
         let handlers = with_metrics(self.handlers, &stores)?;
         let monitored = monitored_queues(&tasks, &stores)?;

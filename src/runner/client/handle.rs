@@ -249,9 +249,13 @@ impl Client {
     }
 
     /// A client that keeps all tasks in memory.
-    pub(super) fn for_test(queue: Arc<TestQueue>) -> Self {
-        let settings = Settings::default();
-        Self::with_backend(Backend::Test(queue), "test".to_owned(), &settings, Arc::default(), Arc::default())
+    pub(super) fn for_test(
+        queue: Arc<TestQueue>,
+        group: &str,
+        settings: &Settings,
+        tasks: Arc<TasksByName<AnyTask>>,
+    ) -> Self {
+        Self::with_backend(Backend::Test(queue), group.to_owned(), settings, tasks, Arc::default())
     }
 
     fn with_backend(

@@ -9,6 +9,7 @@ use super::handle::Client;
 use super::test_queue::TestRun;
 use crate::clock::Instant;
 use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Tag, millis};
+use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 
 /// For unit tests of the functions that run tasks.
@@ -34,7 +35,7 @@ impl Context {
         let batch = EntryBatch::new(&"test".into(), vec![entry], Duration::ZERO);
         let entry = FetchedEntry { batch, index: 0 };
         entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
-        let client = Client::for_test(Arc::default());
+        let client = Client::for_test(Arc::default(), "test", &Settings::default(), Arc::default());
         let queue = task.queue().unwrap_or(client.queue_name()).into();
         let scope = Arc::new(TaskScope { queue, client, elector: None, stopping: Arc::default() });
         let workflow = RunWorkflow {

@@ -105,6 +105,10 @@ impl DispatchedTask {
         self.task == **task.name()
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.state, State::Delayed | State::Waiting)
+    }
+
     pub(super) fn payload<P: DeserializeOwned>(&self) -> P {
         let (task, payload) = (&self.task, self.payload.get());
         serde_json::from_str(payload).unwrap_or_else(|error| {
@@ -220,9 +224,7 @@ impl TestQueue {
     /// The tasks of this name that wait or are delayed, with their indices, earliest first.
     pub(super) fn waiting(&self, task: &AnyTask) -> Vec<(usize, DispatchedTask)> {
         let tasks = self.tasks();
-        let waits =
-            |other: &DispatchedTask| other.is(task) && matches!(other.state, State::Delayed | State::Waiting);
-        let waiting = tasks.iter().enumerate().filter(|(_, other)| waits(other));
+        let waiting = tasks.iter().enumerate().filter(|(_, other)| other.is(task) && other.is_waiting());
         let mut waiting: Vec<_> = waiting.map(|(index, task)| (index, task.clone())).collect();
         waiting.sort_by_key(|(_, task)| task.due);
         waiting

@@ -16,9 +16,11 @@ use serde_json::value::RawValue;
 
 use super::context::{Context, RunWorkflow};
 use super::handle::Client;
+use super::hooks::DispatchHooks;
 use super::middleware::{Hooks, Next, TaskResult};
 use super::payload::to_json;
 use super::test_queue::{DispatchedTask, TestQueue};
+use super::test_registration::Registration;
 use super::workflow::{TaskWithResult, storing_result};
 use crate::panics::message_of;
 use crate::runner::error::{Error, ErrorKind};
@@ -64,14 +66,14 @@ use crate::runner::settings::Queue;
 #[derive(Debug)]
 pub struct TestClient {
     client: Client,
-    queue: Arc<TestQueue>,
+    pub(super) queue: Arc<TestQueue>,
     hooks: Hooks,
+    pub(super) registration: Registration,
 }
 
 impl Default for TestClient {
     fn default() -> Self {
-        let queue = Arc::default();
-        Self { client: Client::for_test(Arc::clone(&queue)), queue, hooks: Hooks::default() }
+        Self::registered(Registration::default(), Hooks::default(), DispatchHooks::default())
     }
 }
 
@@ -88,6 +90,15 @@ impl TestClient {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub(crate) fn registered(
+        registration: Registration,
+        hooks: Hooks,
+        dispatch_hooks: DispatchHooks,
+    ) -> Self {
+        let queue = Arc::default();
+        Self { client: client_of(&queue, &registration, dispatch_hooks), queue, hooks, registration }
     }
 
     /// Adds middleware around each task in [`run`](Self::run), like
@@ -109,7 +120,7 @@ impl TestClient {
     ) -> Self {
         let mut hooks = self.client.hooks().clone();
         hooks.add(hook);
-        Self { client: Client::for_test(Arc::clone(&self.queue)).with_hooks(hooks), ..self }
+        Self { client: client_of(&self.queue, &self.registration, hooks), ..self }
     }
 
     /// Calls this when a task fails permanently in [`run`](Self::run), like
@@ -234,15 +245,22 @@ impl TestClient {
         P: DeserializeOwned,
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
-        let task = AnyTask::from(task.into());
+        self.run_any(&task.into().into(), |context, payload| run(context, payload).map_err(Into::into))
+    }
+
+    pub(super) fn run_any<P: DeserializeOwned>(
+        &self,
+        task: &AnyTask,
+        run: impl Fn(&Context, P) -> TaskResult,
+    ) -> Result<usize, Error> {
         let (mut count, mut postponed) = (0, Vec::new());
         let lanes = |waiting: &DispatchedTask| task.limits().lanes(task.name(), &waiting.payload);
-        for (index, waiting) in self.queue.waiting(&task).into_iter().filter(|_| task.limits().coalesces()) {
+        for (index, waiting) in self.queue.waiting(task).into_iter().filter(|_| task.limits().coalesces()) {
             self.queue.coalesce(index, lanes(&waiting)?.coalescing_lane());
         }
-        for (index, waiting) in self.queue.waiting(&task) {
+        for (index, waiting) in self.queue.waiting(task) {
             let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
-            self.queue.make_due(index, &task)?;
+            self.queue.make_due(index, task)?;
             let lanes = lanes(&waiting)?;
             self.queue.coalesce(index, lanes.coalescing_lane());
             let lane = lanes.ordered_lane().filter(|_| !lanes.is_coalescing());
@@ -257,10 +275,10 @@ impl TestClient {
             if !self.queue.begin(index, &context.entry) {
                 continue;
             }
-            let call = || run(&context, payload).map_err(Into::into);
+            let call = || run(&context, payload);
             let Err(error) = with_timeout(&context, || self.call(&context, waiting.payload.get(), call))
             else {
-                self.end(index, &task, &context, None, None);
+                self.end(index, task, &context, None, None);
                 count += 1;
                 continue;
             };
@@ -268,7 +286,7 @@ impl TestClient {
                 NextAttempt::Postponed(delay) => {
                     let run = context.workflow().test.take().unwrap_or_default();
                     self.queue.settle(index, (*run, Effects::default()), None, || {
-                        self.queue.postpone(index, &task, delay);
+                        self.queue.postpone(index, task, delay);
                     });
                     postponed.extend(lane);
                     continue;
@@ -280,7 +298,7 @@ impl TestClient {
             };
             let what = format!("{} failed", context.entry.describe(task.name(), context.queue()));
             let error = Error::with(ErrorKind::Failed, what, TextError::new(&*error));
-            self.end(index, &task, &context, Some(&error), backoff);
+            self.end(index, task, &context, Some(&error), backoff);
             if backoff.is_none() && context.entry.cancelled_at().is_none() {
                 self.report_dead_letter(&context, &waiting, &error);
             }
@@ -352,6 +370,11 @@ impl TestClient {
             error,
         });
     }
+}
+
+fn client_of(queue: &Arc<TestQueue>, registration: &Registration, hooks: DispatchHooks) -> Client {
+    let Registration { group, settings, tasks, .. } = registration;
+    Client::for_test(Arc::clone(queue), group, settings, Arc::clone(tasks)).with_hooks(hooks)
 }
 
 /// Calls `run`, and signals the task's timeout meanwhile, as an instance does.

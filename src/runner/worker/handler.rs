@@ -9,14 +9,16 @@ use serde_json::value::RawValue;
 
 use super::metrics::TaskMetricsByQueue;
 use crate::panics::caught;
-use crate::runner::client::{Context, Hooks};
-use crate::runner::model::{AnyTask, NextAttempt, Task, TextError};
+use crate::runner::client::{BareHandler, Context, Hooks, TaskResult};
+use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError};
 use crate::runner::shared::timings::RunTimes;
 
 /// A task with the user's code that runs it.
 pub(crate) struct Handler {
     pub(crate) task: AnyTask,
     run: Box<RunTask>,
+    /// For a test client, which has its own middleware.
+    pub(crate) bare: Arc<BareHandler>,
     /// Tries to read a payload as the type that the task takes.
     read: fn(&RawValue) -> Result<(), serde_json::Error>,
     pub(crate) times: RunTimes,
@@ -47,6 +49,11 @@ impl Handler {
         P: DeserializeOwned,
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
+        let run = Arc::new(run);
+        let shared = Arc::clone(&run);
+        let bare = move |context: &Context, json: &RawValue| -> TaskResult {
+            shared(context, serde_json::from_str(json.get()).map_err(Retry::never)?).map_err(Into::into)
+        };
         let run = move |hooks: &Hooks, context: &Context, json: &RawValue| {
             // Outside the middleware, which could otherwise discard a task that another version can read.
             let payload = serde_json::from_str(json.get()).map_err(RunError::Payload)?;
@@ -61,6 +68,7 @@ impl Handler {
         Self {
             task: task.into(),
             run: Box::new(run),
+            bare: Arc::new(bare),
             read,
             times: RunTimes::default(),
             metrics: TaskMetricsByQueue::default(),
