@@ -1,0 +1,79 @@
+//! A small shop. `shop serve` runs on every machine, and `shop order EMAIL CENTS` places an order.
+
+mod database;
+mod settings;
+mod tasks;
+mod webhook;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use taskrunner::election::Elector;
+use taskrunner::runner::Client;
+
+use crate::database::Database;
+use crate::settings::Settings;
+use crate::tasks::Shop;
+use crate::webhook::Webhook;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// How long a stop waits for running tasks.
+const GRACE: Duration = Duration::from_secs(20);
+
+fn main() -> ExitCode {
+    env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn,shop=info"));
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = Settings::from_environment().and_then(|settings| match &arguments[..] {
+        [command] if command == "serve" => serve(&settings),
+        [command, email, cents] if command == "order" => order(&settings, email, cents),
+        _ => Err("usage: shop serve | shop order EMAIL CENTS".into()),
+    });
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("shop: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Needs only the database, so it works while Redis is down.
+fn order(settings: &Settings, email: &str, cents: &str) -> Result<()> {
+    let cents = cents.parse().map_err(|_| "the price must be a whole number of cents")?;
+    let client = Client::builder(&settings.redis_url, tasks::GROUP).connect()?;
+    let number = tasks::place_order(&Database::open(&settings.database)?, &client, email, cents)?;
+    println!("placed order {number}");
+    Ok(())
+}
+
+fn serve(settings: &Settings) -> Result<()> {
+    // First of all, so that an early signal is not lost.
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let webhook = settings.webhook.as_deref().map(Webhook::new).transpose()?;
+    let shop = Arc::new(Shop { database: Database::open(&settings.database)?, webhook });
+    let runner = tasks::register(&settings.redis_url, &shop).workers(settings.workers).start()?;
+    let relay = start_relay(settings, shop, runner.client().clone())?;
+
+    signals.forever().next();
+    log::info!("stopping");
+    // The relay goes first, because it uses the runner's client.
+    let relay_stopped = relay.stop();
+    runner.stop(GRACE)?;
+    Ok(relay_stopped?)
+}
+
+/// One instance moves the tasks of committed orders to Redis.
+fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<Elector> {
+    let relay = Elector::builder(&settings.redis_url, "shop-relay")
+        .on_promote(|term| log::info!("this instance relays, with token {}", term.token()))
+        .on_demote(|demotion| log::info!("this instance no longer relays: {}", demotion.reason))
+        .lead(move |leadership| {
+            let database = &shop.database;
+            client.relay(&leadership, |limit| database.pending_tasks(limit), |ids| database.delete_tasks(ids))
+        });
+    Ok(relay.start()?)
+}
