@@ -1,4 +1,14 @@
 //! Leader election: one instance of a group holds a lease and is the leader.
+//!
+//! The guide starts at [Leader election](crate::guide::election). Most programs need only the first row.
+//!
+//! | To | Types |
+//! |---|---|
+//! | elect, and work while leading | [`Elector`], [`Builder`], [`Leadership`], [`Demotion`], [`Error`] |
+//! | connect, or test without a server | [`RedisStore`], [`Credentials`], [`Strict`], [`MemoryStore`] |
+//! | keep a former leader from doing harm | [`Fence`], [`ReleaseGuard`] |
+//! | spread many leases, or run once per period | [`Shards`], [`once_per`] |
+//! | watch an election | [`Status`], [`Event`], [`Observer`], [`inspect`], [`resign`] |
 
 // This folder may use the Redis client, and nothing of `runner`. `machine` has the rules and does no I/O, `driver` has the
 // threads that carry them out, and `store` keeps the leases.

@@ -40,8 +40,17 @@
 //! # Ok::<(), taskrunner::runner::Error>(())
 //! ```
 //!
-//! The guide starts at [Tasks](crate::guide::tasks). See also the [task lifecycle](crate::guide::lifecycle), the
-//! [options](crate::guide::options) and the [limits](crate::guide::limits).
+//! # Where to look
+//!
+//! The guide starts at [Tasks](crate::guide::tasks). Most programs need only the first row.
+//!
+//! | To | Types |
+//! |---|---|
+//! | define, dispatch and run tasks | [`Task`], [`Client`], [`TaskRunner`], [`Builder`], [`Context`], [`Retry`], [`Error`], [`TestClient`] |
+//! | choose where and when | [`Queue`], [`Schedule`], [`Missed`], [`Dispatch`], [`Dispatched`], [`DelayedTask`] |
+//! | build workflows | [`Batch`], [`TaskWithResult`], [`Completion`], [`Progress`] |
+//! | wrap handlers, and handle failures | [`Next`], [`FailedTask`], [`DeadLetter`], [`DeadLetterFilter`], [`Retention`] |
+//! | inspect and monitor | [`Stats`], [`Inspector`], [`TaskQuery`], [`TaskInfo`], [`Monitor`], [`Problem`] |
 
 // The layers, from the bottom: `model`, `diagnosis`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`, then the
 // builder and the runner. Errors, text and thread utilities are below them all.

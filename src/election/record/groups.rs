@@ -24,7 +24,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 /// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most three
 /// requests times out after 2 s.
 ///
-/// [The guide](crate::guide::history) has an example.
+/// [The guide](crate::guide::scheduled_commands#history) has an example.
 ///
 /// # Errors
 ///

@@ -32,7 +32,7 @@ impl Client {
         self.with_store(|store, connection| store.delayed(connection, limit))
     }
 
-    /// Reads the queue's [throughput, failures and depth](crate::guide::queue_monitoring#history) over the last hour or
+    /// Reads the queue's [throughput, failures and depth](crate::guide::monitoring#a-queues-history) over the last hour or
     /// day, in one round trip.
     ///
     /// # Errors

@@ -182,7 +182,7 @@ impl Inspector {
         self.with_queue(queue, |queue, connection| queue.store.admit_all(connection, &mut progress))
     }
 
-    /// Moves a queue's [stranded tasks](crate::guide::problems#stranded-tasks) to where Go instances and older releases can
+    /// Moves a queue's [stranded tasks](crate::guide::upgrading#stranded-tasks) to where Go instances and older releases can
     /// see them, and returns how many. No delayed task runs early.
     ///
     /// It always enqueues the delayed tasks that are due, and forwards the outbox. If only Go instances or releases before

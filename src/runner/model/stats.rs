@@ -91,7 +91,7 @@ impl Stats {
         !self.is_paused && self.queue_workers > 0
     }
 
-    /// Whether the workers [appear to hang](crate::guide::queue_monitoring#stalled-workers). The thresholds may change in
+    /// Whether the workers [appear to hang](crate::guide::monitoring#stalled-workers). The thresholds may change in
     /// later versions.
     #[must_use]
     pub fn is_stalled(&self) -> bool {

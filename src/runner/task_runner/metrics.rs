@@ -21,7 +21,7 @@ const MAX_OTHER_QUEUES: usize = 100;
 
 impl TaskRunner {
     /// The metrics of this instance, its queues and its elector, in the Prometheus text format. The guide
-    /// [lists them](crate::guide::queue_monitoring), and [`join_metrics`](crate::election::join_metrics) combines pages.
+    /// [lists them](crate::guide::monitoring#task-queues), and [`join_metrics`](crate::election::join_metrics) combines pages.
     ///
     /// Each call reads the queues from Redis, for at most two [call limits](crate::runner::Builder::call_limit) in total.
     /// If a queue cannot be read, its `taskrunner_queue_up` is 0, its other gauges are left out, and the error goes to

@@ -13,7 +13,7 @@ use crate::runner::diagnosis::{GroupSnapshot, Problem};
 
 impl Monitor {
     /// The metrics of all groups, in the Prometheus text format. The guide
-    /// [lists them](crate::guide::queue_monitoring#all-groups-on-a-server).
+    /// [lists them](crate::guide::monitoring#all-groups-on-a-server).
     ///
     /// If a group's queues or shards cannot be read, or the groups before it have taken 5 s, its `taskrunner_group_up`
     /// is 0 and the reason is logged.

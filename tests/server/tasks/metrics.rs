@@ -13,7 +13,7 @@ use super::middleware::{act, instance};
 use super::{Bench, STREAM};
 use crate::support::{CAP, Reply, eventually, run, tools};
 
-const GUIDE: &str = include_str!("../../../src/guide/queue_monitoring.md");
+const GUIDE: &str = include_str!("../../../src/guide/monitoring.md");
 const MOMENT: Duration = Duration::from_millis(20);
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -18,7 +18,7 @@ struct Mail {
 
 // Share this definition between producers and workers.
 fn mail() -> Task<Mail> {
-    // Up to six attempts, then a dead letter. At most one unfinished mail per recipient.
+    // Up to six attempts, then a dead letter.
     Task::new("mail").retries(5).timeout(Duration::from_secs(60))
 }
 

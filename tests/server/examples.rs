@@ -1,17 +1,20 @@
 //! The programs of the README and the guide run, and the docs show them verbatim.
 
-mod bulk;
-mod callbacks;
-mod election;
-mod fenced_writes;
-mod inspecting;
-mod limits;
-mod periodic;
-mod queues;
-mod retries;
-mod tasks;
-mod tasks_in_full;
-mod webhooks;
+#[path = "../../src/guide/examples"]
+mod programs {
+    pub(super) mod bulk;
+    pub(super) mod callbacks;
+    pub(super) mod election;
+    pub(super) mod fenced_writes;
+    pub(super) mod inspecting;
+    pub(super) mod limits;
+    pub(super) mod periodic;
+    pub(super) mod queues;
+    pub(super) mod retries;
+    pub(super) mod tasks;
+    pub(super) mod tasks_in_full;
+    pub(super) mod webhooks;
+}
 
 use std::env;
 use std::error::Error;
@@ -54,18 +57,18 @@ pub(crate) fn run_until(name: &str, url: &str, texts: &[&str]) -> String {
 #[test]
 fn run_one() -> Result<(), Box<dyn Error>> {
     match env::var(VARIABLE).as_deref() {
-        Ok("bulk") => bulk::main(),
-        Ok("callbacks") => callbacks::main(),
-        Ok("election") => election::main(),
-        Ok("fenced_writes") => fenced_writes::main(),
-        Ok("inspecting") => inspecting::main(),
-        Ok("limits") => limits::main(),
-        Ok("periodic") => periodic::main(),
-        Ok("queues") => queues::main(),
-        Ok("retries") => retries::main(),
-        Ok("tasks") => tasks::main(),
-        Ok("tasks_in_full") => tasks_in_full::main(),
-        Ok("webhooks") => webhooks::main(),
+        Ok("bulk") => programs::bulk::main(),
+        Ok("callbacks") => programs::callbacks::main(),
+        Ok("election") => programs::election::main(),
+        Ok("fenced_writes") => programs::fenced_writes::main(),
+        Ok("inspecting") => programs::inspecting::main(),
+        Ok("limits") => programs::limits::main(),
+        Ok("periodic") => programs::periodic::main(),
+        Ok("queues") => programs::queues::main(),
+        Ok("retries") => programs::retries::main(),
+        Ok("tasks") => programs::tasks::main(),
+        Ok("tasks_in_full") => programs::tasks_in_full::main(),
+        Ok("webhooks") => programs::webhooks::main(),
         Ok(name) => panic!("there is no program {name:?}"),
         Err(_) => Ok(()),
     }
@@ -78,11 +81,11 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
         let entries = fs::read_dir(root.join(dir)).expect("a directory can be listed");
         entries
             .map(|entry| entry.expect("an entry").path())
-            .filter(|path| !path.ends_with("mod.rs") && !path.ends_with("dashboard.png"))
+            .filter(|path| path.extension().is_some_and(|it| it == "rs" || it == "md"))
     };
     let read = |path| fs::read_to_string(path).expect("a file can be read");
     let text: String = files("src/guide").chain([root.join("README.md")]).map(read).collect();
-    for program in files("tests/server/examples").map(read) {
+    for program in files("src/guide/examples").map(read) {
         let (about, program) = program.split_once("\nuse ").expect("a header, and then the program");
         let program = program.replace("pub(crate) fn main()", "fn main()");
         assert!(
