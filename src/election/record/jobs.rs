@@ -1,17 +1,11 @@
-//! What operators ask of a scheduled command, and what its instances tell each other. Anybody may write these fields.
+//! Passes an operator's requests to a scheduled command.
 
-use std::time::{Duration, SystemTime};
-
-use super::entries::{RunOutcome, encode_time, parse_time};
+use super::entries::{RunOutcome, encode_time};
 use super::groups::read;
 use super::snapshot::status_fields;
 use crate::election::error::Error;
 use crate::election::key::Group;
-use crate::election::store::record::RawRecord;
 use crate::election::store::{IntoLeaseStore, lend_records};
-
-/// A standby repeats its disagreement three times as often.
-const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
 
 /// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,20 +19,6 @@ pub enum JobControl {
     Resume,
     /// Stop the run in progress. It counts as failed, and is neither repeated nor retried.
     Abort,
-}
-
-/// For the command line: the rest of a job's record.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct JobState {
-    /// The next due time, which an unscheduled run does not clear.
-    pub announced: Option<SystemTime>,
-    /// A digest of the command, and the id of the leader that has declared it and the schedule.
-    pub declared: Option<(String, String)>,
-    pub resumed_at: Option<SystemTime>,
-    pub is_run_requested: bool,
-    pub is_abort_requested: bool,
 }
 
 /// Passes a request to the job's leader, which acts within about a second, or else to the next one. A job of a crontab has
@@ -84,33 +64,4 @@ pub fn control_job(
         set(&Group::crontab_of(Group::new(crontab)?.lease()), vec![("requested", now)])?;
     }
     Ok(true)
-}
-
-impl RawRecord {
-    pub(super) fn job_state(&self) -> JobState {
-        let text = |name| self.field(name).map(str::to_owned);
-        // A request names the last run, so the start of the next one answers it.
-        let is_open = |name| self.field(name) == Some(&self.last_start());
-        JobState {
-            announced: self.time_in("next_due").or(self.time_in("announced")),
-            declared: text("command").zip(text("declared_by")),
-            resumed_at: self.time_in("resumed").filter(|at| *at <= self.now()),
-            is_run_requested: is_open("run_request"),
-            is_abort_requested: is_open("abort"),
-        }
-    }
-
-    /// The field is `SINCE SEEN TEXT`.
-    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
-        let mut words = self.field("disagreement")?.splitn(3, ' ');
-        let (since, seen, text) = (parse_time(words.next()?)?, parse_time(words.next()?)?, words.next()?);
-        self.now()
-            .duration_since(seen)
-            .is_ok_and(|age| age < DISAGREEMENT_LASTS)
-            .then(|| (since, text.to_owned()))
-    }
-
-    fn last_start(&self) -> String {
-        encode_time(self.last_run().map(|run| run.started_at))
-    }
 }

@@ -4,6 +4,7 @@
 
 mod entries;
 mod groups;
+mod job_state;
 mod jobs;
 mod run_log;
 mod snapshot;
@@ -13,7 +14,8 @@ pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
 #[cfg(feature = "runner")]
 pub(crate) use groups::{GroupKeyList, has_shards};
 pub use groups::{group_status, groups, history};
-pub use jobs::{JobControl, JobState, control_job};
+pub use job_state::JobState;
+pub use jobs::{JobControl, control_job};
 pub use run_log::{EndedRun, JobChange, RunLog};
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
-use super::jobs::JobState;
+use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use crate::election::kind::GroupKind;
 use crate::election::measurements::render_gauges;
