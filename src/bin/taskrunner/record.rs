@@ -65,10 +65,7 @@ pub(crate) fn outcome(run: &RunRecord) -> String {
     match (run.outcome, &*run.detail) {
         (RunOutcome::Abandoned, "") => "abandoned (its term ended without a result)".to_owned(),
         (outcome, "") => outcome.to_string(),
-        (outcome, detail) => match run.output.lines().map(str::trim).rfind(|line| !line.is_empty()) {
-            Some(line) => format!("{outcome} ({detail}: {line:.100})"),
-            None => format!("{outcome} ({detail})"),
-        },
+        (outcome, _) => format!("{outcome} ({})", run.detail_with_last_line()),
     }
 }
 

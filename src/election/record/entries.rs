@@ -163,6 +163,16 @@ impl TermRecord {
 }
 
 impl RunRecord {
+    /// For the command line: the detail and the last line of the output, as in `exit status 3: disk full`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detail_with_last_line(&self) -> String {
+        match self.output.lines().map(str::trim).rfind(|line| !line.is_empty()) {
+            Some(line) => format!("{}: {line:.100}", self.detail),
+            None => self.detail.clone(),
+        }
+    }
+
     /// Parses a stored run. `current` is the token that holds the lease.
     pub(super) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
         let (head, detail) = text.split_once('\n')?;

@@ -42,16 +42,12 @@ pub(super) fn failed(group: &GroupSnapshot) -> Option<Problem> {
         })
         .last();
     let first = first.unwrap_or(run);
-    let place = if status.last_run.as_ref().is_some_and(|it| !it.output.is_empty()) {
-        ""
-    } else {
-        " on that machine"
-    };
+    let place = if run.output.is_empty() { " on that machine" } else { "" };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
     let problem = Problem::critical(ProblemKind::JobFailed, summary)
         .since(first.ended_at.unwrap_or(first.started_at))
         .cause(cause)
-        .error(&run.detail)
+        .error(&run.detail_with_last_line())
         .advice(format!(
             "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
         ));

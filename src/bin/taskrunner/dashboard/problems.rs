@@ -31,6 +31,13 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
     let now = crate::problems::now(snapshot);
     let row = |mut problem: Problem| {
         source.hide_quoted_payload(problem.error.as_mut());
+        if source.hides_payloads && problem.kind == ProblemKind::JobFailed {
+            // The last line of the job's output follows the colon.
+            problem
+                .error
+                .iter_mut()
+                .for_each(|error| error.truncate(error.find(": ").unwrap_or(error.len())));
+        }
         ProblemRow {
             tone: if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning },
             label: text::capitalized(problem.kind.as_str().replace('_', " ")),
