@@ -77,3 +77,20 @@ pub(super) fn parse(text: &[u8]) -> Parsed {
     serde_json::from_str(text)
         .map_err(|error| format!("invalid JSON: {error}").replace(" line 1 column", " column"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_inner_line_of_a_pretty_printed_document_becomes_a_payload() {
+        for start in ["Fetching orders\n{", "Fetching orders\nINFO result: {", "Fetching orders\n{\"id\": 1,"]
+        {
+            let text = format!("{start}\n  \"tags\": [\n    \"x\",\n    \"y\"\n  ]\n}}\n");
+            let mut lines = JsonLines::new(text.as_bytes());
+            assert!(matches!(lines.next_batch().expect("text")[..], [(1, Err(_))]), "{start}");
+            let error = lines.next_batch().expect_err("a document");
+            assert!(error.to_string().starts_with("line 2 is incomplete JSON"), "{error}");
+        }
+    }
+}

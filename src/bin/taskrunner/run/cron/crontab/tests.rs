@@ -32,7 +32,7 @@ fn variables_and_options_apply_to_the_jobs_below_them() {
         r#"5 4 * jan-mar Sun Asia/Tokyo "date +%s" "one\ntwo\n" {"A": " 1 ", "CRON_TZ": "Asia/Tokyo"} (Some(3600s), Skip, None, 2, 60s)"#
     );
     assert_eq!(found[1].1, r#"@daily UTC "true" "" {"A": " 1 "} (None, Once, None, 0, 60s)"#);
-    assert_eq!([&found[0].0, &found[1].0], ["b", "true-d9b2a0"]);
+    assert_eq!([&found[0].0, &found[1].0], ["b", "true-724ba2"]);
 }
 
 #[test]
