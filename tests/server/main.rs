@@ -6,6 +6,7 @@ mod support;
 mod callbacks;
 mod check;
 mod command_line;
+mod cron;
 mod dashboard;
 mod deadlines;
 mod demo;

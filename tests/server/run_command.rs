@@ -2,6 +2,7 @@
 
 mod failures;
 mod leftovers;
+mod mishaps;
 pub(crate) mod schedule;
 mod signals;
 mod terminal;

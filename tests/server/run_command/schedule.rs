@@ -10,7 +10,7 @@ use taskrunner::election::{Elector, RunLog};
 use super::*;
 use crate::support::command_line::taskrunner;
 
-const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
+pub(super) const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
 
 const DAY: u64 = 24 * 60 * 60;
 
@@ -32,14 +32,19 @@ fn time(line: &str) -> SystemTime {
 }
 
 /// Leaves the group as if its last leader had stopped some due times of [`rarely`] ago. Returns those times.
-fn miss(scene: &Scene, count: u32) -> Vec<SystemTime> {
+pub(super) fn miss(scene: &Scene, count: u32) -> Vec<SystemTime> {
     let passed = UNIX_EPOCH.elapsed().expect("after 1970").div_duration_f64(*INTERVAL) as u32;
     let done = UNIX_EPOCH + *INTERVAL * (passed - count);
+    set_due(scene, done, done + *INTERVAL);
+    (1..=count).map(|index| done + *INTERVAL * index).collect()
+}
+
+/// Leaves the group as if its last leader had got this far.
+pub(super) fn set_due(scene: &Scene, done: SystemTime, next: SystemTime) {
     let elector = Elector::builder(scene.store(), &scene.group).start().expect("good options");
     let leadership = elector.wait_for_leadership(Some(CAP)).expect("it is alone");
     let log = RunLog::open(&scene.store(), &scene.group).expect("a good name");
-    log.set_due(&leadership, Some(done), Some(done + *INTERVAL)).expect("it leads");
-    (1..=count).map(|index| done + *INTERVAL * index).collect()
+    log.set_due(&leadership, Some(done), Some(next)).expect("it leads");
 }
 
 #[test]

@@ -1,0 +1,94 @@
+//! What a stop signal does to a run in progress.
+
+use taskrunner::election::RunOutcome::{Failed, Interrupted, Running, Succeeded};
+
+use super::*;
+
+/// Starts a machine, and waits until it is in a run that ends with `last_command` once the test writes `go`.
+fn busy(mode: Mode, flags: &[&str], last_command: &str) -> (JobFixture, Process) {
+    let job = JobFixture::new(mode, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}; {last_command}"));
+    job.miss(1);
+    let machine = job.start("first", flags);
+    job.fleet.wait_for_lines("out", 1);
+    (job, machine)
+}
+
+#[test]
+fn a_run_finishes_under_a_renewed_lease_and_is_not_repeated() {
+    in_both_modes(|mode| {
+        let finish = if mode == Mode::Run { &["--finish", "1h"][..] } else { &[] };
+        let (job, mut first) = busy(mode, &[finish, &["--ttl", "4s", "--grace", "0"]].concat(), "true");
+        let _second = job.start("second", &[]);
+        first.signal(Signal::TERM);
+        first.prints("letting the run finish");
+        let expiry = || {
+            let status = job.status();
+            status.now + status.lease.remaining.expect("the lease is held")
+        };
+        let before = expiry();
+        wait_until(|| expiry() > before + Duration::from_millis(500));
+        job.wait_for_runs(&[Running]);
+        job.fleet.write("go", "");
+        assert_eq!(first.exit_code(), 128 + 15);
+        job.fleet.wait_for_leader(job.group, "second");
+        job.wait_until_idle();
+        job.wait_for_runs(&[Succeeded]);
+        assert_eq!(job.logged().len(), 1);
+    });
+}
+
+#[test]
+fn idle_jobs_move_while_a_run_finishes() {
+    let (job, mut first) = busy(Mode::Cron, &["--ttl", "1h"], "true");
+    let idle = ["a", "b", "c"];
+    let lines = idle.map(|name| format!("# taskrunner: name={name}\n0 3 29 2 * true\n")).concat();
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + &lines));
+    first.signal(Signal::HUP);
+    let wait_for_idle = |name| idle.map(|it| job.fleet.wait_for_leader(&format!("shop/{it}"), name));
+    wait_for_idle("first");
+    first.signal(Signal::TERM);
+    let _second = job.start("second", &["--ttl", "1h"]);
+    wait_for_idle("second");
+    job.fleet.wait_for_leader(job.group, "first");
+    job.wait_for_runs(&[Running]);
+    job.fleet.write("go", "");
+    first.wait();
+    job.fleet.wait_for_leader(job.group, "second");
+    job.wait_for_runs(&[Succeeded]);
+}
+
+#[test]
+fn a_run_that_fails_during_a_stop_is_recorded_and_notified() {
+    in_both_modes(|mode| {
+        let (job, mut first) =
+            busy(mode, &["--finish", "1h", "--notify", "cat > notified"], "echo broken; exit 2");
+        first.signal(Signal::TERM);
+        first.prints("letting the run finish");
+        job.fleet.write("go", "");
+        first.wait();
+        job.wait_for_runs(&[Failed]);
+        assert_eq!(job.fleet.read("notified"), "broken\n");
+        assert!(job.status().lease.leader.is_none(), "the lease is released");
+    });
+}
+
+#[test]
+fn a_run_that_may_not_finish_is_repeated_on_another_machine() {
+    in_both_modes(|mode| {
+        for (finish, signals) in
+            [("100ms", &[Signal::TERM][..]), ("1h", &[Signal::TERM; 2]), ("1h", &[Signal::INT])]
+        {
+            let (job, mut first) = busy(mode, &["--finish", finish, "--ttl", "1h"], "true");
+            first.signal(signals[0]);
+            if let Some(second) = signals.get(1) {
+                first.prints("letting the run finish");
+                first.signal(*second);
+            }
+            first.wait();
+            job.fleet.write("go", "");
+            let _second = job.start("second", &[]);
+            let runs = job.wait_for_runs(&[Interrupted, Succeeded]);
+            assert_eq!(runs[0].due, runs[1].due);
+        }
+    });
+}

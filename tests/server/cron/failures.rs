@@ -1,0 +1,128 @@
+//! Retries, late runs, and how somebody learns of a failure.
+
+use taskrunner::election::RunOutcome::{Failed, Skipped, Succeeded, TimedOut};
+
+use super::*;
+
+/// Copies its input to the file `input`, and then adds a line to the file `notified`.
+const NOTIFY: [&str; 2] = [
+    "--notify",
+    "cat > input; echo \"$TASKRUNNER_GROUP|$TASKRUNNER_STATUS|$TASKRUNNER_DETAIL|$TASKRUNNER_DUE\" >> notified",
+];
+
+/// Waits for the only notification, and checks it.
+#[track_caller]
+fn assert_notified(job: &JobFixture, status: &str, detail: &str, due: SystemTime) {
+    let lines = job.fleet.wait_for_lines("notified", 1);
+    let fields = Vec::from_iter(lines.iter().flat_map(|line| line.split('|')));
+    assert_eq!((&fields[..2], fields.len()), (&[job.group, status][..], 4), "{lines:?}");
+    assert_has(fields[2], &[detail]);
+    assert_eq!(time(fields[3]), due);
+}
+
+#[test]
+fn the_output_of_a_failed_run_reaches_the_notification_as_data() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "cat output >&2; exit 2");
+        let output = "$(touch ran) `touch ran`\n'; touch ran; '\"; touch ran; \"\n\0\u{1b}[2J%s\n";
+        job.fleet.write("output", output);
+        let due = job.miss(1)[0];
+        let _machine = job.start("first", &NOTIFY);
+        assert_notified(&job, "failed", "exit status 2", due);
+        assert_eq!(job.fleet.read("input"), output);
+        assert!(!job.fleet.dir.path().join("ran").exists());
+        let history = job.fleet.exits(&["history", "--group", job.group], 0);
+        assert!(history.contains("$(touch ran)") && !history.contains(['\0', '\u{1b}']), "{history:?}");
+        let problems = job.fleet.exits(&["problems"], 3);
+        assert!(problems.contains("[2J") && !problems.contains(['\0', '\u{1b}']), "{problems:?}");
+    });
+}
+
+#[test]
+fn a_timeout_is_notified() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "timeout=200ms", "sleep 60");
+        let due = job.miss(1)[0];
+        let _machine = job.start("first", &NOTIFY);
+        assert_notified(&job, "timed_out", "200ms", due);
+        job.wait_for_runs(&[TimedOut]);
+    });
+}
+
+#[test]
+fn missed_times_that_are_skipped_are_recorded_and_notified_once() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "missed=skip", LOG_DUE);
+        let first = job.miss(3)[0];
+        let machine = job.start("first", &NOTIFY);
+        job.wait_until_idle();
+        assert_notified(&job, "skipped", "3 due times; no machine was free", first);
+        machine.prints("skipping the runs missed since");
+        assert_eq!((job.wait_for_runs(&[Skipped])[0].due, job.logged()), (Some(first), vec![]));
+    });
+}
+
+#[test]
+fn only_the_missed_times_beyond_the_limit_on_lateness_are_skipped() {
+    in_both_modes(|mode| {
+        let options = format!("missed=all max-late={}", rarely()[1]).leak();
+        let job = JobFixture::new(mode, options, LOG_DUE);
+        let missed = job.miss(3);
+        let _machine = job.start("first", &NOTIFY);
+        job.wait_for_runs(&[Skipped, Succeeded]);
+        assert_notified(&job, "skipped", "2 due times; the run would have been too late", missed[0]);
+        assert_eq!(job.logged(), missed[2..]);
+    });
+}
+
+#[test]
+fn a_notification_that_fails_is_reported_and_the_job_goes_on() {
+    in_both_modes(|mode| {
+        let job = JobFixture::every("300ms", mode, "", &format!("{LOG_DUE}; exit 2"));
+        let machine = job.start("first", &["--notify", "exit 9"]);
+        machine.prints("the --notify command failed: exit status 9");
+        job.fleet.wait_for_lines("out", 2);
+    });
+}
+
+#[test]
+fn a_failed_run_keeps_the_end_of_its_output_and_its_problem_shows_the_last_line() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "seq 3000; echo disk full; echo; exit 2");
+        job.miss(1);
+        let machine = job.start("first", &[]);
+        let output = job.wait_for_runs(&[Failed]).remove(0).output;
+        assert!(output.len() == 4096 && output.ends_with("\n3000\ndisk full\n\n"), "{output}");
+        assert_eq!(machine.stdout().lines().count(), 3002, "the log has all of it");
+        let history = job.fleet.exits(&["history", "--group", job.group], 0);
+        assert_has(&history, &["failed (exit status 2: disk full)", "\n  3000\n"]);
+        assert_has(&job.fleet.exits(&["problems"], 3), &["exit status 2: disk full"]);
+    });
+}
+
+#[test]
+fn a_retry_waits_for_its_delay_and_its_success_is_not_notified() {
+    in_both_modes(|mode| {
+        let script = format!("{LOG_DUE}; test $(wc -l < out) -gt 1");
+        let job = JobFixture::new(mode, "retries=5 retry-delay=500ms", &script);
+        let due = job.miss(1)[0];
+        let _machine = job.start("first", &NOTIFY);
+        job.wait_until_idle();
+        let runs = job.wait_for_runs(&[Failed, Succeeded]);
+        assert!(runs[0].ended_at <= Some(runs[1].started_at - Duration::from_millis(500)), "{runs:?}");
+        assert_eq!((job.logged(), job.fleet.read("notified")), (vec![due; 2], String::new()));
+    });
+}
+
+#[test]
+fn machines_share_the_count_of_retries_and_only_the_last_failure_is_notified() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "retries=2 retry-delay=500ms", &format!("{LOG_DUE}; exit 2"));
+        let due = job.miss(1)[0];
+        let _machines = ["first", "second"].map(|name| job.start(name, &NOTIFY));
+        job.wait_until_idle();
+        job.wait_for_runs(&[Failed; 3]);
+        assert_notified(&job, "failed", "exit status 2", due);
+        assert_eq!(job.logged(), [due; 3]);
+    });
+}

@@ -1,0 +1,105 @@
+//! Checking and reloading a crontab.
+
+use super::*;
+use crate::support::command_line::{nowhere, refused};
+
+#[test]
+fn sighup_adds_changes_and_removes_jobs() {
+    let fleet = Fleet::new();
+    let job = |name, every, word| format!("# taskrunner: name={name}\n@every {every} echo {word}\n");
+    fleet.write("crontab", &(job("changed", rarely()[1], "old") + &job("removed", "300ms", "runs")));
+    let machine = fleet.cron("first", &[]);
+    fleet.wait_for_leader("shop/changed", "first");
+    machine.prints("removed: runs");
+    fleet.write("crontab", &(job("changed", "300ms", "new") + &job("added", "300ms", "runs")));
+    machine.signal(Signal::HUP);
+    for text in ["reloaded; scheduling 2 jobs", "changed: new", "added: runs"] {
+        machine.prints(text);
+    }
+    wait_until(|| fleet.status("shop/removed").lease.leader.is_none());
+    assert_eq!(fleet.status("shop/changed").schedule.as_deref(), Some("every 300ms"));
+    assert!(!machine.printed().contains("changed: old"));
+}
+
+#[test]
+fn a_removed_job_finishes_its_run_and_is_not_overdue_afterwards() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    job.miss(1);
+    let machine = job.start("first", &[]);
+    job.fleet.wait_for_lines("out", 1);
+    job.fleet.write("crontab", "# taskrunner: name=other\n0 3 29 2 * true\n");
+    machine.signal(Signal::HUP);
+    job.fleet.wait_for_leader("shop/other", "first");
+    job.fleet.write("go", "");
+    job.wait_for_runs(&[RunOutcome::Succeeded]);
+    wait_until(|| job.status().lease.leader.is_none());
+    job.fleet.exits(&["problems", "--critical"], 0);
+}
+
+#[test]
+fn a_reload_with_an_error_names_its_line_and_the_old_jobs_go_on() {
+    let job = JobFixture::every("300ms", Mode::Cron, "", LOG_DUE);
+    let machine = job.lead(&[]);
+    job.fleet.write("crontab", "@every 300ms echo new\n\n61 * * * * true\n");
+    machine.signal(Signal::HUP);
+    machine.prints("not reloaded, so the old jobs go on: crontab:3: ");
+    job.fleet.wait_for_lines("out", job.logged().len() + 2);
+    assert!(!machine.printed().contains(": new"));
+}
+
+#[test]
+fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
+    let fleet = Fleet::new();
+    let check = |text: &str| {
+        fleet.write("crontab", text);
+        fleet.exits(&["cron", "--check", "--zone", "UTC", "--redis", &nowhere(), "crontab"], 0)
+    };
+    let clean =
+        "0 3 29 2 * echo hunter2\nCRON_TZ=Asia/Tokyo\n# taskrunner: name=report\n30 4 29 feb * true\n";
+    let listing = check(clean);
+    let rows = Vec::from_iter(listing.lines());
+    assert_eq!(rows.len(), 3, "{listing}");
+    assert_has(rows[1], &["1  ", "echo-", "0 3 29 2 * UTC"]);
+    assert_has(rows[2], &["4  ", "report", "Asia/Tokyo"]);
+    assert_eq!(["-02-29 03:00:00", "-02-29 04:30:00"].map(|it| listing.matches(it).count()), [3, 3]);
+    assert!(!listing.contains("hunter2"));
+    let saved = format!("\u{feff}{}", clean.trim_end().replace('\n', "\r\n").replace("* ", "*\t"));
+    assert_eq!(check(&saved), listing);
+}
+
+#[test]
+fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
+    let fleet = Fleet::new();
+    let header = "# /etc/cron.d/shop\nSHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/sbin:/bin:/usr/sbin:/usr/bin\n\n";
+    for (line, advice) in [
+        ("17 *\t* * *\troot\tcd / && run-parts --report /etc/cron.hourly", "remove that column"),
+        ("30 3 * * 0 root test -e /run/systemd/system || TOKEN=hunter2 /sbin/scrub", "remove that column"),
+        ("09,39 *     * * *     nobody   [ -x /usr/lib/clean ] && /usr/lib/clean", "runuser -u nobody"),
+        ("@reboot root /usr/sbin/warm-up", "as a service"),
+    ] {
+        fleet.write("crontab", &format!("{header}{line}\n"));
+        for args in [&["cron", "--check", "crontab"][..], &["cron", "--group", "shop", "crontab"]] {
+            assert_has(&refused(fleet.command(args)), &["crontab:5: ", advice]);
+        }
+    }
+    fleet.write("crontab", &format!("{header}MAILTO=root\n@daily true\n@daily ./misspelt\n"));
+    let warnings = ["crontab:5: MAILTO sends no mail", "--notify", "crontab:7: the command's first word"];
+    assert_has(&fleet.exits(&["cron", "--check", "crontab"], 0), &warnings);
+    assert!(!fleet.exits(&["cron", "--check", "--notify", "true", "crontab"], 0).contains("MAILTO"));
+}
+
+#[test]
+fn a_crontab_can_start_empty_and_become_empty_again() {
+    let fleet = Fleet::new();
+    fleet.write("crontab", "# Nothing yet.\n");
+    let mut machine = fleet.cron("first", &[]);
+    machine.prints("scheduling 0 jobs");
+    fleet.write("crontab", "# taskrunner: name=backup\n0 3 29 2 * true\n");
+    machine.signal(Signal::HUP);
+    fleet.wait_for_leader("shop/backup", "first");
+    fleet.write("crontab", "");
+    machine.signal(Signal::HUP);
+    wait_until(|| fleet.status("shop/backup").lease.leader.is_none());
+    machine.signal(Signal::TERM);
+    assert_eq!(machine.exit_code(), 128 + 15);
+}

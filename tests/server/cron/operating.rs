@@ -1,0 +1,73 @@
+//! `taskrunner job`.
+
+use taskrunner::election::RunOutcome::{Failed, Running, Skipped, Succeeded};
+
+use super::*;
+
+#[test]
+fn a_requested_run_waits_for_a_machine_and_leaves_the_schedule_alone() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "echo \"due=$TASKRUNNER_DUE\" >> out");
+        let mut first = job.lead(&[]);
+        let next = job.status().next_due;
+        assert_eq!(job.control("run"), "asked for a run\n");
+        job.wait_for_runs(&[Succeeded]);
+        first.signal(Signal::TERM);
+        first.wait();
+        assert_has(&job.control("run"), &["no machine has this job now"]);
+        assert_has(&job.control("run"), &["asked for already"]);
+        let _second = job.start("second", &[]);
+        job.wait_for_runs(&[Succeeded; 2]);
+        job.wait_until_idle();
+        assert_eq!((job.status().next_due, job.fleet.read("out").as_str()), (next, "due=\ndue=\n"));
+    });
+}
+
+#[test]
+fn a_paused_job_runs_only_on_request_and_does_not_catch_up_when_it_is_resumed() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "missed=all", "echo \"due=$TASKRUNNER_DUE\" >> out");
+        let missed = job.miss(2);
+        assert_has(&job.control("pause"), &["paused the job"]);
+        assert_has(&job.control("pause"), &["paused already"]);
+        let _machine = job.start("second", &["--notify", "echo >> notified"]);
+        job.fleet.wait_for_leader(job.group, "second");
+        assert_has(&job.fleet.exits(&["problems"], 3), &["is paused", "job resume"]);
+        job.control("run");
+        job.wait_for_runs(&[Succeeded]);
+        assert_has(&job.control("resume"), &["resumed the job"]);
+        job.wait_until_idle();
+        let skipped = job.wait_for_runs(&[Succeeded, Skipped]).remove(1);
+        assert_eq!((skipped.due, &*skipped.detail), (Some(missed[0]), "2 due times; the job was paused"));
+        assert_eq!(["out", "notified"].map(|file| job.fleet.read(file)), ["due=\n", ""]);
+        assert_has(&job.control("resume"), &["not paused"]);
+    });
+}
+
+#[test]
+fn an_aborted_run_fails_and_is_neither_retried_nor_notified() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "retries=3 retry-delay=100ms", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+        let missed = job.miss(1);
+        let _machine = job.start("first", &["--notify", "echo >> notified"]);
+        job.fleet.wait_for_lines("out", 1);
+        assert_has(&job.control("abort"), &["asked the run to stop"]);
+        job.wait_until_idle();
+        assert_eq!(job.wait_for_runs(&[Failed])[0].detail, "an operator aborted it");
+        assert_eq!((job.logged(), job.fleet.read("notified")), (missed, String::new()));
+        assert_has(&job.control("abort"), &["not running"]);
+
+        job.control("run");
+        job.wait_for_runs(&[Failed, Running]);
+        assert!(!job.status().job.is_abort_requested, "the request was for one run");
+    });
+}
+
+#[test]
+fn a_request_to_something_that_is_not_a_job_is_refused() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let _machine = job.lead(&[]);
+    for group in ["shop", "shop/misspelt", "backup"] {
+        assert_has(&job.fleet.exits(&["job", "pause", "--group", group], 2), &["GROUP/JOB"]);
+    }
+}

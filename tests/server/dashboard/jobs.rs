@@ -1,0 +1,52 @@
+//! The page of a scheduled command.
+
+use taskrunner::election::RunOutcome::{Failed, Running};
+
+use super::*;
+use crate::cron::{JobFixture, in_both_modes};
+
+#[test]
+fn a_job_can_be_paused_run_aborted_and_resumed() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "sleep 60");
+        let (_machine, dashboard) =
+            (job.lead(&[]), Dashboard::start(&job.fleet.server.url(), None, &["--allow-changes"]));
+        let query = format!("?group={}", job.group.replace('/', "%2F"));
+        let press = |action: &str| {
+            let page = dashboard.shows(&format!("/election{query}"), &[action]);
+            let asks = action == "abort-job";
+            let form = if asks { dashboard.get(&format!("/{action}{query}")) } else { page }.form();
+            let answer = dashboard.send(&format!("POST /{action}{query}"), &[], &form);
+            assert!(answer.status < 400, "{answer:?}");
+        };
+        press("pause-job");
+        assert!(job.status().paused_since.is_some());
+        press("run-job");
+        job.wait_for_runs(&[Running]);
+        press("abort-job");
+        job.wait_for_runs(&[Failed]);
+        press("resume-job");
+        assert!(job.status().paused_since.is_none());
+    });
+}
+
+#[test]
+fn the_output_of_a_failed_run_is_escaped_and_is_hidden_with_the_payloads() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "echo dropped; seq 3000; echo '</pre><script>hunter2'; exit 2");
+        let _machine = job.lead(&[]);
+        job.control("run");
+        job.wait_for_runs(&[Failed]);
+        let (url, path) =
+            (job.fleet.server.url(), format!("/election?group={}", job.group.replace('/', "%2F")));
+        let (open, hiding) =
+            (Dashboard::start(&url, None, &[]), Dashboard::start(&url, None, &["--hide-payloads"]));
+        assert!(!open.shows(&path, &["\n2999\n3000\n"]).text.contains("dropped"));
+        for path in [&path, "/"] {
+            let page = open.shows(path, &["exit status 2: ", "hunter2"]);
+            assert!(!page.text.contains("<script>hunter2"), "{page:?}");
+            let page = hiding.shows(path, &["failed on first", "exit status 2"]);
+            assert!(!page.text.contains("hunter2"), "{page:?}");
+        }
+    });
+}
