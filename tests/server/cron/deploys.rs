@@ -72,23 +72,34 @@ fn a_run_that_fails_during_a_stop_is_recorded_and_notified() {
     });
 }
 
-#[test]
-fn a_run_that_may_not_finish_is_repeated_on_another_machine() {
+/// Checks that these signals interrupt a run, and that another machine repeats it.
+fn assert_repeated(finish: &str, signal: Signal, second_signal: Option<Signal>) {
     in_both_modes(|mode| {
-        for (finish, signals) in
-            [("100ms", &[Signal::TERM][..]), ("1h", &[Signal::TERM; 2]), ("1h", &[Signal::INT])]
-        {
-            let (job, mut first) = busy(mode, &["--finish", finish, "--ttl", "1h"], "true");
-            first.signal(signals[0]);
-            if let Some(second) = signals.get(1) {
-                first.prints("letting the run finish");
-                first.signal(*second);
-            }
-            first.wait();
-            job.fleet.write("go", "");
-            let _second = job.start("second", &[]);
-            let runs = job.wait_for_runs(&[Interrupted, Succeeded]);
-            assert_eq!(runs[0].due, runs[1].due);
+        let (job, mut first) = busy(mode, &["--finish", finish, "--ttl", "1h"], "true");
+        first.signal(signal);
+        if let Some(signal) = second_signal {
+            first.prints("letting the run finish");
+            first.signal(signal);
         }
+        first.wait();
+        job.fleet.write("go", "");
+        let _second = job.start("second", &[]);
+        let runs = job.wait_for_runs(&[Interrupted, Succeeded]);
+        assert_eq!(runs[0].due, runs[1].due);
     });
+}
+
+#[test]
+fn a_run_that_does_not_finish_in_time_is_repeated_elsewhere() {
+    assert_repeated("100ms", Signal::TERM, None);
+}
+
+#[test]
+fn a_second_signal_interrupts_a_finishing_run() {
+    assert_repeated("1h", Signal::TERM, Some(Signal::TERM));
+}
+
+#[test]
+fn sigint_does_not_let_a_run_finish() {
+    assert_repeated("1h", Signal::INT, None);
 }
