@@ -189,12 +189,16 @@ impl JobFixture {
         })
     }
 
-    /// Waits until no due time is open.
+    /// Waits until no due time is open. A retry is announced as the next due time too, but is much closer.
     #[track_caller]
     fn wait_until_idle(&self) {
         eventually(CAP, || {
             let status = self.status();
-            if status.next_due > Some(status.now) { Ok(()) } else { Err(Box::new(status)) }
+            if status.next_due > Some(status.now + Duration::from_secs(3600)) {
+                Ok(())
+            } else {
+                Err(Box::new(status))
+            }
         });
     }
 
