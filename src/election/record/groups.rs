@@ -1,5 +1,8 @@
 //! Reads the records of one group or of all groups.
 
+use std::time::Duration;
+
+use super::entries::RunOutcome;
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
 use crate::election::error::Error;
 use crate::election::key::Group;
@@ -111,7 +114,8 @@ impl GroupKeyList {
             for (shard, record) in shards.iter().zip(session.read(&shards, &status_fields(), false)) {
                 match record.map(|record| record.status(shard, None)) {
                     // While a crontab has instances, a job that none of them holds has been removed from it.
-                    Ok(job) if job.schedule.is_none() || is_up && job.lease.leader.is_none() => {}
+                    Ok(job) if is_up && job.lease.leader.is_none() && !has_just_failed(&job) => {}
+                    Ok(job) if job.schedule.is_none() => {}
                     Ok(job) => groups.push(job),
                     Err(error) if is_about_key(&error) => groups.push(unreadable(shard, &error)),
                     Err(error) => return Err(Error::listing(error)),
@@ -129,6 +133,15 @@ impl GroupKeyList {
 pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
     let read = || lend_records(store).ok()?.sharded_name(Group::new(group).ok()?.lease()).ok()?;
     read().is_some()
+}
+
+/// A machine gives up a job that has failed, so for a moment nobody holds it.
+fn has_just_failed(job: &GroupStatus) -> bool {
+    const HANDOVER: Duration = Duration::from_secs(30);
+    job.last_run.as_ref().is_some_and(|run| {
+        matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
+            && run.ended_at.is_some_and(|end| job.now < end + HANDOVER)
+    })
 }
 
 fn unreadable(key: &str, error: &CallError) -> GroupStatus {

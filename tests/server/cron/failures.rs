@@ -126,3 +126,14 @@ fn machines_share_the_count_of_retries_and_only_the_last_failure_is_notified() {
         assert_eq!(job.logged(), [due; 3]);
     });
 }
+
+#[test]
+fn a_failed_job_is_listed_while_it_is_handed_over() {
+    let job = JobFixture::new(Mode::Cron, "", "exit 2");
+    job.miss(1);
+    let mut command = job.fleet.command(&["cron", "--group", "shop", "--wait", "1m", "crontab"]);
+    let _machine = Process::capture(&mut command);
+    job.wait_for_runs(&[Failed]);
+    wait_until(|| job.status().lease.leader.is_none());
+    assert_has(&job.fleet.exits(&["groups"], 0), &[job.group]);
+}
