@@ -4,6 +4,7 @@
 mod support;
 
 mod chaos;
+mod cron;
 mod dispatch;
 mod failover;
 mod fenced_writes;

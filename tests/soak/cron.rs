@@ -1,0 +1,282 @@
+//! A crontab on three machines that are killed, restarted and reloaded.
+//!
+//! Each run appends a start line and an end line to one file, so the order of the lines is the order of the events. The judge
+//! knows only these lines and which machines were killed.
+
+#![allow(clippy::print_stderr, reason = "the test prints its measurements")]
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use rustix::process::Signal;
+
+use crate::support::command_line::taskrunner;
+use crate::support::{CAP, Process, Server, eventually, rounds, unique_group};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[test]
+fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
+    // Each cycle has one fault of each kind.
+    let (jobs, due_times, cycles) = rounds((50, 200, 20), (15, 5, 1));
+    let seed: u64 = rand::random();
+    eprintln!("cron: seed {seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let mut judge = Judge::new(&dir.path().join("journal"), jobs);
+    let mut entries = Vec::from_iter((0..jobs).map(entry));
+    let server = Server::start();
+    let mut group = Group::start(&server, dir.path(), &entries);
+    // A new job has missed nothing, so a fault before its first run would prove nothing.
+    judge.wait_for(|judge| judge.jobs.iter().all(|job| job.last.is_some()).then_some(()));
+
+    let (from, mut next) = (Instant::now(), Instant::now());
+    let pause = INTERVAL * due_times / (3 * cycles + 1);
+    let mut faults = [Fault::Kill, Fault::RollingRestart, Fault::Reload];
+    for cycle in 0..cycles {
+        for fault in faults {
+            thread::sleep(next.saturating_duration_since(Instant::now()));
+            next += pause;
+            let busy = judge.wait_for(Judge::busiest_machine);
+            // Every other cycle aims at running jobs. The rest also hit the start, the end and the time between.
+            if cycle % 2 == 1 {
+                thread::sleep(INTERVAL.mul_f64(random.random()));
+            }
+            match fault {
+                Fault::Kill => {
+                    judge.note_kill(busy);
+                    group.kill(busy);
+                }
+                Fault::RollingRestart => group.restart_all(),
+                Fault::Reload => {
+                    entries.shuffle(&mut random);
+                    group.reload(&entries);
+                }
+            }
+        }
+        faults.shuffle(&mut random);
+    }
+    // Also go past the last fault, however long the faults took.
+    let due_times = due_times.max(judge.jobs.iter().map(|job| job.completed).min().unwrap_or(0) + 2);
+    for count in 1..=due_times {
+        judge.wait_for(|judge| judge.jobs.iter().all(|job| job.completed >= count).then_some(()));
+    }
+    group.stop();
+    judge.finish();
+
+    eprintln!(
+        "cron: {jobs} jobs completed {} due times, at least {due_times} each, in {:.0?}, with {cycles} each of kills, rolling \
+         restarts and reloads: {} repeats after a kill, {} of them of a run that had ended",
+        judge.jobs.iter().map(|job| job.completed).sum::<u32>(),
+        from.elapsed(),
+        judge.repeats,
+        judge.repeats_of_ended,
+    );
+    assert!(judge.repeats > 0, "no kill has hit a run");
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Kill,
+    RollingRestart,
+    Reload,
+}
+
+/// A job's lines in the crontab. Every other job has no name, and must keep its progress all the same when it is reordered.
+fn entry(job: usize) -> String {
+    let name = if job.is_multiple_of(2) { format!("name=job-{job} ") } else { String::new() };
+    let write = |event| format!("echo {event} {job} $TASKRUNNER_DUE $MACHINE $$ >> \"$JOURNAL\"");
+    // Well below the interval, so that a job catches up after a kill.
+    let tenths = 1 + job % 3;
+    format!(
+        "# taskrunner: {name}missed=all\n@every {INTERVAL:?} {}; sleep 0.{tenths}; {}\n",
+        write("start"),
+        write("end")
+    )
+}
+
+/// Three machines with the same crontab. A restarted machine gets a new number.
+struct Group {
+    name: String,
+    url: String,
+    dir: PathBuf,
+    /// By number. Those that have ended stay, so that a failure shows their messages.
+    machines: Vec<Process>,
+    live: Vec<usize>,
+}
+
+impl Group {
+    fn start(server: &Server, dir: &Path, entries: &[String]) -> Self {
+        let (machines, live) = Default::default();
+        let mut group =
+            Self { name: unique_group("cron"), url: server.url(), dir: dir.to_owned(), machines, live };
+        group.write(entries);
+        (0..3).for_each(|_| group.add());
+        group
+    }
+
+    fn write(&self, entries: &[String]) {
+        fs::write(self.dir.join("crontab"), entries.concat()).expect("a file can be written");
+    }
+
+    /// Starts a machine, and waits until it handles signals.
+    fn add(&mut self) {
+        // A lost lease would repeat a run without a kill, so the full run's leases outlast a longer stall.
+        let (number, ttl) = (self.machines.len(), rounds("3s", "2s"));
+        let mut command = taskrunner(&["cron", "--group", &self.name, "--redis", &self.url]);
+        command.args(["--ttl", ttl, "--wait", "1s"]).arg(self.dir.join("crontab"));
+        command.env("JOURNAL", self.dir.join("journal")).env("MACHINE", number.to_string());
+        self.machines.push(Process::capture(&mut command));
+        self.machines[number].prints("scheduling");
+        self.live.push(number);
+    }
+
+    fn kill(&mut self, number: usize) {
+        let status = self.machines[number].kill();
+        assert_eq!(status.signal(), Some(Signal::KILL.as_raw()), "machine {number} had ended by itself");
+        self.live.retain(|live| *live != number);
+        self.add();
+    }
+
+    fn restart_all(&mut self) {
+        for _ in 0..self.live.len() {
+            self.stop_oldest();
+            self.add();
+        }
+    }
+
+    fn stop(&mut self) {
+        while !self.live.is_empty() {
+            self.stop_oldest();
+        }
+    }
+
+    fn stop_oldest(&mut self) {
+        let machine = &mut self.machines[self.live.remove(0)];
+        machine.signal(Signal::TERM);
+        assert_eq!(machine.exit_code(), 128 + Signal::TERM.as_raw());
+    }
+
+    fn reload(&self, entries: &[String]) {
+        self.write(entries);
+        for machine in self.live.iter().map(|number| &self.machines[*number]) {
+            let reloads = || machine.stderr().matches("reloaded; scheduling").count();
+            let before = reloads();
+            machine.signal(Signal::HUP);
+            eventually(CAP, || (reloads() > before).then_some(()).ok_or("it has not reloaded"));
+        }
+    }
+}
+
+/// Follows the journal, and panics at the first line that breaks a promise.
+struct Judge {
+    journal: File,
+    /// The beginning of a line whose end is missing.
+    rest: String,
+    jobs: Vec<Job>,
+    killed: BTreeSet<usize>,
+    repeats: u32,
+    /// The repeats of runs whose machine was killed between their end line and the record of their result.
+    repeats_of_ended: u32,
+}
+
+#[derive(Clone, Default)]
+struct Job {
+    last: Option<Run>,
+    is_running: bool,
+    /// How many due times have an end line, and the last of them.
+    completed: u32,
+    last_completed: Option<SystemTime>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Run {
+    due: SystemTime,
+    machine: usize,
+    pid: u32,
+}
+
+impl Judge {
+    fn new(path: &Path, jobs: usize) -> Self {
+        File::create(path).expect("a file can be written");
+        let (journal, jobs) = (File::open(path).expect("it exists"), vec![Job::default(); jobs]);
+        Self { journal, rest: String::new(), jobs, killed: BTreeSet::new(), repeats: 0, repeats_of_ended: 0 }
+    }
+
+    #[track_caller]
+    fn wait_for<T>(&mut self, look: impl Fn(&Self) -> Option<T>) -> T {
+        eventually(CAP, || {
+            self.read();
+            look(self).ok_or_else(|| ("completed", Vec::from_iter(self.jobs.iter().map(|job| job.completed))))
+        })
+    }
+
+    /// The runs in progress on machines that were not killed.
+    fn running(&self) -> impl Iterator<Item = Run> {
+        let runs = self.jobs.iter().filter(|job| job.is_running).filter_map(|job| job.last);
+        runs.filter(|run| !self.killed.contains(&run.machine))
+    }
+
+    fn busiest_machine(&self) -> Option<usize> {
+        let load = |machine: &usize| self.running().filter(|run| run.machine == *machine).count();
+        self.running().map(|run| run.machine).max_by_key(load)
+    }
+
+    /// Call this just before the kill, which excuses no earlier line.
+    fn note_kill(&mut self, machine: usize) {
+        self.read();
+        self.killed.insert(machine);
+    }
+
+    /// Call this once all machines have stopped.
+    fn finish(&mut self) {
+        self.read();
+        assert_eq!(self.running().next(), None, "the last stop has cut a run short");
+    }
+
+    fn read(&mut self) {
+        self.journal.read_to_string(&mut self.rest).expect("a file can be read");
+        let complete = self.rest.rfind('\n').map_or(0, |at| at + 1);
+        let lines: String = self.rest.drain(..complete).collect();
+        lines.lines().for_each(|line| self.judge(line));
+    }
+
+    fn judge(&mut self, line: &str) {
+        let [event, job, due, machine, pid] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{line:?}")
+        };
+        let job = &mut self.jobs[job.parse::<usize>().expect("a number")];
+        let run = Run {
+            due: humantime::parse_rfc3339(due).expect("a time"),
+            machine: machine.parse().expect("a number"),
+            pid: pid.parse().expect("a number"),
+        };
+        if event == "end" {
+            assert!(job.is_running && job.last == Some(run), "{line:?} overlaps {:?}", job.last);
+            job.is_running = false;
+            job.completed += u32::from(job.last_completed.replace(run.due) != Some(run.due));
+            return;
+        }
+        match job.last {
+            Some(last) if last.due == run.due => {
+                assert!(self.killed.contains(&last.machine), "{line:?} repeats {last:?} without a kill");
+                self.repeats += 1;
+                self.repeats_of_ended += u32::from(!job.is_running);
+            }
+            Some(last) => {
+                assert!(!job.is_running, "{line:?} starts before {last:?} has ended");
+                assert!(run.due == last.due + INTERVAL, "{line:?} is not the next due time after {last:?}");
+            }
+            None => {}
+        }
+        (job.last, job.is_running) = (Some(run), true);
+    }
+}
