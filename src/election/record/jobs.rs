@@ -37,9 +37,10 @@ pub fn control_job(
     let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
     let status = record.status(&lease, Some(group));
     let leader = status.lease.leader.as_ref().map(|leader| &leader.id);
-    if status.schedule.is_none()
-        || leader.is_some() && leader != status.job.declared.as_ref().map(|(_, id)| id)
-    {
+    let is_unscheduled = status.schedule.is_none()
+        || leader.is_some() && leader != status.job.declared.as_ref().map(|(_, id)| id);
+    // A pause can outlive its schedule.
+    if is_unscheduled && !(control == JobControl::Resume && status.paused_since.is_some()) {
         return Err(Error::options(format!(
             "group {group:?} has no scheduled command, or its leader is of an older version; a job of a crontab is GROUP/JOB"
         )));

@@ -1,6 +1,6 @@
 //! Writes a job's runs and due times to its group's record.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
@@ -31,7 +31,7 @@ const LONGEST_DETAIL: usize = 200;
 /// is ending a run as [`Running`](RunOutcome::Running).
 #[derive(Clone)]
 pub struct RunLog {
-    session: Arc<Mutex<Box<dyn RecordSession>>>,
+    session: Arc<Mutex<SharedSession>>,
     group: Group,
 }
 
@@ -57,6 +57,11 @@ pub struct EndedRun<'a> {
     pub output: &'a str,
 }
 
+struct SharedSession {
+    session: Box<dyn RecordSession>,
+    timed_out_at: Option<Instant>,
+}
+
 type Fields = Vec<(String, String)>;
 
 impl RunLog {
@@ -67,7 +72,10 @@ impl RunLog {
     /// The group's name is empty, or the system has no file descriptor left.
     pub fn open(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Self, Error> {
         let store = &*store.as_store()?;
-        let session = Arc::new(Mutex::new(store.open_records().map_err(Error::session)?));
+        let session = Arc::new(Mutex::new(SharedSession {
+            session: store.open_records().map_err(Error::session)?,
+            timed_out_at: None,
+        }));
         Ok(Self { session, group: Group::new(group)? })
     }
 
@@ -78,7 +86,7 @@ impl RunLog {
     /// Why the store did not answer. A replica is an error too, because it may not have the last run yet.
     pub fn status(&self) -> Result<GroupStatus, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        let record = self.session().read_one(lease, &status_fields(), true);
+        let record = self.call(|it| it.read_one(lease, &status_fields(), true));
         Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.status(lease, Some(name)))
     }
 
@@ -207,19 +215,16 @@ impl RunLog {
         let lease = self.group.lease();
         let until = Instant::now() + RETRY_LIMIT;
         loop {
-            let record = self.session().read_one(lease, &status_fields(), true);
+            let record = self.call(|it| it.read_one(lease, &status_fields(), true));
             let error = match record {
                 Ok(record) if record.latest_token() != Some(token) => return Err(Error::not_leading(token)),
                 Ok(record) => {
                     let mut fields =
                         vec![("revision".to_owned(), (record.count("revision") + 1).to_string())];
                     let result = change(&record, &mut fields)?;
-                    match self.session().write(
-                        lease,
-                        token,
-                        record.field("revision").unwrap_or_default(),
-                        &fields,
-                    ) {
+                    match self.call(|it| {
+                        it.write(lease, token, record.field("revision").unwrap_or_default(), &fields)
+                    }) {
                         Ok(true) => return Ok(result),
                         Ok(false) => CallError::not_sent("the record changed during the update"),
                         Err(error) => error,
@@ -234,8 +239,22 @@ impl RunLog {
         }
     }
 
-    fn session(&self) -> MutexGuard<'_, Box<dyn RecordSession>> {
-        locked(&self.session)
+    /// A call that times out also fails those that wait for it, so that many jobs do not each take their turn.
+    fn call<T>(
+        &self,
+        call: impl FnOnce(&mut dyn RecordSession) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let asked_at = Instant::now();
+        let mut shared = locked(&self.session);
+        if shared.timed_out_at.is_some_and(|at| at > asked_at) {
+            return Err(CallError::not_sent("the server has not answered the call before this one"));
+        }
+        let slow_from = Instant::now() + RETRY_LIMIT;
+        let result = call(&mut *shared.session);
+        if result.is_err() && Instant::now() >= slow_from {
+            shared.timed_out_at = Some(Instant::now());
+        }
+        result
     }
 }
 
@@ -251,26 +270,26 @@ impl RunLog {
 
     /// Marks this group as a crontab. Returns the store's time, and when one of its jobs last got a request.
     pub fn poll_crontab(&self) -> Result<(SystemTime, Option<SystemTime>), Error> {
-        let (lease, mut session) = (Group::crontab_of(self.group.lease()), self.session());
-        let mut poll = || {
+        let lease = Group::crontab_of(self.group.lease());
+        let poll = |session: &mut dyn RecordSession| {
             let record = session.read_one(&lease, &["requested".to_owned()], true)?;
             if !record.exists() {
                 session.set(&lease, &[time_field("requested", Some(record.now()))])?;
             }
             Ok((record.now(), record.time_in("requested")))
         };
-        poll().map_err(|error| Error::reading("read the requests of", self.group.name(), error))
+        self.call(poll).map_err(|error| Error::reading("read the requests of", self.group.name(), error))
     }
 
     pub fn runs(&self) -> Result<Vec<RunRecord>, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        let record = self.session().read_one(lease, &history_fields(), true);
+        let record = self.call(|it| it.read_one(lease, &history_fields(), true));
         Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.history(lease, name).runs)
     }
 
     pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {
         let value = format!("{} {} {text}", encode_time(Some(since)), encode_time(Some(now)));
-        let set = self.session().set(self.group.lease(), &[("disagreement".to_owned(), value)]);
+        let set = self.call(|it| it.set(self.group.lease(), &[("disagreement".to_owned(), value)]));
         set.map_err(|error| Error::store(Operation::Record, self.group.name(), error))
     }
 

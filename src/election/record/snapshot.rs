@@ -44,7 +44,8 @@ pub struct GroupStatus {
     pub schedule: Option<String>,
     /// Since when the schedule has been [paused](super::control_job).
     pub paused_since: Option<SystemTime>,
-    /// Since when a standby has had another schedule or command than the leader, and what differs.
+    /// For the command line: since when a standby has had another schedule or command than the leader, and what differs.
+    #[doc(hidden)]
     pub disagreement: Option<(SystemTime, String)>,
     #[doc(hidden)]
     pub job: JobState,
@@ -144,6 +145,10 @@ impl RawRecord {
             kind => kind,
         };
         let (paused_since, job) = (self.time_in("paused"), self.job_state());
+        // A leader of an older release ignores a pause.
+        let obeys_pause = leader
+            .as_ref()
+            .is_none_or(|leader| job.declared.as_ref().is_some_and(|(_, id)| *id == leader.id));
         GroupStatus {
             name: name.or(self.field("name")).map(str::to_owned),
             kind,
@@ -157,7 +162,7 @@ impl RawRecord {
             last_due: self.time_in("last_due"),
             next_due: self
                 .time_in("next_due")
-                .filter(|due| paused_since.is_none() && Some(*due) > job.resumed_at),
+                .filter(|due| !(obeys_pause && paused_since.is_some()) && Some(*due) > job.resumed_at),
             schedule: self.field("schedule").filter(|it| !it.is_empty()).map(str::to_owned),
             paused_since,
             disagreement: self.disagreement(),
@@ -179,8 +184,8 @@ impl RawRecord {
     pub(super) fn history(&self, key: &str, name: &str) -> History {
         let current = self.current_token();
         let mut terms: Vec<_> = self.ring("term").filter_map(|it| TermRecord::parse(it, current)).collect();
-        // Older versions leave only their latest term.
-        if let Some(latest) = self.latest_term()
+        // Older versions leave only their latest term. So do shards, which record no reason for its end.
+        if let Some(latest) = self.latest_term().filter(|term| term.end.is_none() || !key.contains(":shard:"))
             && terms.first().is_none_or(|newest| newest.token != latest.token)
         {
             terms.insert(0, latest);

@@ -137,3 +137,33 @@ fn a_failed_job_is_listed_while_it_is_handed_over() {
     wait_until(|| job.status().lease.leader.is_none());
     assert_has(&job.fleet.exits(&["groups"], 0), &[job.group]);
 }
+
+#[test]
+fn a_pause_that_ends_the_retries_of_a_run_is_notified() {
+    let job = JobFixture::new(Mode::Cron, "retries=1 retry-delay=1h", "exit 2");
+    job.miss(1);
+    let machine = job.start("first", &["--notify", "echo $TASKRUNNER_STATUS >> told"]);
+    job.wait_for_runs(&[RunOutcome::Failed]);
+    // The machine gives the job up after the failure, and takes it again.
+    wait_until(|| {
+        job.status().lease.leader.is_some_and(|it| it.token > job.status().last_run.map(|run| run.token))
+    });
+    job.fleet.wait_for_leader(job.group, "first");
+    for action in ["pause", "resume"] {
+        job.control(action);
+    }
+    assert_eq!(job.fleet.wait_for_lines("told", 1), ["skipped"]);
+    job.wait_until_idle();
+    assert!(!machine.printed().contains("clock"), "{}", machine.printed());
+}
+
+#[test]
+fn a_restarted_command_goes_on_in_its_input() {
+    let fleet = Fleet::new();
+    fleet.write("input", "a\nb\n");
+    let mut command =
+        fleet.command(&["run", "--group", "g", "--restart", "--", "sh", "-c", "read x; echo $x >> out"]);
+    let _machine =
+        Process::capture(command.stdin(fs::File::open(fleet.dir.path().join("input")).expect("a file")));
+    assert_eq!(fleet.wait_for_lines("out", 2)[..2], ["a", "b"]);
+}

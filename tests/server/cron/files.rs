@@ -103,3 +103,22 @@ fn a_crontab_can_start_empty_and_become_empty_again() {
     machine.signal(Signal::TERM);
     assert_eq!(machine.exit_code(), 128 + 15);
 }
+
+#[test]
+fn a_reload_works_under_nohup() {
+    let fleet = Fleet::new();
+    fleet.write("crontab", "@yearly true\n");
+    let mut command = Command::new("env");
+    command.args([
+        "--ignore-signal=HUP",
+        env!("CARGO_BIN_EXE_taskrunner"),
+        "cron",
+        "--group",
+        "shop",
+        "crontab",
+    ]);
+    let machine = Process::capture(command.env("REDIS_URL", fleet.server.url()).current_dir(&fleet.dir));
+    machine.prints("scheduling 1 job");
+    machine.signal(Signal::HUP);
+    machine.prints("reloaded");
+}

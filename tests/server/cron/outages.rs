@@ -46,3 +46,15 @@ fn a_job_whose_machines_have_all_stopped_becomes_overdue() {
         assert_has(&job.fleet.exits(&["groups"], 0), &[job.group, "overdue by"]);
     });
 }
+
+#[test]
+fn a_machine_with_many_runs_stops_although_redis_hangs() {
+    let fleet = Fleet::new();
+    let line = |number| format!("@every 300ms echo {number} >> out; sleep 600\n");
+    fleet.write("crontab", &String::from_iter((0..30).map(line)));
+    let mut machine = fleet.cron("first", &["--ttl", "4s"]);
+    fleet.wait_for_lines("out", 30);
+    fleet.server.freeze();
+    machine.signal(Signal::INT);
+    assert_eq!(machine.exit_code(), 130);
+}

@@ -38,7 +38,7 @@ fn is_emptied(server: &Server, client: &Client) {
         let indexes = server.command(&["KEYS", "*index:g"]);
         let is_empty =
             stats.length + stats.failing == 0 && keys.list().is_empty() && indexes.list().is_empty();
-        is_empty.then_some(()).ok_or((stats, keys, indexes))
+        is_empty.then_some(()).ok_or_else(|| Box::new((stats, keys, indexes)))
     });
 }
 

@@ -45,7 +45,10 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
         return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
     }
     let (store, failed) = (options.server.store()?, |error| election_error(&error));
-    let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
+    // A handler undoes `nohup`, under which no reload would arrive.
+    let signals = signal_hook::flag::register(SIGHUP, Arc::default())
+        .and_then(|_| Signals::listen())
+        .map_err(|error| io_error("cannot listen for signals", &error))?;
     let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let (sender, events) = unbounded();
     let mut jobs =

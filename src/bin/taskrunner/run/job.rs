@@ -76,7 +76,7 @@ impl<'a> Job<'a> {
         Ok(ending)
     }
 
-    /// Like [`execute`](Self::execute), for a run that an operator can abort.
+    /// Like [`execute`](Self::execute), for a scheduled run: an operator can abort it, and it reads its input from the start.
     pub(super) fn execute_abortable(
         &self,
         term: &Term<'_>,
@@ -93,6 +93,9 @@ impl<'a> Job<'a> {
         };
         let spawned = thread::Builder::new().name("tr-abort".to_owned()).spawn(watch);
         spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+        if self.invocation.input.is_none() {
+            self.input.borrow_mut().rewind().into_iter().for_each(report);
+        }
         self.execute(term, due, aborts)
     }
 
@@ -103,9 +106,6 @@ impl<'a> Job<'a> {
         due: Option<SystemTime>,
         aborts: Receiver<()>,
     ) -> Result<(Ending, RunResult), CliError> {
-        if self.invocation.input.is_none() {
-            self.input.borrow_mut().rewind().into_iter().for_each(report);
-        }
         let invocation = &due.into_iter().fold(self.invocation.clone(), with_due);
         let ends_with_term = matches!(term.holder, Holder::Elector(..));
         let supervisor =

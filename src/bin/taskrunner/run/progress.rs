@@ -1,6 +1,6 @@
 //! Decides which due time of a schedule runs next, without I/O or a clock.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use taskrunner::election::{GroupStatus, RunOutcome};
 use taskrunner::runner::Missed;
@@ -75,7 +75,11 @@ impl Progress {
         }
         let first = unfinished.or(schedule.next_after(from));
         let skip = |until: Option<SystemTime>, reason| {
-            let done_until = until.filter(|until| *until <= self.now)?;
+            let until = until.filter(|until| *until <= self.now)?;
+            let done_until = until
+                - Duration::from_nanos(
+                    (until.duration_since(UNIX_EPOCH).ok()?.subsec_nanos() % 1_000_000).into(),
+                );
             Some(Step::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
         };
         if let Some(step) = skip(self.resumed_at, SkipReason::Paused) {
@@ -99,8 +103,6 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use std::time::UNIX_EPOCH;
-
     use taskrunner::runner::Schedule;
 
     use super::*;

@@ -168,7 +168,9 @@ impl Scheduler {
                     detail,
                     output: String::new(),
                 };
-                let is_loss = matches!(reason, SkipReason::Missed | SkipReason::TooLate);
+                // A pause can also end the retries of a failed run.
+                let is_loss = matches!(reason, SkipReason::Missed | SkipReason::TooLate)
+                    || progress.unfinished == Some(first);
                 Ok(if is_loss { Next::Work(Work::Notify(result)) } else { Next::Sleep(Duration::ZERO) })
             }
             Step::Run { due, done_until } => {
@@ -284,7 +286,7 @@ impl Scheduler {
             _ => format!("more than {MAX_COUNTED} due times"),
         };
         let why = match reason {
-            SkipReason::Missed => "no machine was free to run the job",
+            SkipReason::Missed => "no machine was free to run the job, or its last run was still going",
             SkipReason::TooLate => "the run would have been too late",
             SkipReason::Paused => "the job was paused",
             SkipReason::Covered => "a later run has made up for it",

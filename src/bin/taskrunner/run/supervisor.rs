@@ -71,7 +71,8 @@ impl Supervisor<'_> {
         let link = KeeperLink::open(ours, input.as_ref().map(AsFd::as_fd));
         drop(input);
         let observed = link.map(|link| self.watch(keeper, &link, term, until));
-        self.kill_all(keeper, term)?;
+        let has_ended = matches!(observed, Ok(Observed { report: Some(Report::Ended { .. }), .. }));
+        self.kill_all(keeper, term, has_ended)?;
         Ok((self.ending(&observed?, term)?, capture.map(Capture::finish).unwrap_or_default()))
     }
 
@@ -211,14 +212,18 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Kills everything that the command has started, and returns when nothing is left.
-    fn kill_all(&self, keeper: Pid, term: &Term<'_>) -> io::Result<()> {
+    /// Kills everything that the command has started, and returns when nothing is left. If the keeper has reported that
+    /// the command `has_ended`, what cannot be killed belongs to another run.
+    fn kill_all(&self, keeper: Pid, term: &Term<'_>, has_ended: bool) -> io::Result<()> {
         let from = now();
         while let Some(left) = self.keepers.kill_leftovers(keeper)? {
             if now() > from + KILL_LIMIT {
                 return Err(io::Error::other(format!("{left} of its processes cannot be ended")));
             }
             if now() > from + KEEPER_ALLOWANCE {
+                if has_ended {
+                    break;
+                }
                 // The other machines must not wait for ever.
                 term.leadership.step_down();
             }

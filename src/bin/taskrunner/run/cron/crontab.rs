@@ -102,10 +102,21 @@ impl Crontab {
             crontab: Self { jobs: Vec::new(), warnings: Vec::new() },
         };
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == ending)) {
-            parser.line(number, line.trim_ascii()).map_err(|error| (number, error))?;
+            let line = line.trim_ascii();
+            // Otherwise a job that is commented out would leave its name to the next one.
+            if parser.options.is_some()
+                && (line.is_empty() || line.starts_with(b"#") && options_in(line).is_none())
+            {
+                break;
+            }
+            parser.line(number, line).map_err(|error| (number, error))?;
         }
         match parser.options {
-            Some((line, _)) => Err((line, "no job follows these options".to_owned())),
+            Some((line, _)) => Err((
+                line,
+                "no job follows these options; put them right above it, or comment them out with a second #"
+                    .to_owned(),
+            )),
             None => parser.crontab.with_names(),
         }
     }
@@ -163,9 +174,8 @@ impl Parser<'_> {
         if line.contains(&0) || line.len() > MAX_LINE_BYTES {
             return Err("this is not a line of a crontab; save the file as UTF-8 text".to_owned());
         }
-        if let Some(comment) = line.strip_prefix(b"#") {
-            let comment = String::from_utf8_lossy(comment);
-            let Some(options) = comment.trim_start().strip_prefix("taskrunner:") else { return Ok(()) };
+        if line.starts_with(b"#") {
+            let Some(options) = options_in(line) else { return Ok(()) };
             let (_, known) = self.options.get_or_insert_with(|| (number, JobOptions::default()));
             return options.split_whitespace().try_for_each(|option| known.set(option));
         }
@@ -190,6 +200,12 @@ impl Parser<'_> {
                 number,
                 r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#.to_owned(),
             )),
+            "TZ" if !self.env.contains_key("CRON_TZ") => {
+                self.crontab.warnings.push((number, "TZ does not change when jobs run; set CRON_TZ for that".to_owned()));
+            }
+            "SHELL" if !is_program(value.as_ref(), None) => {
+                self.crontab.warnings.push((number, "SHELL is not an executable file on this machine".to_owned()));
+            }
             _ => {}
         }
         Arc::make_mut(&mut self.env).insert(name.to_owned(), value.to_owned());
@@ -225,8 +241,12 @@ impl Parser<'_> {
         let zone = self.env.get("CRON_TZ").map_or(self.setting.zone, String::as_str).to_owned();
         let schedule = Schedule::cron(&fields.join(" "), &zone);
         // With a field missing, the last one is the start of the command.
-        let is_time =
-            |field: &String| !field.contains('=') && !field.starts_with(['/', '.']) && field.len() < 200;
+        let is_time = |field: &String| {
+            let mut words = field.split(|it: char| it.is_ascii_digit() || "*,/-#?+".contains(it));
+            field.starts_with('@')
+                || !field.starts_with(['/', '-'])
+                    && words.all(|word| word.len() <= 3 && !word.contains(['=', '.']))
+        };
         schedule.validate(SystemTime::now()).map_err(|error| match fields.iter().all(is_time) {
             true => error.to_string(),
             false => "a job needs five time fields before its command".to_owned(),
@@ -248,6 +268,9 @@ impl Parser<'_> {
     fn check_command(&mut self, number: usize, command: &str) -> Result<(), String> {
         let mut words = command.split_whitespace();
         let first = words.next().ok_or("the command is empty; write \\% for a percent sign")?;
+        if first.starts_with('*') {
+            return Err("a job has five time fields, not six; for seconds, write @every 30s".to_owned());
+        }
         let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
         let is_found = BUILTINS.split(' ').any(|it| it == first)
             || is_program(first.as_ref(), self.env.get("PATH").map(AsRef::as_ref));
@@ -256,7 +279,7 @@ impl Parser<'_> {
         if is_user && !is_found && words.next().is_some() {
             return Err(format!(
                 "{first} is a user, as in /etc/cron.d; remove that column, and run taskrunner as that user, or start the \
-                 command with `runuser -u {first} --`"
+                 command with `runuser -u {first} --`; if it is a program, install it or give its path"
             ));
         }
         if is_plain && !is_found {
@@ -292,6 +315,15 @@ impl JobOptions {
         };
         set.map_err(|error| format!("invalid {name}: {error}"))
     }
+}
+
+/// What follows `# taskrunner:` in a comment, also without the colon if that has an option.
+fn options_in(line: &[u8]) -> Option<String> {
+    let comment = String::from_utf8_lossy(line.strip_prefix(b"#")?);
+    let (word, rest) = comment.trim_start().split_at_checked("taskrunner".len())?;
+    let has_option = rest.starts_with(' ') && rest.split_whitespace().all(|it| it.contains('='));
+    let options = rest.strip_prefix(':').or(has_option.then_some(rest))?;
+    word.eq_ignore_ascii_case("taskrunner").then(|| options.to_owned())
 }
 
 fn is_name_char(char: char) -> bool {

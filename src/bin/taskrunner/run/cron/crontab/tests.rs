@@ -80,6 +80,10 @@ fn an_error_has_its_line_and_says_what_to_do() {
         ("# taskrunner: retry=3", "retries"),
         ("# taskrunner: timeout=5", "invalid timeout"),
         ("# taskrunner: name=a", "no job follows"),
+        ("# taskrunner: name=a\n#0 3 * * * backup\n@daily date", "no job follows"),
+        ("#Taskrunner name=a\n\n@daily date", "no job follows"),
+        ("0 3 * mysql -phunter2 shop", "five time fields"),
+        ("0 0 3 * * * date", "not six"),
         ("@\0d\0", "UTF-8"),
     ] {
         let (number, error) =
@@ -89,6 +93,10 @@ fn an_error_has_its_line_and_says_what_to_do() {
     let warnings =
         parse("MAILTO=ops\nMAILTO=\"\"\n@daily ./no-such-program\n@daily cd /").expect("valid").warnings;
     assert!(matches!(&warnings[..], [(1, mail), (3, _)] if mail.contains("--notify")), "{warnings:?}");
+    let warnings = parse("TZ=Asia/Tokyo\nSHELL=/no/shell\n## taskrunner: name=a\n# taskrunner runs this")
+        .expect("valid")
+        .warnings;
+    assert!(matches!(&warnings[..], [(1, zone), (2, _)] if zone.contains("CRON_TZ")), "{warnings:?}");
 }
 
 #[test]
@@ -99,7 +107,7 @@ fn the_files_of_this_machine_parse_or_get_advice() {
         match Crontab::parse(&bytes, &Setting { zone: "UTC", notifies: true, users: &users }) {
             Ok(crontab) => assert!(crontab.jobs.is_empty(), "a user was taken for a command"),
             Err((_, error)) => {
-                assert!(error.contains("remove that column") || error.contains("as a service"), "{error}")
+                assert!(error.contains("remove that column") || error.contains("as a service"), "{error}");
             }
         }
     }
