@@ -269,6 +269,11 @@ fn a_cluster_failover_fails_no_call_of_ours_and_a_fenced_write_names_it() {
         app.runs_task(primary as u32 + 1);
         app.still_has_its_first_term();
     }
+    // A former primary can learn of its new role before it learns who has its slots.
+    wait_until(|| {
+        let reply = redis::cmd("GET").arg(&key).query::<redis::Value>(&mut connection);
+        reply.is_err_and(|error| error.code() == Some("MOVED"))
+    });
     // The application's own connection follows no redirect.
     for fence in [Fence::by_lease(&term), Fence::by_key(&term, format!("{key}:fence"))] {
         names_failover(&fence, &mut connection, &key);
