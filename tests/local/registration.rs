@@ -31,7 +31,7 @@ fn all_tasks_and_their_follow_ups_run_inside_the_hooks() -> TaskResult {
             next.run()
         })
         .on_dead_letter(move |task| {
-            dead.lock().expect("not poisoned").push(format!("dead {}", task.attempts()))
+            dead.lock().expect("not poisoned").push(format!("dead {}", task.attempts()));
         })
         .for_test()?;
     // By its name, it has the options of its registration.
