@@ -143,7 +143,7 @@ fn a_pause_that_ends_the_retries_of_a_run_is_notified() {
     let job = JobFixture::new(Mode::Cron, "retries=1 retry-delay=1h", "exit 2");
     job.miss(1);
     let machine = job.start("first", &["--notify", "echo $TASKRUNNER_STATUS >> told"]);
-    job.wait_for_runs(&[RunOutcome::Failed]);
+    job.wait_for_runs(&[Failed]);
     // The machine gives the job up after the failure, and takes it again.
     wait_until(|| {
         job.status().lease.leader.is_some_and(|it| it.token > job.status().last_run.map(|run| run.token))
