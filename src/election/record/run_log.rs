@@ -249,6 +249,7 @@ impl RunLog {
         if shared.timed_out_at.is_some_and(|at| at > asked_at) {
             return Err(CallError::not_sent("the server has not answered the call before this one"));
         }
+        // An error that takes this long is a timeout.
         let slow_from = Instant::now() + RETRY_LIMIT;
         let result = call(&mut *shared.session);
         if result.is_err() && Instant::now() >= slow_from {

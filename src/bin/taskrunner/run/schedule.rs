@@ -6,7 +6,7 @@ use super::candidate::Candidate;
 use super::exit::{EarlyExit, Ending};
 use super::job::{Job, POLL_INTERVAL};
 use super::protocol::now;
-use super::scheduler::{Next, Scheduler};
+use super::scheduler::{NextStep, Scheduler};
 
 /// `wait` is the longest that this machine stays out of the election after a failure.
 pub(super) fn run(
@@ -31,13 +31,15 @@ pub(super) fn run(
         while term.leadership.is_valid() {
             job.signals.check()?;
             match scheduler.plan(&term.leadership) {
-                Next::Sleep(time) => _ = job.signals.wait(term.leadership.lost(), time.min(POLL_INTERVAL))?,
-                Next::Work(work) => {
+                NextStep::Sleep(time) => {
+                    _ = job.signals.wait(term.leadership.lost(), time.min(POLL_INTERVAL))?;
+                }
+                NextStep::Work(work) => {
                     if let Some(ending @ Ending::Stopped(_)) = scheduler.perform(work, &term, job)? {
                         return Ok(ending);
                     }
                 }
-                Next::HandOver(left) => {
+                NextStep::HandOver(left) => {
                     // A machine that is alone must be back in time for the next run.
                     term.hand_over(wait.min(left / 4));
                     break;

@@ -59,7 +59,7 @@ struct TermState {
     errors: Option<(u64, Duration)>,
 }
 
-pub(crate) enum Next {
+pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
     Sleep(Duration),
     Work(Work),
@@ -91,12 +91,12 @@ impl Scheduler {
     }
 
     /// Reads the record, and writes what needs no command.
-    pub(crate) fn plan(&mut self, leadership: &Leadership) -> Next {
+    pub(crate) fn plan(&mut self, leadership: &Leadership) -> NextStep {
         if self.term.token != leadership.token() {
             self.term = TermState { token: leadership.token(), ..TermState::default() };
         }
         let planned = self.log.status().and_then(|status| self.decide(&status));
-        self.note_call(leadership, planned).unwrap_or(Next::Sleep(RETRY_PAUSE))
+        self.note_call(leadership, planned).unwrap_or(NextStep::Sleep(RETRY_PAUSE))
     }
 
     /// Takes what a standby has read. Returns when to read again, and the call that reports a disagreement.
@@ -135,7 +135,7 @@ impl Scheduler {
         }
     }
 
-    fn decide(&mut self, status: &GroupStatus) -> Result<Next, Error> {
+    fn decide(&mut self, status: &GroupStatus) -> Result<NextStep, Error> {
         let schedule = self.timetable.schedule.clone();
         let progress = self.recall(status)?;
         if !self.term.is_declared {
@@ -144,9 +144,9 @@ impl Scheduler {
             self.term.is_declared = true;
         }
         let idle_since = *self.term.idle_since.get_or_insert(status.now);
-        let by_hand = status.job.is_run_requested.then_some(Next::Work(Work::Requested));
+        let by_hand = status.job.is_run_requested.then_some(NextStep::Work(Work::Requested));
         if status.paused_since.is_some() {
-            return Ok(by_hand.unwrap_or(Next::Sleep(Duration::MAX)));
+            return Ok(by_hand.unwrap_or(NextStep::Sleep(Duration::MAX)));
         }
         let time_until = |time: Option<SystemTime>, from| {
             time.map_or(Duration::MAX, |it| it.duration_since(from).unwrap_or_default())
@@ -171,19 +171,23 @@ impl Scheduler {
                 // A pause can also end the retries of a failed run.
                 let is_loss = matches!(reason, SkipReason::Missed | SkipReason::TooLate)
                     || progress.unfinished == Some(first);
-                Ok(if is_loss { Next::Work(Work::Notify(result)) } else { Next::Sleep(Duration::ZERO) })
+                Ok(if is_loss {
+                    NextStep::Work(Work::Notify(result))
+                } else {
+                    NextStep::Sleep(Duration::ZERO)
+                })
             }
             Step::Run { due, done_until } => {
                 let (run, retry_at) = self.examine(status, due, done_until)?;
                 let retry_at = retry_at.filter(|at| *at > status.now && by_hand.is_none());
                 self.announce(status, None, Some(retry_at.unwrap_or(due)))?;
                 Ok(match (std::mem::take(&mut self.term.has_failed), retry_at) {
-                    (true, _) => Next::HandOver(time_until(
+                    (true, _) => NextStep::HandOver(time_until(
                         retry_at.or(schedule.next_after(due)),
                         retry_at.map_or(due, |_| status.now),
                     )),
-                    (_, Some(_)) => Next::Sleep(time_until(retry_at, status.now) + TICK),
-                    _ => Next::Work(Work::Due(run)),
+                    (_, Some(_)) => NextStep::Sleep(time_until(retry_at, status.now) + TICK),
+                    _ => NextStep::Work(Work::Due(run)),
                 })
             }
             Step::Wait { done_until } => {
@@ -195,7 +199,7 @@ impl Scheduler {
                 self.note_done(done_until);
                 let left = time_until(next, status.now);
                 if std::mem::take(&mut self.term.has_failed) && by_hand.is_none() {
-                    return Ok(Next::HandOver(left));
+                    return Ok(NextStep::HandOver(left));
                 }
                 // A crontab has too many jobs to announce each.
                 match (next, std::mem::replace(&mut self.term.is_announced, true) || !self.prefix.is_empty())
@@ -206,7 +210,7 @@ impl Scheduler {
                     (None, _) if has_changed => self.say("the schedule has no further due time"),
                     _ => {}
                 }
-                Ok(by_hand.unwrap_or(Next::Sleep(left.saturating_add(TICK))))
+                Ok(by_hand.unwrap_or(NextStep::Sleep(left.saturating_add(TICK))))
             }
         }
     }

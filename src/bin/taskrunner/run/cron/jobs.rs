@@ -16,7 +16,7 @@ use crate::run::exit::EarlyExit;
 use crate::run::invocation::Invocation;
 use crate::run::job::{Job, POLL_INTERVAL};
 use crate::run::protocol::now;
-use crate::run::scheduler::{Next, Scheduler, Work};
+use crate::run::scheduler::{NextStep, Scheduler, Work};
 use crate::run::signals::Signals;
 use crate::run::term::{Holder, Term};
 
@@ -187,9 +187,9 @@ impl<'a> Jobs<'a> {
                 pause
             }),
             Some(leadership) => match scheduler.plan(&leadership) {
-                Next::Sleep(time) => time,
-                Next::Work(work) => return self.start(name, slot, leadership, work),
-                Next::HandOver(left) => {
+                NextStep::Sleep(time) => time,
+                NextStep::Work(work) => return self.start(name, slot, leadership, work),
+                NextStep::HandOver(left) => {
                     // A machine that is alone must be back in time for the next run.
                     if left / 4 >= self.options.lease.wait {
                         leadership.step_down();
