@@ -232,12 +232,11 @@ fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
     proxy.reset_all();
     let before = elector.status().counters.attempts;
     attempts(&elector, 10);
-    let mut monitor = server.admin_within(CAP);
-    monitor.command(&["MONITOR"]);
+    let mut monitor = server.monitor(CAP);
     proxy.refuse(false);
     // Its commands until one of a new term. An acquire has the number of the attempt; the others have a token.
     loop {
-        let line = monitor.read().expect("a renewal comes").text().to_owned();
+        let line = monitor.next().expect("a renewal comes");
         let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"')).collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         match (line.contains("] \"EVAL\""), words.len()) {

@@ -89,7 +89,9 @@ impl LeaseLog {
     /// it.
     #[track_caller]
     pub(crate) fn end_before_the_win_of(&mut self, id: &str) -> u64 {
+        let from = Instant::now();
         loop {
+            assert!(from.elapsed() < CAP, "{id} did not win within {CAP:?}");
             let line = self.monitor.read().expect("the server goes on");
             // `time [database client] "command" "key" ...`; leases are changed by scripts only.
             let Some((at, command)) = line.text().split_once(" [0 lua] ") else { continue };

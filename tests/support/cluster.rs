@@ -187,9 +187,11 @@ pub(crate) fn join(nodes: &[(&Server, u16)]) {
         add_slots(node, index, nodes.len());
         nodes[..index].iter().for_each(|(_, port)| meet(node, *port));
     }
+    // A node that needs no full coverage is "ok" before it knows the slots of all others.
+    let is_ready = |info: &str| info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384");
     for (node, _) in nodes {
         eventually(CAP, || match node.command(&["CLUSTER", "INFO"]) {
-            Reply::Text(info) if info.contains("cluster_state:ok") => Ok(()),
+            Reply::Text(info) if is_ready(&info) => Ok(()),
             info => Err(info),
         });
     }

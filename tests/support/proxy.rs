@@ -131,6 +131,15 @@ impl Proxy {
         self.set(Flow::Hold, Flow::Hold);
     }
 
+    /// Calls `cause`, and forwards everything until a client sends this text. Then it holds, beginning with that
+    /// command, and returns. After a plain `hold`, the client could be stuck in an earlier command.
+    #[track_caller]
+    pub(crate) fn hold_from(&self, text: &'static str, cause: impl FnOnce()) {
+        self.request(|settings| settings.hold_from = Some(text));
+        cause();
+        wait_until(|| self.shared.lock().settings.hold_from.is_none());
+    }
+
     /// Holds commands, and forwards what the server sends.
     pub(crate) fn hold_requests(&self) {
         self.set(Flow::Hold, Flow::Pass);
@@ -261,11 +270,20 @@ struct Settings {
     target: Option<SocketAddr>,
     /// How to end the existing connections; applied once.
     end: Option<End>,
+    /// The text from a client at which both directions are held; applied once.
+    hold_from: Option<&'static str>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { to_server: Flow::Pass, to_client: Flow::Pass, refuse: false, target: None, end: None }
+        Self {
+            to_server: Flow::Pass,
+            to_client: Flow::Pass,
+            refuse: false,
+            target: None,
+            end: None,
+            hold_from: None,
+        }
     }
 }
 
@@ -326,10 +344,21 @@ impl Pump {
             if self.shared.lock().applied < number {
                 self.apply(number);
             }
+            if self.settings.hold_from.is_some_and(|text| self.has_unsent(text.as_bytes())) {
+                let settings = &mut self.shared.lock().settings;
+                (settings.to_server, settings.to_client, settings.hold_from) = (Flow::Hold, Flow::Hold, None);
+                continue;
+            }
             let next = self.forward();
             let timeout = next.map(|due| due.saturating_duration_since(Instant::now()));
             self.look(timeout, true);
         }
+    }
+
+    /// Whether a client has sent these bytes, and they are not forwarded yet.
+    fn has_unsent(&mut self, wanted: &[u8]) -> bool {
+        let mut chunks = self.connections.iter_mut().flat_map(|connection| &mut connection.to_server.chunks);
+        chunks.any(|(_, bytes)| bytes.make_contiguous().windows(wanted.len()).any(|part| part == wanted))
     }
 
     /// Applies the settings and answers the request.

@@ -149,6 +149,18 @@ impl Server {
         Admin::unix(&self.socket(), timeout).expect("the server's socket accepts")
     }
 
+    /// Returns the commands that the server executes from now on, as `time [database client] "command" ...`. Reading
+    /// panics once `cap` has passed: a search for a command that never comes would not end while others do come.
+    #[track_caller]
+    pub(crate) fn monitor(&self, cap: Duration) -> impl Iterator<Item = String> + Send + use<> {
+        let (mut admin, from) = (self.admin_within(cap), Instant::now());
+        assert_eq!(admin.command(&["MONITOR"]), Reply::Text("OK".to_owned()));
+        std::iter::repeat_with(move || {
+            assert!(from.elapsed() < cap, "the command that is waited for did not come within {cap:?}");
+            admin.read().expect("the server executes another command").text().to_owned()
+        })
+    }
+
     /// Sends one command on a connection of its own.
     #[track_caller]
     pub(crate) fn command(&self, args: &[&str]) -> Reply {
