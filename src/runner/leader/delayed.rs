@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::closures::CHECK_EVERY;
 use super::planner::{Planner, Router};
 use super::term::{Chores, LeaderTerm};
+use super::upcoming::UpcomingTasks;
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
@@ -24,8 +25,6 @@ pub(super) const MAX_BYTES: usize = 1 << 20;
 const MAX_HALVINGS: u32 = 6;
 /// The longest time between two looks, since Go instances do not announce their delayed tasks.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// How long after a task is due the leader looks, so that it never looks too early.
-const MARGIN: Duration = Duration::from_micros(50);
 /// For how long entries that stay are skipped. Then others may have come before them, or some of them may be gone.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
 /// A call that took some time and failed is repeated after this many times that time, since other tasks wait meanwhile.
@@ -41,6 +40,7 @@ const MAX_REMEMBERED: usize = 1000;
 pub(super) struct DelayedScheduler {
     set: DelayedSet,
     planner: Planner,
+    upcoming: UpcomingTasks,
     /// The pauses between checks for unique keys that are slow to compute.
     key_pause: Duration,
     /// How many entries at the beginning are skipped, because they stayed before.
@@ -170,30 +170,24 @@ impl DelayedScheduler {
         }
         self.begin(began);
         let max_bytes = self.max_bytes();
-        let due = term.store().read_due(connection, (self.set, self.skipped), max_bytes)?;
+        let due = self.upcoming.move_and_read(term, connection, (self.set, self.skipped), max_bytes)?;
         let count = due.entries.len();
         let moves = match count {
             0 => Vec::new(),
             _ => self.planner.plan_all(term.chores, Router::new(term, connection, self.set)?, due.entries),
         };
         let left = count - moves.len() + self.move_all(term, connection, moves)?;
-        if left < count {
+        if left < count || due.has_moved {
             times.add(began.elapsed());
         }
-        let has_more = due.next == Some(Duration::ZERO);
-        self.end(left, !has_more);
-        let longest = term.unless_polled(LONGEST_PAUSE);
-        let pause = match due.next {
-            _ if has_more => Duration::ZERO,
-            Some(next) => next.saturating_add(MARGIN).min(longest),
-            None => longest,
-        };
+        self.end(left, !due.has_more);
+        let mut longest = if due.has_more { Duration::ZERO } else { term.unless_polled(LONGEST_PAUSE) };
         if self.planner.is_waiting() {
-            return Ok((began + pause.min(self.key_pause)).min(self.retry_at()));
+            longest = longest.min(self.key_pause);
+        } else {
+            self.key_pause = Duration::ZERO;
         }
-        self.key_pause = Duration::ZERO;
-        // Counted from before the read, so that no task is late for the time that this took.
-        Ok((began + pause).min(self.retry_at()))
+        Ok((began + longest).min(due.next).min(self.retry_at()))
     }
 
     /// Moves entries to their targets. Returns how many stay.

@@ -19,6 +19,7 @@ mod sweeper;
 pub(crate) mod term;
 #[cfg(test)]
 mod tests;
+mod upcoming;
 
 use std::sync::Arc;
 use std::time::Duration;

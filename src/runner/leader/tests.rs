@@ -6,6 +6,7 @@ mod delayed;
 mod fencing;
 mod schedules;
 mod timings;
+mod upcoming;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -38,7 +38,7 @@ pub(crate) use connection::{BoundedConnection, on_one_server};
 pub(crate) use dead::add::{Moved, PendingDeadLetter};
 pub(crate) use dead::retention::PruneCursor;
 pub(crate) use delayed::DueTime;
-pub(crate) use delayed::due::{MoveResult, MoveTarget, PlannedMove, Postponed};
+pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, Postponed};
 pub(crate) use delayed::plan::{entry_fields, plan_task};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};

@@ -2,7 +2,7 @@
 
 mod scripts;
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -35,17 +35,13 @@ fn steps_down_with(descriptors: u64) {
     let events = runner.elector().events();
 
     let (mut monitor, mut admin, limit) =
-        (bench.server.admin_within(CAP), bench.server.admin(), getrlimit(Resource::Nofile));
-    monitor.command(&["MONITOR"]);
+        (bench.server.monitor(CAP), bench.server.admin(), getrlimit(Resource::Nofile));
     setrlimit(Resource::Nofile, Rlimit { current: Some(descriptors), ..limit }).expect("a lower limit");
     first.step_down(CAP * 2).expect("the lease is released");
     // Closes each connection that is used for the queue.
-    let end = Instant::now() + CAP;
-    while bench.told(ErrorKind::System).is_empty() && Instant::now() < end {
-        let line = monitor.read().expect("the election goes on");
-        if let Some(address) =
-            line.text().split([' ', ']']).nth(2).filter(|_| line.text().contains(super::STREAM))
-        {
+    while bench.told(ErrorKind::System).is_empty() {
+        let line = monitor.next().expect("the election goes on");
+        if let Some(address) = line.split([' ', ']']).nth(2).filter(|_| line.contains(super::STREAM)) {
             admin.command(&["CLIENT", "KILL", address]);
         }
     }

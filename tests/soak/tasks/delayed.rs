@@ -120,32 +120,39 @@ fn undisturbed_99_of_100_delayed_tasks_are_less_than_100_ms_late() {
     let tasks = rounds(20_000, 4_000);
     let (server, group) = (Server::start(), unique_group("lateness"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::Keep, 3);
+    let mut fleet = Fleet::new(&server, &group, Work::KeepLeader, 3);
     fleet.leader_but(None);
     let stalls = Stalls::watch();
-    let from = SystemTime::now() + Duration::from_secs(rounds(5, 1));
-    let due = |task: u64| from + Duration::from_micros(500 * task);
-    thread::scope(|scope| {
-        // Side by side, for most of it is waiting for answers.
-        for part in 0..4 {
-            let (client, tasks) = (&client, (part..tasks).step_by(4));
-            scope.spawn(move || {
-                tasks.for_each(|task| {
-                    client.dispatch_at("note", &task, due(task)).expect("it is dispatched");
+    let after = |task: u64| Duration::from_micros(500 * task);
+    // Dispatching would disturb the leader, so it must end before the first task is due. A slow machine starts over.
+    let from = [1, 3, 9].into_iter().find_map(|factor| {
+        server.command(&["DEL", &format!("taskrunner:{group}:delayed_tasks")]);
+        server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+        let from = SystemTime::now() + Duration::from_secs(rounds(5, 2) * factor);
+        let is_in_time = move || SystemTime::now() < from;
+        thread::scope(|scope| {
+            // Side by side, for most of it is waiting for answers.
+            for part in 0..4 {
+                let (client, tasks) = (&client, (part..tasks).step_by(4));
+                scope.spawn(move || {
+                    for task in tasks.take_while(|_| is_in_time()) {
+                        client.dispatch_at("note", &task, from + after(task)).expect("it is dispatched");
+                    }
                 });
-            });
-        }
+            }
+        });
+        is_in_time().then_some(from)
     });
-    let dispatched = SystemTime::now();
+    let from = from.expect("the machine dispatches all tasks before the first is due");
+    let due = |task: u64| from + after(task);
     let arrived = eventually(2 * CAP, || {
         let arrived = server.command(&["XLEN", STREAM]).int();
         (arrived == i64::try_from(tasks).expect("a small number")).then(|| arrivals(&server)).ok_or(arrived)
     });
     let late = lateness(&arrived, due);
     let (half, p99, worst) = (late[late.len() / 2], late[late.len() * 99 / 100], late[late.len() - 1]);
-    // On a slow machine the first ones are due before the last ones are dispatched.
-    let undisturbed = arrived.iter().filter(|(task, _)| due(**task) >= dispatched);
-    let mut own: Vec<u64> = undisturbed
+    let mut own: Vec<u64> = arrived
+        .iter()
         .map(|(task, times)| {
             let due_us = unix(due(*task)).as_micros().try_into().expect("a time of today");
             let came_us = times[0] * 1000;

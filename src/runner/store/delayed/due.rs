@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Value;
+use redis::{Cmd, Value};
 
+use super::micros_of;
 use crate::runner::error::Error;
 use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
 use crate::runner::store::connection::USAGE;
-use crate::runner::store::reply::{list, malformed, text};
+use crate::runner::store::reply::{decode, list, malformed, text};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{
     BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
@@ -27,6 +28,8 @@ pub(crate) struct DueEntries {
     pub(crate) entries: Vec<Vec<u8>>,
     /// How long until the next entry after them is due.
     pub(crate) next: Option<Duration>,
+    /// Some of the entries after them, each with the time until it is due.
+    pub(crate) upcoming: Vec<(Duration, Vec<u8>)>,
 }
 
 /// An entry, and where to move it.
@@ -117,21 +120,59 @@ impl QueueStore {
         (set, skipped): (DelayedSet, usize),
         max_bytes: usize,
     ) -> Result<DueEntries, Error> {
+        self.read_due_after(connection, None, (set, skipped), (max_bytes, Duration::ZERO))
+    }
+
+    /// The same, in one round trip with an earlier command whose reply does not matter.
+    fn read_due_after(
+        &self,
+        connection: &mut BoundedConnection,
+        first: Option<Cmd>,
+        (set, skipped): (DelayedSet, usize),
+        (max_bytes, ahead): (usize, Duration),
+    ) -> Result<DueEntries, Error> {
         let key = &self.keys.delayed_set(set);
         let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
-        let eval = READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]);
-        let (now_micros, entries, next): (_, _, Option<f64>) =
-            connection.query(key, &eval).map_err(failed)?;
+        let eval =
+            READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]).arg(micros_of(ahead)).take();
+        let reply =
+            connection.send_all(key, first.iter().chain([&eval])).pop().unwrap_or_else(|| Err(malformed()));
+        let (now_micros, entries, next, upcoming): (_, _, Option<f64>, Vec<Value>) =
+            reply.and_then(decode).map_err(failed)?;
         // An infinite score is never due, and a negative one is.
         let until = |score: f64| {
             Duration::try_from_secs_f64(score.max(0.0))
                 .map_or(Duration::MAX, |due| due.saturating_sub(Duration::from_micros(now_micros)))
         };
-        Ok(DueEntries { entries, next: next.map(until) })
+        let upcoming =
+            upcoming.into_iter().map(|pair| decode(pair).map(|(entry, score)| (until(score), entry)));
+        Ok(DueEntries {
+            entries,
+            next: next.map(until),
+            upcoming: upcoming.collect::<Result<_, _>>().map_err(failed)?,
+        })
     }
 }
 
 impl FencedStore<'_> {
+    /// Whether [`move_and_read`](Self::move_and_read) can move entries of this set.
+    pub(crate) fn moves_ahead(&self, set: DelayedSet) -> bool {
+        !self.keys().is_cluster && set != DelayedSet::Workflow
+    }
+
+    /// Tries to move tasks without locks to this queue's stream, and reads what is due or will be within `ahead`, in one round
+    /// trip. A task that was not moved, for whatever reason, is read again.
+    pub(crate) fn move_and_read(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+        from: (DelayedSet, usize),
+        (max_bytes, ahead): (usize, Duration),
+    ) -> Result<DueEntries, Error> {
+        let first = (!moves.is_empty()).then(|| self.move_command(moves));
+        self.store.read_due_after(connection, first, from, (max_bytes, ahead))
+    }
+
     /// Moves entries that all have the same source and target. After an error of the call, each of them may have been moved.
     pub(crate) fn move_entries(
         &self,
@@ -167,11 +208,7 @@ impl FencedStore<'_> {
         Ok(report)
     }
 
-    fn move_on_server(
-        &self,
-        connection: &mut BoundedConnection,
-        moves: &[PlannedMove],
-    ) -> Result<MoveReport, ChoreError> {
+    fn move_command(&self, moves: &[PlannedMove]) -> Cmd {
         let keys = self.keys();
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
@@ -196,6 +233,16 @@ impl FencedStore<'_> {
             };
             eval.arg(headers);
         }
+        eval
+    }
+
+    fn move_on_server(
+        &self,
+        connection: &mut BoundedConnection,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
+        let keys = self.keys();
+        let (source, eval) = (source_key(keys, moves), self.move_command(moves));
         let failed = |error| Error::call(moving(keys, moves), error);
         let reply = self.send(connection, &source, &eval, || moving(keys, moves))?;
         let replies = list(reply).filter(|replies| replies.len() == moves.len());

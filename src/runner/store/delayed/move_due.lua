@@ -1,11 +1,13 @@
--- Moves delayed tasks that are still there to a stream.
+-- Moves delayed tasks to a stream, if they are still there and due.
 -- KEYS: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), the index of the
 -- queue's stream, then both keys of the lock of each unique task.
 -- ARGV, seven for each task: 'plain', 'awaited' (if it has a result) or 'dead'; the entry; its message, or what is wrong with
 -- it; the field `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
 -- Returns for each task 'moved'; 'duplicate' if another task holds the lock, in which case the entry is dropped unless it is
--- awaited; 'gone' if it was cancelled or moved before; or the error with which the server refuses it, in which case it stays.
+-- awaited; 'gone' if it was cancelled or moved before, or is not due; or the error with which the server refuses it, in which
+-- case it stays.
 --#include "../includes/fence.lua"
+--#include "../../../lua/time.lua"
 --#include "../includes/index.lua"
 --#include "../includes/append.lua"
 --#include "../locks/rules.lua"
@@ -27,7 +29,7 @@ local function add(kind, member, message, retry, headers)
   return try_append(stream, 'payload', message, 'headers', headers, 'retry', retry)
 end
 
-local outcomes, moved, next_lock = {}, {}, 4
+local outcomes, moved, next_lock, now = {}, {}, 4, server_micros()
 for i = 1, #ARGV, 7 do
   local kind, member, message, retry, value, lasts, headers = unpack(ARGV, i, i + 6)
   local lock, is_own = nil, false
@@ -37,7 +39,8 @@ for i = 1, #ARGV, 7 do
     next_lock = next_lock + 2
   end
   local outcome = 'gone'
-  if redis.call('ZSCORE', delayed, member) then
+  local score = redis.call('ZSCORE', delayed, member)
+  if score and tonumber(score) <= now / 1000000 then
     if value ~= '' and (is_own or not lock) then
       outcome = 'duplicate'
     else

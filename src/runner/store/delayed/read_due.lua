@@ -1,23 +1,32 @@
 -- Reads the delayed tasks that are due, the earliest first: as many as fit into a number of bytes, and at least one.
 -- KEYS: delayed tasks.
--- ARGV: most entries, most bytes, how many entries to skip.
--- Returns the server's time in µs, the entries, and the score of the next entry if there is one.
+-- ARGV: most entries, most bytes, how many entries to skip, and for how many µs to look ahead.
+-- Returns the server's time in µs, the entries, the score of the next entry if there is one, and a few small entries that
+-- are about to be due, each with its score.
 --#include "../../../lua/time.lua"
 
 local delayed = KEYS[1]
-local most, left, at = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+local most, left, at, ahead = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+local MOST_UPCOMING, UPCOMING_BYTES = 32, 16384
 
-local now = server_micros()
-local due, next = {}, nil
-while not next do
-  -- One by one, since a whole range could be too large.
-  local entry, score = unpack(redis.call('ZRANGE', delayed, at, at, 'WITHSCORES'))
-  if not entry then break end
-  left = left - #entry
-  if tonumber(score) > now / 1000000 or #due == most or (left < 0 and #due > 0) then
-    next = score
-  else
-    due[#due + 1], at = entry, at + 1
+-- One by one, since a whole range could be too large.
+local function read_next()
+  at = at + 1
+  return unpack(redis.call('ZRANGE', delayed, at - 1, at - 1, 'WITHSCORES'))
+end
+
+local now, due, upcoming = server_micros(), {}, {}
+local entry, score = read_next()
+while entry and tonumber(score) <= now / 1000000 and #due < most and (#entry <= left or #due == 0) do
+  due[#due + 1], left = entry, left - #entry
+  entry, score = read_next()
+end
+local next_score = score or false
+left = math.min(left, UPCOMING_BYTES)
+if entry and tonumber(score) > now / 1000000 then
+  while entry and tonumber(score) <= (now + ahead) / 1000000 and #upcoming < MOST_UPCOMING and #entry <= left do
+    upcoming[#upcoming + 1], left = {entry, score}, left - #entry
+    entry, score = read_next()
   end
 end
-return {digits(now), due, next or false}
+return {digits(now), due, next_score, upcoming}

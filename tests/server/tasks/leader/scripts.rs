@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
-use std::{fs, io, iter, thread};
+use std::{fs, io, thread};
 
 use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
 
@@ -65,10 +65,8 @@ fn no_script_builds_a_key_or_takes_one_from_its_arguments() {
 }
 
 fn check_commands(server: &Server, url: &str) {
-    let mut monitor = server.admin_within(CAP);
-    monitor.command(&["MONITOR"]);
+    let lines = server.monitor(4 * CAP);
     let lines: Vec<_> = thread::scope(|scope| {
-        let lines = iter::repeat_with(move || monitor.read().expect("a line").text().to_owned());
         let reader = scope.spawn(|| lines.take_while(|line| !line.contains(END)).collect());
         run_workload(server, url);
         server.command(&["ECHO", END]);

@@ -1,0 +1,107 @@
+//! Moving delayed tasks at the moment when they fall due. The leader reads them shortly before, and times the move so that
+//! it reaches the server at that moment. That saves a round trip, and the server checks that no task is early.
+//!
+//! It is only a shortcut, for tasks without a lock that go to the set's own queue. The next read finds whatever it has not moved.
+
+use std::time::Duration;
+
+use super::planner::Router;
+use super::term::LeaderTerm;
+use crate::clock::Instant;
+use crate::runner::error::Error;
+use crate::runner::model::DelayedMessage;
+use crate::runner::store::{BoundedConnection, DelayedSet, DueEntries, PlannedMove};
+
+/// How far a read looks ahead: this long, and this many round trips.
+const AHEAD: Duration = Duration::from_millis(2);
+const ROUND_TRIPS_AHEAD: u32 = 6;
+/// A slower call says little about the next one.
+const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
+/// How long after a task is due the leader's call should arrive, so that it is rarely too early.
+const MARGIN: Duration = Duration::from_micros(50);
+/// How long a router is used. Making one can take a call.
+const ROUTER_LASTS: Duration = Duration::from_secs(1);
+
+/// The entries of one set that are about to be due.
+#[derive(Default)]
+pub(super) struct UpcomingTasks {
+    /// Each with the time to send its move.
+    entries: Vec<(Instant, Vec<u8>)>,
+    round_trip: Duration,
+    /// With the time at which it was made.
+    router: Option<(Router, Instant)>,
+}
+
+/// What a read has found.
+pub(super) struct DueReading {
+    pub(super) entries: Vec<Vec<u8>>,
+    /// Whether more entries are due.
+    pub(super) has_more: bool,
+    /// Whether a move was sent along.
+    pub(super) has_moved: bool,
+    /// When to read again.
+    pub(super) next: Instant,
+}
+
+impl UpcomingTasks {
+    #[cfg(test)]
+    pub(super) fn due_now(router: Router, entries: &[String]) -> Self {
+        let now = Instant::now();
+        let entries = entries.iter().map(|entry| (now, entry.clone().into_bytes())).collect();
+        Self { entries, round_trip: Duration::ZERO, router: Some((router, now)) }
+    }
+
+    /// Moves the entries whose time has come, and reads those that are due after the first `skipped`.
+    pub(super) fn move_and_read(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        connection: &mut BoundedConnection,
+        (set, skipped): (DelayedSet, usize),
+        max_bytes: usize,
+    ) -> Result<DueReading, Error> {
+        let moves = self.take_due(term);
+        let ahead = match term.fenced.moves_ahead(set) {
+            true => AHEAD + self.round_trip * ROUND_TRIPS_AHEAD,
+            false => Duration::ZERO,
+        };
+        // Times count from before the call, so that the next one arrives when the task is due.
+        let sent = Instant::now();
+        let DueEntries { entries, next, upcoming } =
+            term.fenced.move_and_read(connection, &moves, (set, skipped), (max_bytes, ahead))?;
+        self.round_trip = sent.elapsed().min(LONGEST_ROUND_TRIP);
+        self.entries.extend(upcoming.into_iter().map(|(until, entry)| (sent + until + MARGIN, entry)));
+        if !self.entries.is_empty()
+            && self.router.as_ref().is_none_or(|(_, made)| made.elapsed() > ROUTER_LASTS)
+        {
+            // The error recurs when the entries are due, and is reported then.
+            self.router = Router::new(term, connection, set).ok().map(|router| (router, sent));
+        }
+        let pause =
+            |until: Duration| if until > ahead { until - ahead / 2 } else { until }.saturating_add(MARGIN);
+        Ok(DueReading {
+            entries,
+            has_more: next == Some(Duration::ZERO),
+            has_moved: !moves.is_empty(),
+            next: next.map_or(Instant::NEVER, |until| sent + pause(until)),
+        })
+    }
+
+    /// Forgets all entries, and plans those that are due. It stops at one that needs more than the shortcut, which keeps the order.
+    fn take_due(&mut self, term: &LeaderTerm<'_>) -> Vec<PlannedMove> {
+        let (entries, tasks, now) = (std::mem::take(&mut self.entries), &term.chores.tasks, Instant::now());
+        let Some((router, _)) = &mut self.router else { return Vec::new() };
+        // Planning a task with a key closure would call the user's code on this thread.
+        let has_no_closure = |entry: &[u8]| {
+            DelayedMessage::parse(entry)
+                .is_ok_and(|it| tasks.get(&*it.task).is_none_or(|task| !task.has_key_closure()))
+        };
+        entries
+            .into_iter()
+            .take_while(|(at, entry)| *at <= now && has_no_closure(entry))
+            .map(|(_, entry)| router.plan(tasks, entry))
+            .take_while(|planned| {
+                planned.other_queue.is_none() && planned.lock().is_none() && !planned.is_unreadable()
+            })
+            .collect()
+    }
+}
