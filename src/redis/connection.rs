@@ -43,12 +43,13 @@ pub(crate) struct Request {
     bytes: Vec<u8>,
     /// Where each command ends in `bytes`.
     ends: Vec<usize>,
+    packed_depth: Option<usize>,
 }
 
 impl Request {
     /// A request without commands yet. They will use this key, and others of its slot.
     pub(crate) fn about(key: &str) -> Self {
-        Self { slot: slot(key.as_bytes()), bytes: Vec::new(), ends: Vec::new() }
+        Self { slot: slot(key.as_bytes()), bytes: Vec::new(), ends: Vec::new(), packed_depth: None }
     }
 
     /// A single command that uses this key.
@@ -61,6 +62,13 @@ impl Request {
     pub(crate) fn add(&mut self, command: &Cmd) {
         command.write_packed_command(&mut self.bytes);
         self.ends.push(self.bytes.len());
+    }
+
+    /// Asks for each list that is inside this many others as one string, which saves an allocation for each of its parts.
+    /// That string has all strings in the list, each after its length as a native `usize`. A map counts as a list of pairs.
+    #[cfg(feature = "runner")]
+    pub(crate) fn pack_lists_at(self, depth: usize) -> Self {
+        Self { packed_depth: Some(depth), ..self }
     }
 
     #[cfg(feature = "runner")]
@@ -460,7 +468,9 @@ impl Connection {
         };
         log::trace!("sent {} commands to {}", pending.len(), connected.address);
         self.last_server = Some(connected.address.clone());
+        connected.stream.pack_lists_at(request.packed_depth);
         let results = receive_all(&mut connected, pending.len(), route.is_asking, deadline);
+        connected.stream.pack_lists_at(None);
         let address = connected.address.clone();
         if let Some(Err(error)) = results.last() {
             // The connection is not put back, since what arrives later cannot be matched to a command.

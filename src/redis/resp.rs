@@ -10,6 +10,9 @@ use redis::{PushKind, Value};
 /// How much memory is kept for the next replies once all have been taken.
 const KEPT_CAPACITY: usize = 1 << 20;
 
+/// A packed list up to this size is copied, which leaves its buffer for the next one.
+const LONGEST_COPIED: usize = 64 << 10;
+
 /// A reply may have one value for this many bytes of the limit. A value takes up to a hundred bytes of memory, however
 /// short it is, and our replies have few short ones.
 const BYTES_PER_VALUE: usize = 32;
@@ -34,6 +37,8 @@ pub(super) struct ReplyReader {
     bytes: Vec<u8>,
     /// Where the value that is being read begins. What is before it has been taken.
     begin: usize,
+    /// How many bytes of that value were read and then dropped. So a long list needs no long buffer.
+    dropped: usize,
     /// Where the next element of that value begins.
     at: usize,
     /// Up to here, the line that begins at `at` has no end.
@@ -44,6 +49,10 @@ pub(super) struct ReplyReader {
     needed: usize,
     /// The longest value that is accepted, in bytes.
     pub(super) longest: usize,
+    /// How deep the lists are that are [packed](super::Request::pack_lists_at).
+    pub(super) packed_depth: Option<usize>,
+    /// The strings of the list that is being packed.
+    packed: Vec<u8>,
 }
 
 /// An array, map etc. that lacks elements.
@@ -52,6 +61,10 @@ struct Aggregate {
     kind: u8,
     needed: usize,
     elements: Vec<Value>,
+    /// How deep its elements are.
+    depth: usize,
+    /// It is a packed list, or in one, and so keeps no elements.
+    is_packed: bool,
 }
 
 /// The next element of a reply, if it has arrived.
@@ -65,25 +78,35 @@ enum Element {
 impl ReplyReader {
     /// Accepts values of up to `longest` bytes.
     pub(super) fn new(longest: usize) -> Self {
-        Self { bytes: Vec::new(), begin: 0, at: 0, searched: 0, open: Vec::new(), needed: 0, longest }
+        Self {
+            bytes: Vec::new(),
+            begin: 0,
+            dropped: 0,
+            at: 0,
+            searched: 0,
+            open: Vec::new(),
+            needed: 0,
+            longest,
+            packed_depth: None,
+            packed: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, bytes: &[u8]) {
-        self.bytes.drain(..self.begin);
-        (self.at, self.searched) = (self.at - self.begin, self.searched.saturating_sub(self.begin));
-        self.begin = 0;
+        self.bytes.drain(..self.at);
+        self.dropped += self.at - self.begin;
+        (self.begin, self.at, self.searched) = (0, 0, self.searched.saturating_sub(self.at));
         self.bytes.extend_from_slice(bytes);
     }
 
     /// How many bytes belong to no value that was taken.
-    #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() - self.begin
+        self.dropped + self.bytes.len() - self.begin
     }
 
     /// Whether there are bytes that belong to no value that was taken.
     pub(super) fn has_bytes(&self) -> bool {
-        self.begin < self.bytes.len()
+        self.len() > 0
     }
 
     /// Takes the next value, or `None` while it is incomplete.
@@ -103,13 +126,13 @@ impl ReplyReader {
                         None => continue,
                     }
                 }
-                Element::Incomplete if self.bytes.len() - self.begin > self.longest => return Err(TOO_LONG),
+                Element::Incomplete if self.len() > self.longest => return Err(TOO_LONG),
                 Element::Incomplete => return Ok(None),
             };
             // It may be the last element of one aggregate, which may be the last of another.
             loop {
                 let Some(aggregate) = self.open.last_mut() else {
-                    self.begin = self.at;
+                    (self.begin, self.dropped) = (self.at, 0);
                     if !self.has_bytes() {
                         self.bytes.clear();
                         self.bytes.shrink_to(KEPT_CAPACITY);
@@ -117,7 +140,9 @@ impl ReplyReader {
                     }
                     return Ok(Some(value));
                 };
-                aggregate.elements.push(value);
+                if !aggregate.is_packed {
+                    aggregate.elements.push(value);
+                }
                 aggregate.needed -= 1;
                 self.needed -= 1;
                 if aggregate.needed > 0 {
@@ -140,16 +165,29 @@ impl ReplyReader {
         if self.open.len() == MAX_DEPTH {
             return Err("a reply that is nested too deeply");
         }
+        let outer = self.open.last().map_or(0, |outer| outer.depth);
+        let is_packed = self.is_packing() || kind == b'*' && self.packed_depth == Some(outer);
         // No more memory than the bytes that are there can need.
-        let capacity = needed.min((self.bytes.len() - self.at) / SHORTEST_VALUE);
-        self.open.push(Aggregate { kind, needed, elements: Vec::with_capacity(capacity) });
+        let capacity = if is_packed { 0 } else { needed.min((self.bytes.len() - self.at) / SHORTEST_VALUE) };
+        let depth = outer + if kind == b'%' { 2 } else { 1 };
+        self.open.push(Aggregate { kind, needed, elements: Vec::with_capacity(capacity), depth, is_packed });
         Ok(())
+    }
+
+    fn is_packing(&self) -> bool {
+        self.open.last().is_some_and(|aggregate| aggregate.is_packed)
     }
 
     /// The innermost aggregate as a value. An attribute is none: it describes the value after it.
     fn end_aggregate(&mut self) -> Option<Value> {
-        let Aggregate { kind, elements, .. } = self.open.pop()?;
+        let Aggregate { kind, elements, is_packed, .. } = self.open.pop()?;
         match kind {
+            _ if self.is_packing() => Some(Value::Nil),
+            _ if is_packed && self.packed.len() > LONGEST_COPIED => {
+                self.packed.shrink_to_fit();
+                Some(Value::BulkString(std::mem::take(&mut self.packed)))
+            }
+            _ if is_packed => Some(Value::BulkString(self.packed.drain(..).as_slice().to_vec())),
             b'|' => None,
             b'~' => Some(Value::Set(elements)),
             b'%' => {
@@ -178,14 +216,21 @@ impl ReplyReader {
     /// Reads the element at `at`, and moves behind it.
     fn element(&mut self) -> Result<Element, &'static str> {
         // Bytes beyond the limit are ignored: in smaller reads they would not be there yet.
-        let bytes = &self.bytes[..self.bytes.len().min(self.begin.saturating_add(self.longest))];
+        let limit = self.begin.saturating_add(self.longest).saturating_sub(self.dropped);
+        let bytes = &self.bytes[..self.bytes.len().min(limit)];
         let Some(&kind) = bytes.get(self.at) else { return Ok(Element::Incomplete) };
         match kind {
             b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' | b'$' | b'!' | b'=' | b'*' | b'~' | b'>'
             | b'%' | b'|' => {}
             // An alert, or a part of a handshake.
-            0x15 | 0x16 if self.at == self.begin && self.open.is_empty() => return Err(TLS_RECORD),
+            0x15 | 0x16 if self.at == self.begin && self.dropped == 0 && self.open.is_empty() => {
+                return Err(TLS_RECORD);
+            }
             _ => return Err("a reply of no known type"),
+        }
+        let is_packing = self.is_packing();
+        if is_packing && !matches!(kind, b'$' | b'*') {
+            return Err(MALFORMED);
         }
         let has_length = matches!(kind, b'$' | b'!' | b'=' | b'*' | b'~' | b'>' | b'%' | b'|');
         let start = self.at + 1;
@@ -208,7 +253,7 @@ impl ReplyReader {
             self.at = next;
             return Ok(Element::Value(value));
         }
-        if line == b"-1" && matches!(kind, b'$' | b'*') {
+        if line == b"-1" && !is_packing && matches!(kind, b'$' | b'*') {
             self.at = next;
             return Ok(Element::Value(Value::Nil));
         }
@@ -224,6 +269,11 @@ impl ReplyReader {
             None => return Ok(Element::Incomplete),
         }
         let value = match kind {
+            b'$' if is_packing => {
+                self.packed.extend_from_slice(&length.to_ne_bytes());
+                self.packed.extend_from_slice(&bytes[next..end]);
+                Value::Nil
+            }
             b'$' => Value::BulkString(bytes[next..end].to_vec()),
             _ => rare(&bytes[self.at..end + 2])?,
         };
@@ -261,7 +311,8 @@ fn length(line: &[u8], longest: usize) -> Result<usize, &'static str> {
     if line.is_empty() || !line.iter().all(u8::is_ascii_digit) {
         return Err("a malformed length");
     }
-    number(line).ok().filter(|length| *length <= longest).ok_or(LENGTH_TOO_LARGE)
+    let append = |length: usize, digit: &u8| length.checked_mul(10)?.checked_add(usize::from(digit - b'0'));
+    line.iter().try_fold(0, append).filter(|length| *length <= longest).ok_or(LENGTH_TOO_LARGE)
 }
 
 fn number<T: FromStr>(line: &[u8]) -> Result<T, &'static str> {
@@ -327,6 +378,39 @@ mod tests {
             (b"*1\r\n*2048\r\n", false),
         ] {
             assert_eq!(take(reply).is_ok(), is_accepted, "{}", String::from_utf8_lossy(reply));
+        }
+    }
+
+    #[test]
+    fn a_packed_list_is_one_string_in_both_protocols_however_it_arrives() {
+        let long = "x".repeat(LONGEST_COPIED);
+        let entry = |text: &str| format!("*2\r\n$1\r\na\r\n*2\r\n$0\r\n\r\n${}\r\n{text}\r\n", text.len());
+        let packed = |text| {
+            let strings =
+                ["a", "", text].map(|text: &str| [&text.len().to_ne_bytes(), text.as_bytes()].concat());
+            Value::BulkString(strings.concat())
+        };
+        let pair = format!("$1\r\ns\r\n*3\r\n{}{}{}", entry("b\r\n"), entry(&long), entry("c"));
+        let (name, entries) =
+            (Value::BulkString(b"s".into()), Value::Array(["b\r\n", &long, "c"].map(packed).into()));
+        let map = Value::Map(vec![(name.clone(), entries.clone())]);
+        for (head, expected) in
+            [("*1\r\n*2\r\n", Value::Array(vec![Value::Array(vec![name, entries])])), ("%1\r\n", map)]
+        {
+            for size in [1, 7, usize::MAX] {
+                let mut reader = ReplyReader { packed_depth: Some(3), ..ReplyReader::new(2 * LONGEST) };
+                let reply = format!("{head}{pair}");
+                let values = reply.as_bytes().chunks(size).filter_map(|chunk| {
+                    reader.add(chunk);
+                    reader.take().expect("a good reply")
+                });
+                assert!(values.eq([expected.clone()]), "{head:?} in parts of {size}");
+            }
+        }
+        for other_than_string in [&b"*1\r\n:1\r\n"[..], b"*1\r\n$-1\r\n"] {
+            let mut reader = ReplyReader { packed_depth: Some(0), ..ReplyReader::new(LONGEST) };
+            reader.add(other_than_string);
+            assert!(reader.take().is_err());
         }
     }
 
@@ -422,6 +506,21 @@ mod tests {
         }
         let deep = |depth| [b"*1\r\n".repeat(depth), b":1\r\n".to_vec()].concat();
         assert!(take(&deep(MAX_DEPTH)).is_ok() && take(&deep(MAX_DEPTH + 1)).is_err());
+    }
+
+    #[test]
+    fn a_long_list_needs_no_long_buffer_and_still_counts_against_the_limit() {
+        let element = [&b"$1000\r\n"[..], &[b'x'; 1000], b"\r\n"].concat();
+        for (count, expected) in [(60, Ok(true)), (70, Err(TOO_LONG))] {
+            let mut reader = ReplyReader::new(LONGEST);
+            reader.add(format!("*{count}\r\n").as_bytes());
+            let mut steps = (0..count).map(|_| {
+                reader.add(&element);
+                assert!(reader.bytes.len() < 2 * element.len());
+                reader.take().map(|value| value.is_some())
+            });
+            assert_eq!(steps.find(|step| *step != Ok(false)), Some(expected));
+        }
     }
 
     #[test]

@@ -34,6 +34,8 @@ const KEEPALIVE_PROBES: u32 = 5;
 
 /// How much is read at once: the replies of a usual batch.
 const READ_SIZE: usize = 16 << 10;
+/// The same for the rest of a longer reply.
+const LONG_READ_SIZE: usize = 64 << 10;
 
 /// Connected to a server.
 pub(super) struct Stream {
@@ -61,6 +63,11 @@ impl Stream {
     /// Accepts longer replies, or shorter ones, from now on.
     pub(super) fn accept_replies_up_to(&mut self, longest: usize) {
         self.replies.longest = longest;
+    }
+
+    /// From now on, [packs](super::Request::pack_lists_at) the lists at this depth.
+    pub(super) fn pack_lists_at(&mut self, depth: Option<usize>) {
+        self.replies.packed_depth = depth;
     }
 
     /// The address that a TCP connection was made to.
@@ -114,14 +121,17 @@ impl Stream {
                 }
             }
             self.socket().begin(deadline, true);
-            self.read_more()?;
+            match self.replies.len() < READ_SIZE {
+                true => self.read_more::<READ_SIZE>()?,
+                false => self.read_more::<LONG_READ_SIZE>()?,
+            }
         }
     }
 
     /// Waits for bytes, and adds them to the replies. Not inlined, so that the buffer costs nothing while replies are there.
     #[inline(never)]
-    fn read_more(&mut self) -> io::Result<()> {
-        let mut buffer = [0; READ_SIZE];
+    fn read_more<const SIZE: usize>(&mut self) -> io::Result<()> {
+        let mut buffer = [0; SIZE];
         match self.read(&mut buffer)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             count => {

@@ -218,10 +218,13 @@ impl Builder {
 
     /// How many tasks one fetch asks a queue for at most.
     ///
-    /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms at
-    /// their present speed. A fetched task that has not started after half a second is handed back to the group.
+    /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms and two
+    /// round trips at their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
-    /// Defaults to 100.
+    /// It also asks for about 8 MiB at most, judging by the previous fetch. Redis cannot limit a reply by size, so lower this
+    /// if a backlog of tiny, fast tasks can be followed by hundreds of very large ones.
+    ///
+    /// Defaults to 1,000.
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = batch;
         self

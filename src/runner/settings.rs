@@ -212,7 +212,7 @@ impl Default for Settings {
             workers: 10,
             max_workers: None,
             fetchers: 1,
-            batch: 100,
+            batch: 1000,
             block: Duration::from_secs(5),
             call_limit: Duration::from_secs(2),
             wait_for_replicas: 0,

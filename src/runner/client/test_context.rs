@@ -8,7 +8,7 @@ use super::context::{Context, RunWorkflow, TaskScope};
 use super::handle::Client;
 use super::test_queue::TestRun;
 use crate::clock::Instant;
-use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Tag, millis};
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag, millis};
 use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 
@@ -31,7 +31,7 @@ impl Context {
     #[must_use]
     pub fn for_test(task: impl Into<AnyTask>) -> Self {
         let task = task.into();
-        let entry = Entry { id: "1-0".into(), fields: Vec::new(), deliveries: 1, has_waited: false };
+        let entry = Entry { id: "1-0".into(), fields: Fields::default(), deliveries: 1, has_waited: false };
         let batch = EntryBatch::new(&"test".into(), vec![entry], Duration::ZERO);
         let entry = FetchedEntry { batch, index: 0 };
         entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
@@ -86,7 +86,7 @@ impl Context {
     #[must_use]
     pub fn with_due(self, due: SystemTime) -> Self {
         let due = millis(due.duration_since(UNIX_EPOCH).unwrap_or_default()).to_string();
-        self.with(|entry| entry.fields = vec![(DUE_FIELD.into(), due.into())])
+        self.with(|entry| entry.fields = Fields::from_iter([(DUE_FIELD, due)]))
     }
 
     /// Of a task that was cancelled, so that it [should end](Self::is_cancelled). For unit tests.
@@ -100,7 +100,7 @@ impl Context {
     pub(super) fn with_workflow(self, tag: &str, run: TestRun) -> Self {
         self.workflow().test = Some(Box::new(run));
         let headers = serde_json::json!({ Tag::HEADER: tag }).to_string();
-        self.with(|entry| entry.fields.push((Entry::HEADERS_FIELD.into(), headers.into())))
+        self.with(|entry| entry.fields.push(Entry::HEADERS_FIELD, headers))
     }
 
     pub(super) fn with_id(self, id: &str) -> Self {

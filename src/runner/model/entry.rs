@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::counts::{COUNTS_FIELD, Counts};
+use super::fields::{Field, Fields};
 use super::lanes::LaneList;
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
 use super::workflow::Tag;
@@ -12,7 +13,7 @@ use super::workflow::Tag;
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) id: Arc<str>,
-    pub(crate) fields: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) fields: Fields,
     /// How often the entry was delivered, this time included.
     pub(crate) deliveries: u32,
     /// The entry has waited long enough for an instance that knows its task, and can be given up.
@@ -25,24 +26,22 @@ impl Entry {
 
     /// Parses the headers. Anybody can write a field that has another form, which is ignored.
     pub(crate) fn headers(&self) -> BTreeMap<String, String> {
-        let found = self.fields.iter().find(|(field, _)| field == Self::HEADERS_FIELD.as_bytes());
+        let found = self.fields.get(Self::HEADERS_FIELD);
         let mut headers: BTreeMap<_, _> =
-            found.and_then(|(_, value)| serde_json::from_slice(value).ok()).unwrap_or_default();
+            found.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default();
         headers.remove(Tag::HEADER);
         headers
     }
 
     /// The task's message, which is not parsed. Its field has the name `payload`.
     pub(crate) fn message(&self) -> Option<&[u8]> {
-        let found = self.fields.iter().find(|(field, _)| field == FIELD.as_bytes());
-        found.map(|(_, value)| value.as_slice())
+        self.fields.get(FIELD)
     }
 
     /// The earlier attempts, if the task has failed and is back in the stream.
     pub(crate) fn retried(&self) -> Option<Retried<'_>> {
-        // Most entries have only the message. The server adds this field as the last one.
-        let found = self.fields.get(1..)?.iter().rev().find(|(field, _)| field == RETRY_FIELD.as_bytes());
-        Retried::parse(&found?.1)
+        // The server adds this field as the last one.
+        Retried::parse(self.fields.values_from(1, RETRY_FIELD).last()?)
     }
 
     /// Whether its id has the form of ours, and not that of `XADD *`.
@@ -52,8 +51,7 @@ impl Entry {
 
     /// When a periodic task was due, in Unix ms.
     pub(crate) fn due(&self) -> Option<u64> {
-        let found = self.fields.iter().find(|(field, _)| field == DUE_FIELD.as_bytes());
-        std::str::from_utf8(&found?.1).ok()?.parse().ok()
+        std::str::from_utf8(self.fields.get(DUE_FIELD)?).ok()?.parse().ok()
     }
 
     /// The id that the task got when it was added to the queue.
@@ -87,22 +85,25 @@ impl Entry {
     }
 
     fn stored_counts(&self) -> Counts {
-        let stored =
-            self.fields.get(self.task_fields().len()).filter(|(field, _)| field == COUNTS_FIELD.as_bytes());
-        Counts::parse(stored.map(|(_, value)| &**value), self.earlier_attempts())
+        let index = self.fields.len_before(&[COUNTS_FIELD, RETRY_FIELD]);
+        Counts::parse(
+            index.and_then(|index| self.fields.values_from(index, COUNTS_FIELD).next()),
+            self.earlier_attempts(),
+        )
     }
 
     /// The fields that the task keeps for life: all except `counts` and `retry` at the end.
-    pub(crate) fn task_fields(&self) -> &[(Vec<u8>, Vec<u8>)] {
-        let last = self.fields.iter().skip(1).rev().zip([RETRY_FIELD, COUNTS_FIELD]);
-        &self.fields
-            [..self.fields.len() - last.take_while(|((field, _), name)| field == name.as_bytes()).count()]
+    pub(crate) fn task_fields(&self) -> Vec<Field<'_>> {
+        let fields = &self.fields;
+        let len =
+            fields.len_before(&[COUNTS_FIELD, RETRY_FIELD]).or_else(|| fields.len_before(&[RETRY_FIELD]));
+        fields.iter().take(len.unwrap_or(fields.len())).collect()
     }
 
     /// The field of an admitted task: a line with its entry's id, and its [`LaneList`]. The id makes the field worthless in
     /// a copy, such as a retry or a requeued dead letter, whichever version has made it.
     pub(crate) fn permit(&self) -> Option<&[u8]> {
-        self.fields.iter().skip(1).find(|(field, _)| field == b"permit").map(|(_, value)| &**value)
+        self.fields.values_from(1, "permit").next()
     }
 
     /// Whether this very entry was admitted under exactly these limits.
@@ -127,7 +128,7 @@ impl Entry {
 
     /// Roughly how many bytes it has.
     pub(crate) fn size(&self) -> usize {
-        self.fields.iter().map(|(field, value)| field.len() + value.len()).sum()
+        self.fields.size()
     }
 }
 

@@ -21,6 +21,8 @@ const SHORTEST_PERIOD: Duration = Duration::from_millis(1);
 const LONGEST_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The default burst is what the rate allows in this time. With less, the trip to a worker would slow a fast rate down.
 const DEFAULT_BURST_TIME: Duration = Duration::from_millis(100);
+/// The longest time between two starts of a fast rate. A crash can waste that much of it for each fetched task.
+const FAST_RATE_INTERVAL: Duration = Duration::from_millis(10);
 /// A longer key is stored as its beginning and a hash.
 const MAX_KEY_CHARS: usize = 100;
 
@@ -235,6 +237,13 @@ impl Limits {
 
     pub(crate) fn has_rate(&self) -> bool {
         self.all.iter().any(|limit| limit.period.is_some())
+    }
+
+    /// Whether a start has to be charged before it happens. A fast rate is charged afterwards, for many starts at once.
+    pub(crate) fn has_slow_rate(&self) -> bool {
+        self.all
+            .iter()
+            .any(|limit| limit.period.is_some_and(|period| period > FAST_RATE_INTERVAL * limit.count))
     }
 
     pub(super) fn check(&self, task: &str, is_unique: bool) -> Result<(), Error> {

@@ -104,9 +104,9 @@ impl<P> Task<P> {
 
     /// How often a failed task is tried again. [`backoff`](Self::backoff) says when.
     ///
-    /// When a process is killed, each task that it had fetched loses one try. But a task is given up without a run only
-    /// after several deliveries more than it has tries:
-    /// [`failed_task_tries`](crate::runner::Builder::failed_task_tries) minus one, and at least three.
+    /// A process that is killed uses up no retry. So that a task cannot crash processes forever, it is given up after
+    /// `retries` plus [`failed_task_tries`](crate::runner::Builder::failed_task_tries) attempts, counting the latter as at
+    /// least four.
     ///
     /// Defaults to 10.
     #[must_use]

@@ -5,7 +5,7 @@ const STEP: u128 = 1 << 64;
 
 /// Shares tasks among queues by stride scheduling: each fetched task moves its queue forward by the inverse of its weight,
 /// and the queue that is furthest behind goes next.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Turns {
     weights: Vec<u32>,
     is_strict: bool,
@@ -21,18 +21,6 @@ impl Turns {
     /// Which of the queues that have tasks goes next.
     pub(crate) fn next(&self, ready: impl Iterator<Item = usize>) -> Option<usize> {
         ready.min_by_key(|&queue| (self.positions[queue], u32::MAX - self.weights[queue]))
-    }
-
-    /// Which queue goes next once this many tasks have been fetched from `queue`.
-    pub(crate) fn after(
-        &self,
-        queue: usize,
-        tasks: usize,
-        ready: impl Iterator<Item = usize>,
-    ) -> Option<usize> {
-        let mut later = self.clone();
-        later.fetched(queue, tasks);
-        later.next(ready)
     }
 
     /// Whether `queue` could go before `other`, so that it is worth checking for tasks.

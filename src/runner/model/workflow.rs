@@ -195,7 +195,7 @@ impl fmt::Display for Tag<'_> {
 impl Entry {
     pub(crate) fn tag(&self) -> Tag<'_> {
         let text = || {
-            let rest = self.value_of(Self::HEADERS_FIELD)?.strip_prefix(br#"{"":""#)?;
+            let rest = self.fields.get(Self::HEADERS_FIELD)?.strip_prefix(br#"{"":""#)?;
             std::str::from_utf8(rest.split(|byte| *byte == b'"').next()?).ok()
         };
         text().map(Tag::parse).unwrap_or_default()
@@ -203,18 +203,14 @@ impl Entry {
 
     /// A member's headers for its dead letter, which must not count again if it is requeued.
     pub(crate) fn headers_without_batch(&self) -> Option<Vec<u8>> {
-        let (batch, headers) = (self.tag().batch?, self.value_of(Self::HEADERS_FIELD)?);
+        let (batch, headers) = (self.tag().batch?, self.fields.get(Self::HEADERS_FIELD)?);
         Some(String::from_utf8_lossy(headers).replacen(&format!(" {batch}"), "", 1).into())
     }
 
     /// The batch whose final task this is.
     pub(crate) fn finished_batch(&self) -> Option<BatchInfo> {
-        let batch = BatchInfo::parse(self.value_of("finished_batch")?)?;
+        let batch = BatchInfo::parse(self.fields.get("finished_batch")?)?;
         Some(BatchInfo { final_task_id: Some(self.task_id().to_owned()), ..batch })
-    }
-
-    fn value_of(&self, name: &str) -> Option<&[u8]> {
-        self.fields.iter().find(|(field, _)| field == name.as_bytes()).map(|(_, value)| &**value)
     }
 }
 
@@ -225,6 +221,8 @@ pub(crate) struct Effects {
     pub(crate) delayed: Vec<(Duration, DelayedDraft)>,
     /// The size of all follow-ups.
     pub(crate) follow_up_bytes: usize,
+    /// How many plain follow-ups would take the server as long as these.
+    pub(crate) follow_up_work: usize,
     /// The task's result as JSON, or its error.
     pub(crate) detail: String,
     /// For how long its handler keeps results, or 0.

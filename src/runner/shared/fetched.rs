@@ -43,6 +43,8 @@ struct TrackedEntry {
     is_deleted: AtomicBool,
     /// Another server has delivered it, so its id means nothing to the present one.
     is_foreign: AtomicBool,
+    /// Its task has started, and the server has not charged that to its rate yet.
+    is_uncharged: AtomicBool,
     /// When this instance learned that somebody has cancelled the task.
     cancelled_at: OnceLock<Instant>,
     /// Set when its task begins.
@@ -123,6 +125,7 @@ impl EntryBatch {
             state: AtomicU8::new(WAITING),
             is_deleted: AtomicBool::new(false),
             is_foreign: AtomicBool::new(false),
+            is_uncharged: AtomicBool::new(false),
             cancelled_at: OnceLock::new(),
             run: OnceLock::new(),
         });
@@ -264,6 +267,14 @@ impl FetchedEntry {
     /// Whether another server has delivered it. Then it must not be acknowledged or changed on the present one.
     pub(crate) fn is_foreign(&self) -> bool {
         self.batch.entries[self.index].is_foreign.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_uncharged(&self) -> bool {
+        self.batch.entries[self.index].is_uncharged.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_uncharged(&self, is_uncharged: bool) {
+        self.batch.entries[self.index].is_uncharged.store(is_uncharged, Ordering::Release);
     }
 
     /// Names this attempt in a message.
@@ -417,8 +428,12 @@ mod tests {
     use super::*;
 
     fn batch(ids: &[&str]) -> Arc<EntryBatch> {
-        let entry =
-            |id: &&str| Entry { id: (*id).into(), fields: Vec::new(), deliveries: 2, has_waited: false };
+        let entry = |id: &&str| Entry {
+            id: (*id).into(),
+            fields: Default::default(),
+            deliveries: 2,
+            has_waited: false,
+        };
         EntryBatch::new(&"c".into(), ids.iter().map(entry).collect(), Duration::from_millis(100))
     }
 

@@ -49,7 +49,7 @@ pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use inspect::snapshot::{check_servers, note_if_idle};
 pub(crate) use keys::{DelayedSet, QueueKeys};
-pub(crate) use limits::admit::{Admission, RepairCursor};
+pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
 pub(crate) use migration::keys::Migration;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};

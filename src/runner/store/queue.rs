@@ -1,5 +1,6 @@
 //! The store of one queue. The other files add its operations.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub(crate) struct QueueStore {
     /// See [`Queue::name_in`].
     pub(crate) name: Arc<str>,
     pub(super) ids: Mutex<IdSource>,
+    /// The server has refused XTRIM once.
+    pub(super) cannot_trim: AtomicBool,
     pool: Arc<ConnectionPool>,
 }
 
@@ -72,6 +75,7 @@ impl QueueStore {
             options: queue.clone(),
             name: queue.name_in(group).into(),
             ids: Mutex::default(),
+            cannot_trim: AtomicBool::new(false),
             pool,
         })
     }
@@ -176,6 +180,7 @@ impl QueueStore {
             options: self.options.clone(),
             name: Arc::clone(&self.name),
             ids: Mutex::default(),
+            cannot_trim: AtomicBool::new(false),
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }

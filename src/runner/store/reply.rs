@@ -1,9 +1,11 @@
 //! Decoding replies, in RESP2 and RESP3.
 
+use std::sync::Arc;
+
 use redis::{FromRedisValue, Value};
 
 use crate::redis::{CallError, ErrorClass, Outcome};
-use crate::runner::model::Entry;
+use crate::runner::model::{Entry, Fields};
 
 /// Whether an error says that the stream or its group does not exist, or may not.
 pub(crate) fn may_lack_group(error: &CallError) -> bool {
@@ -126,17 +128,21 @@ impl Entry {
     /// Reads `[id, [field, value, ...]]`, as a first delivery. An entry that was deleted has no fields.
     pub(super) fn from_value(value: Value) -> Option<Self> {
         let [id, fields] = array(value)?;
-        let mut values = list(fields)?.into_iter();
-        let mut fields = Vec::with_capacity(values.len() / 2);
-        while let Some(field) = values.next() {
-            fields.push((bytes(field)?, bytes(values.next()?)?));
-        }
+        let fields = pairs(fields)?.into_iter().map(|(name, value)| Some((bytes(name)?, bytes(value)?)));
+        let fields = fields.collect::<Option<_>>()?;
         Some(Self { id: text(&id)?.into(), fields, deliveries: 1, has_waited: false })
     }
 
     /// The same for an entry that will be acknowledged. The server would refuse every batch with an invalid id in it.
     pub(super) fn from_delivery(value: Value) -> Option<Self> {
         Self::from_value(value).filter(|entry| parse_id(&entry.id).is_some())
+    }
+
+    /// The same for an entry that arrives [packed](crate::redis::Request::pack_lists_at).
+    pub(super) fn from_packed_delivery(value: Value) -> Option<Self> {
+        let read_id = |id: &[u8]| str::from_utf8(id).ok().filter(|id| parse_id(id).is_some()).map(Arc::from);
+        let (id, fields) = Fields::unpack(bytes(value)?, read_id)?;
+        Some(Self { id, fields, deliveries: 1, has_waited: false })
     }
 }
 

@@ -7,11 +7,11 @@ use super::handler::Handler;
 use super::instance::Instance;
 use super::limits::set_timer;
 use super::queue::QueueState;
-use super::settlement::{Reassignment, Settlement};
+use super::settlement::{Reassignment, Settlement, StartedTask};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance, TaskMessage, millis};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{Admission, fits_script};
+use crate::runner::store::{Admission, StartRequest, fits_script};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -60,8 +60,18 @@ pub(super) fn admit(
     })?;
     handler.check_queue(&store.name);
     // In a stream that keeps its entries, the permit may be another group's.
-    if !task.limits().has_rate() && store.options.delete_on_ack && entry.is_admitted(&lanes) {
+    let is_admitted = store.options.delete_on_ack && entry.is_admitted(&lanes);
+    if is_admitted && !task.limits().has_rate() {
         return Ok(true);
+    }
+    // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
+    let charges_later = is_admitted && !task.limits().has_slow_rate();
+    if charges_later && !fetched.batch.is_reclaimed() && fetched.cancelled_at().is_none() {
+        fetched.set_uncharged(true);
+        if queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok() {
+            return Ok(true);
+        }
+        fetched.set_uncharged(false);
     }
     if lanes.is_empty() {
         handler.warn_of_missing_limits();
@@ -74,8 +84,14 @@ pub(super) fn admit(
     let settings = &instance.settings;
     let mut connection =
         store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
-    let reply =
-        store.admit(&mut connection, entry, &fetched.batch.consumer, &lanes, message.expires_at.is_some());
+    let request = StartRequest {
+        entry,
+        consumer: &fetched.batch.consumer,
+        lanes: &lanes,
+        expires: message.expires_at.is_some(),
+        may_be_uncharged: charges_later && entry.deliveries > 1,
+    };
+    let reply = store.admit(&mut connection, &request);
     if let Ok((_, Some(timer))) = reply {
         set_timer(queue, timer);
     }

@@ -115,7 +115,8 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     }
     if is_expired {
         handler.iter().for_each(|handler| handler.metrics.of(queue.index).record_expired());
-        let what = format!("task {} has expired, because it did not start in time", full_id(queue, entry));
+        let (name, id) = (message.as_ref().map_or("", |it| &it.task_name), full_id(queue, entry));
+        let what = format!("task {name:?} ({id}) has expired, because it did not start in time");
         instance
             .callbacks
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));

@@ -19,6 +19,7 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turns};
+use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::Confirmation;
 use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server, read_new};
 
@@ -32,18 +33,20 @@ const SHORT_BLOCK: Duration = Duration::from_millis(500);
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
     let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
     let mut throughput = Throughput::new(Instant::now());
-    let turns = if instance.queues.len() > 1 && !instance.has_watchers() { 2 } else { 1 };
-    let (fetchers, most) = (instance.settings.fetchers, turns * instance.settings.batch);
+    let Settings { fetchers, batch, .. } = *instance.settings;
     while !instance.stopping.is_set() {
-        throughput.measure(instance.pool.finished(), Instant::now());
+        let (finished, workers) = (instance.pool.finished(), instance.pool.threads() as u64);
+        throughput.measure(finished, workers, fetcher.round_trip.unwrap_or_default(), Instant::now());
         // Dropped only when the entries are accepted, and so count as waiting: in between, other fetchers would take the
         // workers for idle and fetch entries for them, too.
         match instance
             .pool
-            .reserve(|idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(most))
+            .reserve(|idle, reserved| throughput.fetch_count(idle, reserved, fetchers).min(batch))
         {
             Some(reservation) => fetcher.take_turn(reservation.count()),
-            None => instance.pool.wait_for_room(instance.stopping.receiver()),
+            None => {
+                instance.pool.wait_for_room(finished + throughput.least_room(), instance.stopping.receiver());
+            }
         }
     }
 }
@@ -68,6 +71,8 @@ struct Fetcher<'a> {
     connection: BoundedConnection,
     sources: Vec<FetchSource<'a>>,
     turns: Turns,
+    /// The time of the fastest fetch.
+    round_trip: Option<Duration>,
 }
 
 /// What a fetcher keeps for each queue.
@@ -99,6 +104,7 @@ impl<'a> Fetcher<'a> {
             consumer,
             connection: instance.store.blocking_connection(&instance.exiting, shared.call_limit()),
             shared,
+            round_trip: None,
             sources: queues.iter().map(source).collect(),
             turns: Turns::new(
                 queues.iter().map(|queue| queue.store.options.weight).collect(),
@@ -128,8 +134,7 @@ impl<'a> Fetcher<'a> {
         }
         let FetchSource { queue, reclaimer, .. } = &mut self.sources[next];
         if !queue.has_returned.load(Ordering::Relaxed) {
-            let second = self.second_turn(next, count, &ready);
-            self.read(&Vec::from_iter([next].into_iter().chain(second)), count, None);
+            self.read(&[next], count, None);
             return;
         }
         if queue.is_returning.load(Ordering::SeqCst) {
@@ -141,21 +146,6 @@ impl<'a> Fetcher<'a> {
             Ok((claimed, _)) => self.turns.fetched(next, claimed),
             Err(error) => self.failed(next, error),
         }
-    }
-
-    /// Another queue to read with the same command, if its turn is next and there is room for two full batches.
-    fn second_turn(&self, first: usize, room: u32, ready: &[usize]) -> Option<usize> {
-        let batch = self.instance.settings.batch;
-        let is_full = |index: usize| {
-            let queue = self.sources[index].queue;
-            queue.fetch_sizes().next() == batch && !queue.has_returned.load(Ordering::Relaxed)
-        };
-        if batch == 1 || room < 2 * batch || !is_full(first) {
-            return None;
-        }
-        self.turns
-            .after(first, batch as usize, ready.iter().copied())
-            .filter(|&second| second != first && is_full(second))
     }
 
     fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
@@ -203,7 +193,7 @@ impl<'a> Fetcher<'a> {
         if self.instance.settings.is_strict {
             found.sort_by_key(|(index, _)| u32::MAX - self.sources[*index].queue.store.options.weight);
         }
-        found.into_iter().map(|(index, delivery)| self.accept(index, delivery)).sum()
+        found.into_iter().map(|(index, delivery)| self.accept(index, count, delivery)).sum()
     }
 
     fn call(
@@ -212,7 +202,7 @@ impl<'a> Fetcher<'a> {
         count: u32,
         block: Option<Duration>,
     ) -> Result<Vec<(Vec<Entry>, Confirmation)>, CallError> {
-        let Self { instance, consumer, connection, .. } = self;
+        let Self { instance, consumer, connection, round_trip, .. } = self;
         let interruptions = queues[0].store.interruptions();
         queues.iter().try_for_each(|queue| recover(instance, queue, connection))?;
         // So that a stop does not have to wait for this call.
@@ -226,7 +216,9 @@ impl<'a> Fetcher<'a> {
                 return Ok(Vec::new());
             }
             let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));
+            let began = Instant::now();
             let found = read_new(&stores, connection, consumer, count, block, &instance.stopping)?;
+            *round_trip = Some(began.elapsed().min(round_trip.unwrap_or(Duration::MAX)));
             Ok(Vec::from_iter(found.into_iter().zip(confirmations)))
         })
         .inspect_err(|error: &CallError| {
@@ -236,12 +228,20 @@ impl<'a> Fetcher<'a> {
         })
     }
 
-    fn accept(&mut self, index: usize, (entries, confirmation): (Vec<Entry>, Confirmation)) -> usize {
+    fn accept(
+        &mut self,
+        index: usize,
+        asked: u32,
+        (entries, confirmation): (Vec<Entry>, Confirmation),
+    ) -> usize {
         let (FetchSource { queue, retry, read_at, .. }, count) = (&mut self.sources[index], entries.len());
         *read_at = Instant::now();
         retry.succeeded(*read_at);
         queue.has_group.store(true, Ordering::Release);
-        queue.is_empty.store(count == 0, Ordering::Relaxed);
+        // A short read has emptied the queue, and reading again to confirm that would delay the next task. Several queues
+        // are read again anyway, since a wait for them fetches only one entry.
+        let is_empty = count == 0 || count < asked as usize && self.instance.queues.len() == 1;
+        queue.is_empty.store(is_empty, Ordering::Relaxed);
         if count > 0 {
             queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
             // The members of a cancelled batch stay in the stream. If this read fails, the first heartbeat repeats it.
@@ -251,7 +251,8 @@ impl<'a> Fetcher<'a> {
             };
             self.instance.accept(queue, &self.consumer, (entries, confirmation), &cancelled);
             self.turns.fetched(index, count);
-        } else {
+        }
+        if is_empty {
             queue.wake_watcher.wake();
         }
         count

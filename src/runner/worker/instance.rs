@@ -25,6 +25,10 @@ use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
 use crate::runner::threads::{StopSignal, run_in_parallel};
 
+/// How long a worker waits before it offers a settlement again.
+const SHORTEST_SETTLE_PAUSE: Duration = Duration::from_millis(4);
+const LONGEST_SETTLE_PAUSE: Duration = Duration::from_millis(64);
+
 /// The state of one task runner.
 pub(crate) struct Instance {
     /// The store of the main queue, which also serves for what belongs to the whole group.
@@ -204,14 +208,24 @@ impl Instance {
 
     /// Hands over a settlement, and waits if too many are not done. If the thread that takes them has panicked, the
     /// entry stays pending, and another instance runs it again.
-    pub(crate) fn settle(&self, queue: &QueueState, settlement: Settlement) {
-        if let Err(full) = queue.settlements.try_send(settlement) {
-            select! {
-                send(queue.settlements, full.into_inner()) -> sent => if sent.is_err() {
-                    queue.unsettled.fetch_add(1, Ordering::Relaxed);
-                },
-                recv(self.exiting.receiver()) -> _ => {}
+    pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {
+        // A blocked send would wake a worker for each settlement that is taken, which takes longer than a short task.
+        let mut pause = SHORTEST_SETTLE_PAUSE;
+        loop {
+            let Err(error) = queue.settlements.try_send(settlement) else { return };
+            let is_full = error.is_full();
+            settlement = error.into_inner();
+            // A stop must not overtake it.
+            if !is_full || self.stopping.wait(pause) {
+                break;
             }
+            pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
+        }
+        select! {
+            send(queue.settlements, settlement) -> sent => if sent.is_err() {
+                queue.unsettled.fetch_add(1, Ordering::Relaxed);
+            },
+            recv(self.exiting.receiver()) -> _ => {}
         }
     }
 

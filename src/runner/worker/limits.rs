@@ -10,6 +10,7 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::runner::error::Error;
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RepairCursor};
 
 /// How often an instance declares its limits and checks permits, while the queue has limited tasks.
@@ -20,6 +21,22 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 /// Timers that are closer than this run together.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+/// How many starts one script charges. It admits at most as many.
+const CHARGES_PER_CALL: usize = 500;
+
+/// Charges those of these tasks to their rates that have started without it.
+pub(super) fn charge_starts<'a>(
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    tasks: impl Iterator<Item = &'a FetchedEntry>,
+) -> Result<(), Error> {
+    for part in Vec::from_iter(tasks.filter(|task| task.is_uncharged())).chunks(CHARGES_PER_CALL) {
+        let timer = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()))?;
+        part.iter().for_each(|task| task.set_uncharged(false));
+        timer.into_iter().for_each(|after| set_timer(queue, after));
+    }
+    Ok(())
+}
 
 /// Admits the tasks whose time has come. Returns when to call again.
 pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {

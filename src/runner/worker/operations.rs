@@ -1,4 +1,4 @@
-//! The calls with which the settler tells the server how runs have ended.
+//! The calls with which the settler tells the server about runs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use super::confirm::confirm;
 use super::instance::Instance;
+use super::limits::charge_starts;
 use super::queue::QueueState;
 use super::returns::hand_back;
-use super::settlement::{Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Reassignment, ScheduledRetry};
+use super::settlement::{
+    Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Reassignment, ScheduledRetry, StartedTask,
+};
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
@@ -21,8 +24,11 @@ use crate::runner::store::{
 };
 use crate::runner::text::counted;
 
-/// How many settlements one call carries.
+/// How many settlements one call carries, unless its kind says otherwise.
 pub(super) const BATCH: usize = 1000;
+/// How many settlements of one kind the settler takes. Acknowledgements are sent that many at a time, so that they keep up with
+/// full fetches.
+pub(super) const CAPACITY: usize = 2 * BATCH;
 /// How long one kind of operation can go on before the others get their turn.
 pub(super) const TURN: Duration = Duration::from_millis(50);
 
@@ -102,7 +108,14 @@ impl OperationContext<'_> {
                 context.unreleased.extend(foreign.iter_mut().filter_map(T::take_lock));
                 done(&mut foreign);
             }
-            if items.is_empty() { Ok(()) } else { T::send(items, context) }
+            // Otherwise the end would free the permit of a start that was never counted.
+            let charged = charge_starts(queue, context.connection, items.iter().filter_map(T::entry));
+            let uncharged = Vec::from_iter(
+                items.extract_if(.., |item| item.entry().is_some_and(FetchedEntry::is_uncharged)),
+            );
+            let sent = if items.is_empty() { Ok(()) } else { T::send(items, context) };
+            items.extend(uncharged);
+            sent.and(charged)
         })
     }
 
@@ -163,6 +176,18 @@ fn done<T: Operation>(items: &mut Vec<T>) {
     items.drain(..).for_each(|item| item.entry().into_iter().for_each(FetchedEntry::end_heartbeats));
 }
 
+/// Charges starts at once, since a long task would otherwise keep its part of the burst.
+impl Operation for StartedTask {
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        charge_starts(context.queue, context.connection, items.iter().map(|task| &task.0))
+            .map(|()| items.clear())
+    }
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        context.report_dropped(count, "tasks count against their rate only when they end");
+    }
+}
+
 /// The fast path of plain tasks. The same round trip deletes the entries and releases the locks.
 impl Operation for Acknowledgement {
     const MAX_WAITING: Option<usize> = None;
@@ -173,6 +198,10 @@ impl Operation for Acknowledgement {
 
     fn take_lock(&mut self) -> Option<UniqueLock> {
         self.lock.take()
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        CAPACITY
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
@@ -338,7 +367,7 @@ impl Operation for ScheduledRetry {
 
 /// Moves one entry to the dead letters.
 impl Operation for GivenUpTask {
-    const MAX_WAITING: Option<usize> = Some(BATCH);
+    const MAX_WAITING: Option<usize> = Some(CAPACITY);
 
     fn entry(&self) -> Option<&FetchedEntry> {
         Some(&self.entry)

@@ -31,6 +31,8 @@ pub(crate) struct Pool {
     finished: AtomicU64,
     /// Wakes a fetcher that waits for room.
     room: (Sender<()>, Receiver<()>),
+    /// Workers wake a fetcher only once `finished` has reached this.
+    room_at: AtomicU64,
     /// How many fetchers wait for room.
     fetchers_waiting: AtomicU32,
     /// How many workers have to end, because the pool was made smaller.
@@ -115,6 +117,7 @@ impl Default for Pool {
             reserved: AtomicU32::new(0),
             finished: AtomicU64::new(0),
             room: bounded(1),
+            room_at: AtomicU64::new(0),
             fetchers_waiting: AtomicU32::new(0),
             excess: AtomicU32::new(0),
             threads: Threads::default(),
@@ -191,7 +194,7 @@ impl Pool {
 
     /// How many entries were finished since the start.
     pub(crate) fn finished(&self) -> u64 {
-        self.finished.load(Ordering::Relaxed)
+        self.finished.load(Ordering::SeqCst)
     }
 
     /// Idle workers minus waiting entries.
@@ -226,11 +229,13 @@ impl Pool {
         }
     }
 
-    /// Waits until there may be room for another fetch, or until `stop` disconnects.
-    pub(crate) fn wait_for_room(&self, stop: &Receiver<()>) {
+    /// Waits until the workers have [finished](Self::finished) this many entries, something else may have made room, or
+    /// `stop` disconnects.
+    pub(crate) fn wait_for_room(&self, finished: u64, stop: &Receiver<()>) {
+        self.room_at.store(finished, Ordering::SeqCst);
         let _waiting = WaitingFetcher::new(self);
-        // A worker may have become idle before this fetcher was counted.
-        if self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
+        // Either may have happened before this fetcher was counted.
+        if self.finished() >= finished || self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
             return;
         }
         crossbeam_channel::select! {
@@ -420,9 +425,11 @@ impl Drop for BusyWorker<'_> {
     fn drop(&mut self) {
         let pool = self.0;
         self.1.iter().for_each(|cap| cap.remove_entries(1));
-        pool.finished.fetch_add(1, Ordering::Relaxed);
+        // In this order, so that a fetcher never counts an entry as finished without the room that it has left.
         pool.busy.fetch_sub(1, Ordering::SeqCst);
-        pool.wake_fetcher();
+        if pool.finished.fetch_add(1, Ordering::SeqCst) + 1 >= pool.room_at.load(Ordering::SeqCst) {
+            pool.wake_fetcher();
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct QueueState {
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
     pub(crate) unsettled: AtomicUsize,
-    /// The last fetch found nothing.
+    /// The last fetch left nothing behind.
     pub(crate) is_empty: AtomicBool,
     /// There are entries that were handed back. They are older than new ones, and so run first.
     pub(crate) has_returned: AtomicBool,

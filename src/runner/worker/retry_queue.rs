@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::operations::{BATCH, Operation, OperationContext, TURN};
+use super::operations::{CAPACITY, Operation, OperationContext, TURN};
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::shared::fetched::FetchedEntry;
@@ -77,7 +77,7 @@ impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
     fn room(&self) -> usize {
         // One that fails drops its oldest items instead, so that it delays no other queue.
         let drops = self.paused_until.is_some() && T::MAX_WAITING.is_some();
-        if drops { BATCH } else { BATCH.saturating_sub(self.items.len()) }
+        if drops { CAPACITY } else { CAPACITY.saturating_sub(self.items.len()) }
     }
 
     fn entries(&self) -> usize {
@@ -148,6 +148,6 @@ mod tests {
         (0..10_002).for_each(|number| queue.push(number.to_string().into()));
         assert_eq!((&*queue.items[0], queue.dropped, queue.room()), ("2", 2, 0));
         queue.record(false, Instant::now());
-        assert_eq!((queue.room(), queue.clear()), (BATCH, 10_002));
+        assert_eq!((queue.room(), queue.clear()), (CAPACITY, 10_002));
     }
 }

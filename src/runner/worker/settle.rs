@@ -1,5 +1,5 @@
-//! Telling the server how runs have ended, in batches. Each kind of [`Operation`] has its own queue, so that one that
-//! fails delays no other.
+//! Telling the server about runs, mostly how they have ended, in batches. Each kind of [`Operation`] has its own queue,
+//! so that one that fails delays no other.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,11 +10,12 @@ use crossbeam_channel::{Receiver, Sender, select};
 use super::instance::Instance;
 #[cfg(doc)]
 use super::operations::Operation;
-use super::operations::{BATCH, OperationContext, report_left_in_stream};
+use super::operations::{BATCH, CAPACITY, OperationContext, report_left_in_stream};
 use super::queue::QueueState;
 use super::retry_queue::{AnyRetryQueue, RetryQueue};
 use super::settlement::{
     Acknowledgement, EndedTask, GivenUpTask, GrowingTask, Reassignment, ScheduledRetry, Settlement,
+    StartedTask,
 };
 use super::upkeep::finish_at_stop;
 use crate::clock::Instant;
@@ -22,7 +23,7 @@ use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
-pub(crate) const MAX_UNRECEIVED: usize = 2 * BATCH;
+pub(crate) const MAX_UNRECEIVED: usize = 2 * CAPACITY;
 
 /// How many tasks may wait for a full server, and with how many bytes of results and follow-ups, before no more are fetched.
 const MAX_GROWING: usize = BATCH;
@@ -62,6 +63,7 @@ pub(crate) fn settle(
 /// What waits to be settled.
 #[derive(Default)]
 struct Settler {
+    starts: RetryQueue<StartedTask>,
     acknowledgements: RetryQueue<Acknowledgement>,
     endings: RetryQueue<EndedTask>,
     growing: RetryQueue<GrowingTask>,
@@ -78,8 +80,9 @@ struct Settler {
 
 impl Settler {
     /// In the order in which they are sent.
-    fn queues(&mut self) -> [&mut dyn AnyRetryQueue; 8] {
+    fn queues(&mut self) -> [&mut dyn AnyRetryQueue; 9] {
         let Self {
+            starts,
             acknowledgements,
             endings,
             growing,
@@ -90,7 +93,7 @@ impl Settler {
             reassignments,
             ..
         } = self;
-        [acknowledgements, endings, growing, deletions, locks, retries, dead_letters, reassignments]
+        [starts, acknowledgements, endings, growing, deletions, locks, retries, dead_letters, reassignments]
     }
 
     /// Waits until there is something to do, and receives settlements. Returns false at the end.
@@ -124,6 +127,7 @@ impl Settler {
 
     fn enqueue(&mut self, settlement: Settlement) {
         match settlement {
+            Settlement::Charge(task) => self.starts.push(task),
             Settlement::Acknowledge(acknowledgement) => self.acknowledgements.push(acknowledgement),
             Settlement::End(task) if task.is_growing(self.deletes_entries) => {
                 self.growing.push(GrowingTask(*task));

@@ -8,8 +8,10 @@ use crate::runner::model::{Counts, Effects, Ending, NextInstance, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::PendingDeadLetter;
 
-/// What the server has to know about an entry that has ended on this instance. The entry is held until then.
+/// What the server has to know about an entry of this instance. One that has ended is held until then.
 pub(crate) enum Settlement {
+    /// The task has started, which counts against its rate.
+    Charge(StartedTask),
     /// The task has ended: acknowledges the entry and releases the lock.
     Acknowledge(Acknowledgement),
     /// The same for a tracked task, from whose end something follows.
@@ -23,6 +25,9 @@ pub(crate) enum Settlement {
     /// Replies once all earlier settlements are done.
     Flush(Sender<()>),
 }
+
+/// A task with a fast rate limit, which has started without asking the server.
+pub(crate) struct StartedTask(pub(crate) FetchedEntry);
 
 /// A plain task that has succeeded.
 pub(crate) struct Acknowledgement {

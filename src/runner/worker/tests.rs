@@ -95,7 +95,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
     server.command(&["EVAL", fetch, "1", "tests:queue", &TASKS.to_string()]);
     let entry = |number| Entry {
         id: format!("0-{number}").into(),
-        fields: vec![(b"payload".to_vec(), b"x".to_vec())],
+        fields: [("payload", "x")].into_iter().collect(),
         deliveries: 1,
         has_waited: false,
     };

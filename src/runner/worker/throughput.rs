@@ -4,43 +4,59 @@ use std::time::Duration;
 
 use crate::clock::Instant;
 
-/// How far ahead entries are fetched: some round trips, and a moment in which a busy machine runs other threads.
+/// How far ahead entries are fetched, besides two round trips: a moment in which a busy machine runs other threads.
 const FETCH_AHEAD: Duration = Duration::from_millis(20);
+/// With a longer round trip, fetched entries would wait until they are handed back.
+const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
 
 /// How fast the workers finish entries.
 #[derive(Debug)]
 pub(super) struct Throughput {
     finished: u64,
     measured_at: Instant,
-    /// How many entries the workers finish in `FETCH_AHEAD`, by the last two measurements.
+    /// How many entries the workers finish in the time ahead, by the last two measurements.
     ahead: [u64; 2],
+    /// How many entries have both begun and ended within that time, lately. It grows with each fetch, where the measurements
+    /// would take many round trips to notice fast workers.
+    short: u64,
 }
 
 impl Throughput {
     pub(super) fn new(now: Instant) -> Self {
-        Self { finished: 0, measured_at: now, ahead: [0; 2] }
+        Self { finished: 0, measured_at: now, ahead: [0; 2], short: 0 }
     }
 
-    /// Measures the workers, which have finished this many entries since the start.
-    pub(super) fn measure(&mut self, finished: u64, now: Instant) {
+    /// Measures these workers, which have finished this many entries since the start.
+    pub(super) fn measure(&mut self, finished: u64, workers: u64, round_trip: Duration, now: Instant) {
+        let window = FETCH_AHEAD + 2 * round_trip.min(LONGEST_ROUND_TRIP);
         let (time, count) =
             (now.saturating_duration_since(self.measured_at), finished.saturating_sub(self.finished));
         // A shorter measurement would be a matter of chance.
-        if time < FETCH_AHEAD {
+        if time < window {
+            self.short = self.short.max(count.saturating_sub(workers));
             return;
         }
-        let ahead = u128::from(count) * FETCH_AHEAD.as_nanos() / time.as_nanos();
+        let ahead = u128::from(count) * window.as_nanos() / time.as_nanos();
         self.ahead = [u64::try_from(ahead).unwrap_or(u64::MAX), self.ahead[0]];
+        self.short = self.ahead[0].saturating_sub(workers);
         (self.finished, self.measured_at) = (finished, now);
+    }
+
+    /// The least room that is worth a fetch. Fast workers would otherwise cause one for every few entries.
+    pub(super) fn least_room(&self) -> u64 {
+        (self.ahead() / 10).max(1)
+    }
+
+    /// The lower measurement, since long tasks that end at the same time by chance look fast once.
+    fn ahead(&self) -> u64 {
+        self.ahead[0].min(self.ahead[1]).max(self.short)
     }
 
     /// How many entries one of this many fetchers should ask for. `idle` is the number of idle workers minus that of
     /// waiting entries; `reserved` is how many entries are being fetched.
     pub(super) fn fetch_count(&self, idle: i64, reserved: u32, fetchers: u32) -> u32 {
-        // The lower one, since long tasks that end at the same time by chance look fast once.
-        let ahead = self.ahead[0].min(self.ahead[1]);
-        let room = i64::try_from(ahead).unwrap_or(i64::MAX).saturating_add(idle);
-        let room = u64::try_from(room).unwrap_or(0);
+        let room = i64::try_from(self.ahead()).unwrap_or(i64::MAX).saturating_add(idle);
+        let room = u64::try_from(room).ok().filter(|room| *room >= self.least_room()).unwrap_or(0);
         let own = room.saturating_sub(reserved.into()).min(room.div_ceil(fetchers.into()));
         u32::try_from(own).unwrap_or(u32::MAX)
     }
@@ -59,22 +75,54 @@ mod tests {
         assert_eq!(share(&throughput, 10), 10);
         assert_eq!(share(&throughput, -3), 0);
         // Eight finished in 40 ms are four in the 20 ms ahead, if that is no chance.
-        throughput.measure(8, ms(40));
+        throughput.measure(8, 10, Duration::ZERO, ms(40));
         assert_eq!((share(&throughput, 0), share(&throughput, 10)), (0, 10));
-        throughput.measure(16, ms(80));
+        throughput.measure(16, 10, Duration::ZERO, ms(80));
         assert_eq!((share(&throughput, 0), share(&throughput, -4), share(&throughput, 10)), (4, 0, 14));
         // At full speed.
-        throughput.measure(100_016, ms(100));
-        throughput.measure(200_016, ms(120));
+        throughput.measure(100_016, 10, Duration::ZERO, ms(100));
+        throughput.measure(200_016, 10, Duration::ZERO, ms(120));
         assert_eq!(share(&throughput, 0), 100_000);
+        assert_eq!((share(&throughput, -90_000), share(&throughput, -90_001)), (10_000, 0));
         // A long task: nothing is fetched for later.
-        throughput.measure(200_016, ms(10_000));
+        throughput.measure(200_016, 10, Duration::ZERO, ms(10_000));
         assert_eq!((share(&throughput, 0), share(&throughput, 1)), (0, 1));
         // Ten of them end together, which is no speed.
         for (finished, at) in [(200_017, 20_000), (200_026, 20_000), (200_026, 20_020), (200_026, 20_040)] {
-            throughput.measure(finished, ms(at));
+            throughput.measure(finished, 10, Duration::ZERO, ms(at));
             assert_eq!(share(&throughput, 0), 0, "{finished} at {at} ms");
         }
+    }
+
+    #[test]
+    fn short_tasks_let_each_fetch_grow_before_the_first_measurement() {
+        let now = Instant::now();
+        let (mut throughput, mut finished) = (Throughput::new(now), 0);
+        let counts = [1, 2, 3, 4, 5].map(|millis| {
+            throughput.measure(finished, 10, Duration::ZERO, now + Duration::from_millis(millis));
+            let count = throughput.fetch_count(10, 0, 1);
+            finished += u64::from(count);
+            count
+        });
+        assert_eq!(counts, [10, 10, 20, 40, 80]);
+    }
+
+    #[test]
+    fn a_longer_round_trip_fetches_further_ahead_up_to_a_limit() {
+        let ahead = |round_trip| {
+            let now = Instant::now();
+            let mut throughput = Throughput::new(now);
+            for second in [1, 2] {
+                throughput.measure(
+                    1000 * second,
+                    10,
+                    Duration::from_millis(round_trip),
+                    now + Duration::from_secs(second),
+                );
+            }
+            throughput.fetch_count(0, 0, 1)
+        };
+        assert_eq!([0, 30, 5000].map(ahead), [20, 80, 220]);
     }
 
     #[test]

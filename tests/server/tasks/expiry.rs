@@ -27,8 +27,10 @@ fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
     let runner = bench.builder().task(&task, note).start()?;
     for sent in &ids {
         assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
-        bench
-            .tells(ErrorKind::Cancelled, &format!("task {} in queue \"tests:queue\" has expired", sent.id()));
+        bench.tells(
+            ErrorKind::Cancelled,
+            &format!("task \"code\" ({} in queue \"tests:queue\") has expired", sent.id()),
+        );
     }
     bench.is_emptied();
     assert_eq!(Vec::from_iter(ran.try_iter()), [(3, 1)]);

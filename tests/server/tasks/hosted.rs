@@ -111,6 +111,7 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
         assert_eq!(node.command(&["CLUSTER", "SETSLOT", &slot.to_string(), state, id.text()]).text(), "OK");
     }
     from.executes("xclaim", 20);
+    assert_eq!(runner.stats().expect("it needs no script with two keys").running, 1);
     assert!(attempts.is_empty());
 }
 

@@ -290,11 +290,9 @@ fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() 
     let runner = fleet.start_with(fleet.bench.builder().task("free", work), &task);
     fleet.send(&task, "a1 a2");
     let _running = fleet.starts(["a1"]);
-    let mut monitor = fleet.bench.server.admin();
-    monitor.command(&["MONITOR"]);
+    let lines = fleet.bench.server.monitor(CAP);
     let id = runner.dispatch("free", &7).expect("dispatched");
     runs.recv_timeout(CAP).expect("it runs");
-    let lines = std::iter::repeat_with(|| monitor.read().expect("a command").text().to_owned());
     // A stalled machine adds a heartbeat, whose script has XCLAIM.
     let mut about_it =
         lines.filter(|line| line.contains(&id) && !line.contains("XCLAIM") && !line.contains(" lua] "));

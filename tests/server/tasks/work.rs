@@ -72,6 +72,19 @@ fn a_client_in_a_process_without_workers_dispatches_what_others_do() {
 }
 
 #[test]
+fn a_fetch_that_empties_the_queue_is_followed_by_one_that_waits() {
+    let (bench, (note, noted)) = (Bench::new("waits"), noting::<u32>());
+    let runner = bench.builder().block(CAP).task("note", note).start().expect("it starts");
+    let fetches = [(); 3].map(|()| {
+        runner.dispatch("note", &1).expect("it is dispatched");
+        noted.recv_timeout(CAP).expect("it runs");
+        bench.blocked_fetcher();
+        bench.server.admin().calls("xreadgroup")
+    });
+    assert_eq!(fetches[2] - fetches[1], 1);
+}
+
+#[test]
 fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
     let bench = Bench::new("share");
     let counts: Arc<Mutex<BTreeMap<u32, u32>>> = Arc::default();
@@ -161,14 +174,10 @@ fn tasks_that_were_fetched_one_by_one_share_their_heartbeats() {
         runner.dispatch("long", &()).expect("it is dispatched");
         of_begun.recv_timeout(CAP).expect("it begins")
     });
-    let mut monitor = bench.server.admin();
-    monitor.command(&["MONITOR"]);
+    let mut monitor = bench.server.monitor(CAP);
     // All of them become due during one round trip.
     proxy.delay_replies(Duration::from_millis(200));
-    wait_until(|| {
-        let command = monitor.read().expect("the server shows what it executes");
-        ids.iter().all(|id| command.text().contains(id))
-    });
+    assert!(monitor.any(|command| ids.iter().all(|id| command.contains(id))));
     proxy.pass();
 }
 
@@ -286,11 +295,10 @@ fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
 fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending() {
     let bench = Bench::new("looks");
     let runners = [(); 5].map(|()| bench.reclaiming().start().expect("it starts"));
-    let mut monitor = bench.server.admin();
-    monitor.command(&["MONITOR"]);
+    let mut monitor = bench.server.monitor(CAP);
     let (mut asked, mut looked) = (0, 0);
     while asked < 100 {
-        let line = monitor.read().expect("the server tells what it does").text().to_lowercase();
+        let line = monitor.next().expect("a command").to_lowercase();
         let is_of_script = line.contains(" lua] ");
         asked += u32::from(line.contains("\"eval\"") && line.contains("xpending") && !is_of_script);
         // After a consumer's name it looks at that one alone.

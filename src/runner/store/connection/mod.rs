@@ -193,19 +193,22 @@ impl BoundedConnection {
         key: &str,
         command: &Cmd,
     ) -> Reply {
-        let stop = Arc::clone(&self.stop);
-        self.send_until(&stop, limit, key, command)
+        self.request_until(&Arc::clone(&self.stop), limit, &Request::one(key, command))
     }
 
-    /// Like [`send`](Self::send), for a command that blocks: with another stop signal and time limit.
-    pub(in crate::runner::store) fn send_until(
+    /// Sends a request of one command.
+    pub(in crate::runner::store) fn request(&mut self, request: &Request) -> Reply {
+        self.request_until(&Arc::clone(&self.stop), self.call_limit, request)
+    }
+
+    /// Like [`request`](Self::request), for a command that blocks: with another stop signal and time limit.
+    pub(in crate::runner::store) fn request_until(
         &mut self,
         stop: &StopSignal,
         limit: Duration,
-        key: &str,
-        command: &Cmd,
+        request: &Request,
     ) -> Reply {
-        self.call(stop, limit, &Request::one(key, command)).pop().expect("one reply for each command")
+        self.call(stop, limit, request).pop().expect("one reply for each command")
     }
 
     /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each.

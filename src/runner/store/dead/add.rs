@@ -128,8 +128,9 @@ impl QueueStore {
         add.arg(&keys.dead_letters).arg("*");
         let headers = entry.headers_without_batch();
         for (field, value) in entry.task_fields() {
-            add.arg(field)
-                .arg(headers.as_ref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes()).unwrap_or(value));
+            add.arg(field).arg(
+                headers.as_deref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes()).unwrap_or(value),
+            );
         }
         // Last, so that they replace fields of the same name.
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());

@@ -48,7 +48,8 @@ fn copy_and_delete(
     let Some(entry) = &list(reply).and_then(|mut found| Entry::from_value(found.pop()?)) else {
         return Ok(());
     };
-    let mut own = own_fields(entry).to_vec();
+    let message_with_lock: String;
+    let mut own = own_fields(entry);
     if let Some(NeededLock { stored, keys, lasts }) = needed_lock(entry, keys) {
         // If the task is not added, the lock stays until it expires, or until the next attempt, which recognises its value.
         let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
@@ -56,8 +57,9 @@ fn copy_and_delete(
             done.duplicates.push(entry.id.to_string());
             return Ok(());
         };
-        if let Some((_, message)) = own.iter_mut().find(|(field, _)| field == FIELD.as_bytes()) {
-            *message = taken.lock.put_into(&lossy(message)).into_owned().into_bytes();
+        if let Some((_, message)) = own.iter_mut().find(|(field, _)| *field == FIELD.as_bytes()) {
+            message_with_lock = taken.lock.put_into(&lossy(message)).into_owned();
+            *message = message_with_lock.as_bytes();
         }
     }
     if let (Some(delayed), true) = (delayed(entry), own.is_empty()) {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::runner::model::{
-    CauseKey, DeadLetter, DelayedMessage, Entry, Retried, TaskMessage, UniqueLock, error_pattern,
+    CauseKey, DeadLetter, DelayedMessage, Entry, Field, Retried, TaskMessage, UniqueLock, error_pattern,
 };
 use crate::runner::store::QueueKeys;
 use crate::runner::store::reply::lossy;
@@ -26,9 +26,8 @@ pub(super) fn cause(entry: &Entry) -> CauseKey {
 
 /// When a task became a dead letter, in Unix ms.
 pub(super) fn died_at(entry: &Entry) -> Option<u64> {
-    let legacy_id =
-        entry.fields[own_fields(entry).len()..].iter().find(|(field, _)| field == MIGRATED.as_bytes());
-    let id = legacy_id.and_then(|(_, id)| std::str::from_utf8(id).ok()).unwrap_or(&entry.id);
+    let legacy_id = entry.fields.values_from(own_fields(entry).len(), MIGRATED).next();
+    let id = legacy_id.and_then(|id| std::str::from_utf8(id).ok()).unwrap_or(&entry.id);
     id.split('-').next()?.parse().ok()
 }
 
@@ -44,8 +43,7 @@ const ADDED: [&[&str]; 4] = [
 
 /// The value of a field that was added to a dead letter. The task can have had a field of the same name before it.
 fn added<'a>(entry: &'a Entry, name: &str) -> Option<&'a [u8]> {
-    let found = entry.fields.iter().rev().find(|(field, _)| field == name.as_bytes());
-    found.map(|(_, value)| value.as_slice())
+    entry.fields.values_from(0, name).last()
 }
 
 /// The entry in the sorted set of delayed tasks, if the task never got from there to the queue.
@@ -69,17 +67,12 @@ pub(crate) fn task_id(entry: &Entry) -> String {
 }
 
 /// The fields that the task had in the queue. A delayed task had none.
-pub(super) fn own_fields(entry: &Entry) -> &[(Vec<u8>, Vec<u8>)] {
+pub(super) fn own_fields(entry: &Entry) -> Vec<Field<'_>> {
     if delayed(entry).is_some() {
-        return &[];
+        return Vec::new();
     }
-    let without = |added: &[&str]| {
-        let (own, last) = entry.fields.split_at(entry.fields.len().saturating_sub(added.len()));
-        let is_added =
-            last.iter().map(|(field, _)| field.as_slice()).eq(added.iter().map(|name| name.as_bytes()));
-        (is_added && !own.is_empty()).then_some(own)
-    };
-    ADDED.into_iter().find_map(without).unwrap_or(&entry.fields)
+    let len = ADDED.into_iter().find_map(|added| entry.fields.len_before(added));
+    entry.fields.iter().take(len.unwrap_or(entry.fields.len())).collect()
 }
 
 /// The field with which a task starts afresh in the group that has given it up, and keeps its first id.

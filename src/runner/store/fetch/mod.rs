@@ -10,7 +10,7 @@ use redis::{Value, cmd};
 
 use super::reply::{list, malformed, pairs, text, unexpected, unsigned};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
-use crate::redis::CallError;
+use crate::redis::{CallError, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, millis};
 use crate::runner::threads::StopSignal;
@@ -19,6 +19,8 @@ pub(crate) const OTHER_GROUPS: Script = script!("fetch/other_groups");
 const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
+/// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
+const ENTRY_DEPTH: usize = 3;
 
 impl QueueStore {
     /// Creates the consumer group. Returns `false` if it already exists.
@@ -80,11 +82,12 @@ pub(crate) fn read_new(
     read.arg("STREAMS");
     queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
     queues.iter().for_each(|_| _ = read.arg(">"));
+    let read = Request::one(&keys.stream, &read).pack_lists_at(ENTRY_DEPTH);
     // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
     // command after later ones from another connection, such as those that return entries.
     let reply = match block {
-        Some(block) => connection.send_until(stopping, block + connection.call_limit(), &keys.stream, &read),
-        None => connection.send(&keys.stream, &read),
+        Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read),
+        None => connection.request(&read),
     };
     let streams = match reply? {
         // RESP3, and RESP2.
@@ -101,7 +104,7 @@ fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<
     let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
     for (stream, entries) in streams {
         let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
-        all[index] = list(entries)?.into_iter().map(Entry::from_delivery).collect::<Option<_>>()?;
+        all[index] = list(entries)?.into_iter().map(Entry::from_packed_delivery).collect::<Option<_>>()?;
     }
     Some(all)
 }

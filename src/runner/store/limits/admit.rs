@@ -10,9 +10,21 @@ use crate::runner::store::reply::bytes;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const START: Script = script!("limits/start");
+const CHARGE: Script = script!("limits/charge");
 const TIMERS: Script = script!("limits/timers");
 const REPAIR: Script = script!("limits/repair");
 const ADMIT_ALL: Script = script!("limits/admit_all");
+
+/// A fetched task that asks to start.
+#[derive(Clone, Copy)]
+pub(crate) struct StartRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    pub(crate) consumer: &'a str,
+    pub(crate) lanes: &'a LaneList,
+    pub(crate) expires: bool,
+    /// An earlier delivery may have started it, and crashed before that was charged.
+    pub(crate) may_be_uncharged: bool,
+}
 
 /// Whether a fetched task may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +51,9 @@ impl QueueStore {
     pub(crate) fn admit(
         &self,
         connection: &mut BoundedConnection,
-        entry: &Entry,
-        consumer: &str,
-        lanes: &LaneList,
-        expires: bool,
+        request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
+        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged } = *request;
         let is_unstarted = expires && entry.is_first_start();
         let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
@@ -51,6 +61,7 @@ impl QueueStore {
         eval.arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(entry.task_id())
             .arg(entry.has_run())
+            .arg(may_be_uncharged)
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());
@@ -66,6 +77,18 @@ impl QueueStore {
             _ => Admission::Gone,
         };
         Ok((admission, timer.map(Duration::from_micros)))
+    }
+
+    /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
+    pub(crate) fn charge_starts<'a>(
+        &self,
+        connection: &mut BoundedConnection,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) -> Result<Option<Duration>, Error> {
+        let mut eval = self.keys.eval_limits(CHARGE, &[&self.keys.stream]);
+        entries.for_each(|entry| _ = eval.arg(entry.task_id()).arg(&*entry.id));
+        let timer: Option<u64> = self.call_limits(connection, &eval, "charge started tasks to")?;
+        Ok(timer.map(Duration::from_micros))
     }
 
     /// Admits the tasks whose time has come. Returns whether any timer was due, and the time until the next one.

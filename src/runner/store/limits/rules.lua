@@ -143,7 +143,7 @@ local function open_limits(stream)
     return true
   end
 
-  -- A rate is charged at the start. Until then its permits reserve the burst, so admitted tasks cannot pile up.
+  -- A rate is charged at the start, or just after it. Until then its permits reserve the burst, so admitted tasks cannot pile up.
   function self.start(task)
     if task.has_started or task.passed < #task.lanes then return end
     for _, name in ipairs(task.lanes) do

@@ -1,7 +1,8 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: the queue's keys.
--- ARGV: the entry's id, consumer and number of deliveries, the task's id, whether it has run before (1 or 0), its batch (or
--- nothing), its lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
+-- ARGV: the entry's id, consumer and number of deliveries, the task's id, whether it has run before (1 or 0), whether
+-- it may have started without a charge (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it
+-- keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "records.lua"
 --#include "opened.lua"
@@ -10,7 +11,7 @@
 --#include "../includes/end.lua"
 
 local stream, cancelled, group, deletes = queue_keys.stream, queue_keys.cancelled, queue_options.group, queue_options.deletes
-local entry, consumer, deliveries, id, has_run, batch, lane_list, kept_values = unpack(ARGV, 1, 8)
+local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 1, 9)
 
 check_access(stream, 'XACK')
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
@@ -27,6 +28,7 @@ local function is_open(other)
 end
 if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
 task.entry = entry
+if may_be_uncharged == '1' then limits.start(task) end
 
 -- This instance's keys replace the stored ones. Limits that it does not know still apply.
 local by_position, names = {}, {}
@@ -65,7 +67,7 @@ task.fields = {}
 for i = 1, tonumber(kept_values), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
-for i = 9, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
+for i = 10, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
 limits.checks[id] = false
 commit()
 redis.call('XACK', stream, group, entry)

@@ -15,7 +15,7 @@ use super::script::{FenceCheck, id_seed};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::error::Error;
-use crate::runner::model::{COUNTS_FIELD, Counts, Entry, RETRY_FIELD, Retried, UniqueLock, millis};
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, Field, RETRY_FIELD, Retried, UniqueLock, millis};
 use crate::runner::text::counted;
 
 const SCHEDULE_RETRIES: Script = script!("retries/schedule");
@@ -42,11 +42,11 @@ pub(crate) struct RetryRequest<'a> {
 impl RetryRequest<'_> {
     /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
     /// followed by the counts.
-    fn member(&self, group: &str, sent: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+    fn member(&self, group: &str, sent: &[Field<'_>]) -> Vec<u8> {
         let (first_id, counts) = (self.entry.task_id(), self.counts.to_field());
         let retried = Retried { first_id, attempts: self.counts.stored_attempts(), group }.to_field();
         let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
-        let values = sent.iter().flat_map(|(field, value)| [&**field, value]).chain(last.map(str::as_bytes));
+        let values = sent.iter().flat_map(|&(field, value)| [field, value]).chain(last.map(str::as_bytes));
         let mut member = Packer::default();
         member.text(first_id).texts(&Vec::from_iter(values)).text(self.error);
         member.0
@@ -99,7 +99,7 @@ impl QueueStore {
                 .arg(entry.deliveries)
                 .arg(millis(retry.delay).max((!retry.delay.is_zero()).into()));
             // Sending a small entry is faster than copying it.
-            match entry.task_fields() {
+            match &*entry.task_fields() {
                 fields if entry.size() <= MAX_SENT_BYTES => {
                     eval.arg(retry.member(&keys.group, fields)).arg(0)
                 }

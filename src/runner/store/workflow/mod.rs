@@ -1,4 +1,4 @@
-//! Follow-ups, batches, results and checkpoints. Their scripts are in `scripts/workflow`.
+//! Follow-ups, batches, results and checkpoints.
 
 pub(super) mod batches;
 pub(super) mod follow_up;

@@ -46,9 +46,8 @@ fn a_task_whose_vendor_becomes_free_while_its_customer_is_busy_leaves_the_vendor
     let (fleet, task) = (Fleet::new(), paired(1, Duration::from_millis(300)));
     fleet.send(&task, "bs1 as1 as2 as3 ax1 ay1 cs1");
     let _runner = fleet.start(&task);
-    let [x, _y, _b] = fleet.starts(["ax1", "ay1", "bs1"]);
-    drop(fleet.starts(["cs1"]));
-    drop(x);
+    let [x, _y, _b, c] = fleet.starts(["ax1", "ay1", "bs1", "cs1"]);
+    drop((c, x));
     for payload in ["as1", "as2", "as3"] {
         drop(fleet.starts([payload]));
     }

@@ -6,6 +6,7 @@ use taskrunner::runner::Retry;
 
 use super::{Fleet, HOUR, key, per_key, plain};
 use crate::support::CAP;
+use crate::tasks::{RECLAIM, STREAM, noting};
 
 #[test]
 fn a_backlog_drains_no_faster_than_its_rate_and_does_not_pile_up_while_no_worker_runs() {
@@ -46,4 +47,42 @@ fn retries_and_restarts_count_as_starts() {
     let _runner = fleet.start(&task);
     fleet.next().fail(Retry::postpone(Duration::ZERO));
     fleet.holds_back(1);
+}
+
+#[test]
+fn a_fast_rate_counts_each_start_without_a_script_for_each() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(1000, Duration::from_secs(1)).burst(400));
+    fleet.send(&task, &["a1"; 800].join(" "));
+    let ((note, noted), from) = (noting::<String>(), Instant::now());
+    let _runner = fleet.bench.builder().task(&task, note).start().expect("it starts");
+    for started in 1..=800_u32 {
+        noted.recv_timeout(CAP).expect("it runs");
+        assert!(from.elapsed() >= Duration::from_millis(1) * started.saturating_sub(400));
+    }
+    fleet.leaves_nothing();
+    // Only the script that a task waits for looks for its cancellation like this.
+    assert!(fleet.bench.server.admin().calls("zscore") < 400);
+}
+
+#[test]
+fn long_tasks_do_not_keep_the_burst_of_a_fast_rate() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(1));
+    let _runner = fleet.start(&task);
+    fleet.send(&task, "a1 a2 a3");
+    drop(fleet.starts(["a1", "a2", "a3"]));
+    fleet.leaves_nothing();
+}
+
+#[test]
+fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(100));
+    fleet.send(&task, &["a1"; 100].join(" "));
+    let (server, group, from) = (&fleet.bench.server, &*fleet.bench.group, Instant::now());
+    server.command(&["XGROUP", "CREATE", STREAM, group, "0-0"]);
+    server.command(&["XREADGROUP", "GROUP", group, "gone_host_1", "STREAMS", STREAM, ">"]);
+    let (note, noted) = noting::<String>();
+    let _runner = fleet.bench.reclaiming().task(&task, note).start().expect("it starts");
+    (0..100).for_each(|_| _ = noted.recv_timeout(CAP).expect("it runs"));
+    assert!(from.elapsed() >= RECLAIM + Duration::from_millis(900));
+    fleet.leaves_nothing();
 }
