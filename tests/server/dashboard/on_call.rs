@@ -1,9 +1,9 @@
 //! What somebody on call needs from the pages, and what must stay out of them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use taskrunner::runner::{Client, Context, Schedule, Task, TaskRunner};
+use taskrunner::runner::{Client, Context, Schedule, Task, TaskResult, TaskRunner};
 
 use super::Answer;
 use super::process::Dashboard;
@@ -159,6 +159,23 @@ fn a_runner_is_shown_by_its_host_with_the_time_that_its_task_has_run() {
     for page in ["/", "/election?group=shop", &format!("/queue?{QUEUE}")] {
         assert!(!dashboard.shows(page, &["web-7"]).text.contains("======<"), "{page}");
     }
+}
+
+#[test]
+fn a_task_shows_its_idempotency_key_its_expiry_and_its_debouncing() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").connect()?;
+    let task = Task::<u32>::new("sync").coalesce_by(|it| format!("page-{it}")).debounce(HOUR, 2 * HOUR);
+    let send =
+        |expires_at, key| task.prepare(&client).idempotency_key(key, HOUR).expires_at(expires_at).send(&7);
+    let dashboard = Dashboard::start(&server.url(), None, &[]);
+    let limit = "the latest task per key, after 1h of quiet or 2h at most; its key is page-7";
+    for (expires_at, label) in [(SystemTime::now() + HOUR, "Expires"), (SystemTime::now() - HOUR, "Expired")]
+    {
+        let path = format!("/task?{QUEUE}&id={}", send(expires_at, label)?.id());
+        dashboard.shows(&path, &[&format!("<dt>{label}</dt>"), &format!("<code>{label}</code>"), limit]);
+    }
+    Ok(())
 }
 
 #[test]

@@ -58,6 +58,78 @@ fn only_the_latest_of_the_tasks_that_wait_in_the_queue_runs() {
 }
 
 #[test]
+fn a_bulk_dispatch_replaces_large_tasks_in_several_scripts() -> TaskResult {
+    let server = Server::start();
+    let (client, task) =
+        (client_at(&server.url()), Task::new("sync").coalesce_by(|it: &(u32, String)| it.0.to_string()));
+    let send = |size| task.dispatch_many(&client, (0..6).map(|key| (key, "x".repeat(size))));
+    assert!(send(600_000).iter().all(Result::is_ok));
+    let before = server.admin().calls("eval");
+    assert!(send(0).iter().all(Result::is_ok));
+    assert!(server.admin().calls("eval") >= before + 3);
+    let waiting = payloads(&client, TaskState::Waiting);
+    assert_eq!(waiting, Vec::from_iter((0..6).map(|key| format!("[{key},\"\"]"))));
+    Ok(())
+}
+
+#[test]
+fn small_follow_ups_replace_4_mib_of_tasks_and_wait_behind_the_others() -> TaskResult {
+    let server = Server::start();
+    let (client, task) =
+        (client_at(&server.url()), Task::new("sync").coalesce_by(|it: &(u32, String)| it.0.to_string()));
+    let send = |size| task.dispatch_many(&client, (0..6).map(|key| (key, "x".repeat(size))));
+    let ((sender, runs), (hold, held), follow_up) = (unbounded(), unbounded::<()>(), task.clone());
+    let sync = move |_: &Context, (key, text): (u32, String)| {
+        sender.send((key, text.len())).map(|()| _ = held.recv_timeout(CAP))
+    };
+    let fan_out = move |context: &Context, ()| {
+        (0..6).chain([5, 5]).try_for_each(|key| context.then(&follow_up, &(key, String::new())))
+    };
+    let runner = runner_at(&server.url()).workers(7).task("fan-out", fan_out).task(&task, sync).start()?;
+    let next = |count| Vec::from_iter((0..count).map(|_| runs.recv_timeout(CAP).expect("a task runs")));
+    assert!(send(1).iter().all(Result::is_ok));
+    next(6);
+    assert!(send(1_100_000).iter().all(Result::is_ok));
+    runner.dispatch("fan-out", &())?;
+    wait_until(|| client.stats().is_ok_and(|stats| stats.length == 6));
+    assert_eq!(client.stats()?.limited, 8);
+    drop(hold);
+    let mut later = next(8);
+    later.sort_by_key(|(key, _)| *key);
+    assert_eq!(later, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 1_100_000), (4, 0), (5, 1_100_000), (5, 0)]);
+    is_emptied(&server, &client);
+    Ok(())
+}
+
+#[test]
+fn a_coalescing_follow_up_counts_as_four_of_the_10_000() -> TaskResult {
+    let (client, fan_out) = (TestClient::new(), Task::<()>::new("fan-out"));
+    fan_out.dispatch(&client, &())?;
+    client.run(&fan_out, |context: &Context, ()| -> TaskResult {
+        (0..2499).try_for_each(|_| context.then(sync(), &1))?;
+        context.then(Task::<()>::new("plain"), &())?;
+        let error = context.then(sync(), &2).expect_err("there is room for only three");
+        assert!(error.to_string().contains("a coalescing one counts as 4"), "{error}");
+        Ok(context.then(Task::<()>::new("plain"), &())?)
+    })?;
+    assert_eq!(client.dispatched(sync()), [1]);
+    Ok(())
+}
+
+#[test]
+fn a_busy_key_has_waited_since_its_first_task() {
+    on_server_and_cluster(|_, url| {
+        let (client, wait) = (client_at(url), Duration::from_millis(500));
+        send(&sync(), &client, [1])?;
+        wait_until(|| client.stats().is_ok_and(|stats| stats.longest_wait >= Some(wait)));
+        send(&sync(), &client, [2, 3])?;
+        let stats = client.stats()?;
+        assert!(stats.length == 1 && stats.longest_wait.min(stats.oldest) >= Some(wait), "{stats:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_dispatch_during_a_run_starts_another_after_it() {
     on_server_and_cluster(|server, url| {
         let (client, gate) = (client_at(url), Gate::new());
@@ -154,7 +226,7 @@ fn follow_ups_and_delayed_tasks_and_those_of_other_producers_coalesce_too() {
         let (client, gate) = (client_at(url), Gate::new());
         let held = gate.clone();
         let fan_out =
-            |context: &Context, ()| (0..9000).try_for_each(|it| context.then(sync(), &(10 + it % 90)));
+            |context: &Context, ()| (0..2250).try_for_each(|it| context.then(sync(), &(10 + it % 90)));
         let builder = runner_at(url).task("fan-out", fan_out);
         let (_runner, next) =
             start(builder, &sync(), move |_, it| if it == 1 { held.pass() } else { Ok(()) })?;

@@ -151,6 +151,10 @@ impl Subject {
             task = task.coalesce_by(
                 move |payload| if shares_key(payload) { "subject".to_owned() } else { payload.clone() },
             );
+            // Half of them also pass through a quiet time.
+            if features & BATCH != 0 {
+                task = task.debounce(SOON / 25, SOON / 5);
+            }
         }
         if features & RESULT != 0 {
             task = task.returning::<()>(HOUR).into();

@@ -13,6 +13,8 @@ use crate::runner::model::{AnyTask, BatchInfo, Effects, Task};
 /// One script enqueues all of a task's follow-ups, and the server does nothing else meanwhile.
 const MAX_FOLLOW_UPS: usize = 10_000;
 const MAX_FOLLOW_UP_BYTES: usize = 16 << 20;
+/// A coalescing follow-up may have to end another task, so it counts as this many.
+const COALESCING_WORK: usize = 4;
 
 impl Context {
     /// Adds a [follow-up](crate::guide::workflows#follow-ups): a task that is enqueued once this one has succeeded, and
@@ -24,7 +26,8 @@ impl Context {
     /// # Errors
     ///
     /// [`Payload`](ErrorKind::Payload) if the payload cannot be written as JSON, or if the run would have more than
-    /// 10,000 follow-ups or 16 MiB of them. [`Permanent`](ErrorKind::Permanent) for invalid task options.
+    /// 10,000 follow-ups or 16 MiB of them; a [coalescing](Task::coalesce_by) one counts as four.
+    /// [`Permanent`](ErrorKind::Permanent) for invalid task options.
     pub fn then<P, B>(&self, task: impl Into<Task<P>>, payload: &B) -> Result<(), Error>
     where
         P: Borrow<B>,
@@ -33,7 +36,8 @@ impl Context {
         let task = AnyTask::from(task.into());
         let prepared = self.dispatcher(&task)?.preparer().prepare(payload)?;
         let bytes = prepared.message.len() + prepared.headers.as_deref().map_or(0, str::len);
-        self.add_follow_up(bytes, |effects| effects.follow_ups.push(prepared))
+        let work = if prepared.lanes.is_coalescing() { COALESCING_WORK } else { 1 };
+        self.add_follow_up(work, bytes, |effects| effects.follow_ups.push(prepared))
     }
 
     /// Like [`then`](Self::then), with a delay that counts from this task's success, by the server's clock. Until it is
@@ -55,7 +59,7 @@ impl Context {
     {
         let task = AnyTask::from(task.into());
         let draft = self.dispatcher(&task)?.delayed_follow_up(payload, delay, self.queue())?;
-        self.add_follow_up(draft.after_time.len(), |effects| effects.delayed.push((delay, draft)))
+        self.add_follow_up(1, draft.after_time.len(), |effects| effects.delayed.push((delay, draft)))
     }
 
     fn dispatcher<'a>(&'a self, task: &'a AnyTask) -> Result<Dispatcher<'a>, Error> {
@@ -63,18 +67,18 @@ impl Context {
         Dispatcher::new(self.client(), task, &SendOptions { headers, batch, ..SendOptions::default() })
     }
 
-    fn add_follow_up(&self, bytes: usize, add: impl FnOnce(&mut Effects)) -> Result<(), Error> {
+    fn add_follow_up(&self, work: usize, bytes: usize, add: impl FnOnce(&mut Effects)) -> Result<(), Error> {
         let effects = &mut self.workflow().effects;
-        let bytes = effects.follow_up_bytes + bytes;
-        if effects.follow_up_count() >= MAX_FOLLOW_UPS || bytes > MAX_FOLLOW_UP_BYTES {
+        let (work, bytes) = (effects.follow_up_work + work, effects.follow_up_bytes + bytes);
+        if work > MAX_FOLLOW_UPS || bytes > MAX_FOLLOW_UP_BYTES {
             let what = format!(
-                "task {:?} has more than {MAX_FOLLOW_UPS} follow-ups or {MAX_FOLLOW_UP_BYTES} bytes of them; let a \
-                 follow-up add the rest, or dispatch a batch",
+                "task {:?} has more than {MAX_FOLLOW_UPS} follow-ups or {MAX_FOLLOW_UP_BYTES} bytes of them, where \
+                 a coalescing one counts as {COALESCING_WORK}; let a follow-up add the rest, or dispatch a batch",
                 self.task(),
             );
             return Err(Error::new(ErrorKind::Payload, what));
         }
-        effects.follow_up_bytes = bytes;
+        (effects.follow_up_work, effects.follow_up_bytes) = (work, bytes);
         add(effects);
         Ok(())
     }

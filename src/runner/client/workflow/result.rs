@@ -42,7 +42,8 @@ impl<P> Task<P> {
 
 impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     /// Waits until the task with this id has ended, in [its queue](Task::queue) or else the client's. Returns `None` if
-    /// there is no result by the timeout: the task has not ended, or never existed, or its result has expired.
+    /// there is no result by the timeout: the task has not ended, never existed or was lost in a failover, or its result
+    /// has expired.
     ///
     /// For a task that was sent to another queue, use [`wait_for`](Self::wait_for).
     ///

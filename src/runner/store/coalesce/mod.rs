@@ -10,6 +10,7 @@
 //!
 //! An entry cannot be changed, so each replacement in the stream goes to the back, where a busy key would stay for ever.
 //! The lane therefore keeps the `place` of the first entry. Once the group has read past that, the task counts as running.
+//! Until then, the queue's statistics count its wait from there, if its entry is the first that waits.
 //!
 //! For debouncing, the lane has no room before `quiet_until`, and the timers of rate limits wake it. Release 9215a0f
 //! ignores both values, which are at the end of the lane's record, and runs such tasks one at a time.
@@ -17,3 +18,4 @@
 use crate::runner::store::{Script, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
+pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");

@@ -1,14 +1,19 @@
 -- How a task replaces the one that waits with the same key. mod.rs has the design.
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/queue_keys.lua"
 --#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/records.lua"
 --#include "../settle/places.lua"
 
--- end.lua sets `end_task`.
-local coalescing = {}
+-- A script that adds follow-ups cannot stop halfway. Once `excess_bytes` reaches this, a follow-up no longer replaces a task
+-- that would have to be read, and waits behind it.
+local MOST_EXCESS_BYTES = 4194304
+
+-- `excess_bytes` is `replaced_bytes` less the size of the new tasks. end.lua sets `end_task`.
+local coalescing = {replaced_bytes = 0, excess_bytes = 0}
 
 -- The lane of an admitted task, if it coalesces.
 function coalescing.lane_of(limits, id)
@@ -75,16 +80,21 @@ function coalescing.enter(limits, task, rule, has_run, has_written)
   local old = last and limits.task(last)
   if old and not task.fields and is_before(has_run and first_seen(task) or task.first_entry, first_seen(old)) then return nil end
   local is_read, ending, place = true, old and {id = old.id}, lane.place
-  if old and not old.fields then is_read, ending, place = pcall(find_admitted, old, place) end
+  local needs_read = old and (not old.fields or type(old.fields) == 'number')
+  if needs_read and has_written and coalescing.excess_bytes >= MOST_EXCESS_BYTES then ending = nil end
+  if ending and not old.fields then is_read, ending, place = pcall(find_admitted, old, place) end
   if not (is_read or has_written) then error(type(ending) == 'table' and ending.err or ending, 0) end
   ending = is_read and ending
   if ending and has_run then return nil end
 
   local inherits = ending and not ending.set and old.passed > 0
   local is_in_line = inherits and limits.inherit(task, old)
-  if inherits then lane.place = place else debounce(lane, rule, limits.now, ending and old.passed == 0) end
+  if inherits then lane.place = place else debounce(lane, rule, limits.now, old and old.passed == 0) end
   if ending then
     ending.fields = limits.remove(old) or ending.fields
+    local size = size_of(ending.fields or {})
+    coalescing.replaced_bytes = coalescing.replaced_bytes + size
+    coalescing.excess_bytes = coalescing.excess_bytes + size - size_of_fields(task.fields or 0)
     coalescing.end_task(ending)
   end
   return not is_in_line and limits.advance(task)

@@ -73,7 +73,20 @@ impl QueueStore {
         count: usize,
     ) -> Vec<Reply> {
         let script = |tasks: &[&PreparedTask]| self.dispatch_script(tasks, id_seed());
-        sender.send_repeating(tasks, count, |task| task.fingerprint.is_some(), script)
+        let mut replies = Vec::new();
+        loop {
+            replies.extend(sender.send_repeating(
+                &tasks[replies.len()..],
+                count,
+                |task| task.fingerprint.is_some(),
+                script,
+            ));
+            // A script that has used up its budget leaves the last tasks, but never the first.
+            let Some(left) = replies.iter().position(|reply| matches!(reply, Ok(Value::Int(0)))) else {
+                return replies;
+            };
+            replies.truncate(left);
+        }
     }
 
     /// Adds tasks under ids that are chosen here if that is possible, and otherwise by a script.

@@ -82,7 +82,7 @@ pub(crate) fn endings_per_call<'a>(tasks: impl Iterator<Item = (&'a Entry, &'a E
         let batch = entry.tag().batch;
         let is_slow = std::mem::replace(&mut last_batch, batch) != batch
             || entry.permit().is_some() && entry.only_lane().is_none();
-        work += if is_slow { 4 } else { 1 } + effects.follow_up_count();
+        work += if is_slow { 4 } else { 1 } + effects.follow_up_work;
         bytes += effects.size();
         work <= MAX_WORK && bytes <= MAX_BYTES
     };

@@ -13,9 +13,10 @@ use super::keys::beside;
 use super::limits::inspect::parse_limits;
 use super::registry::Registry;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
-use super::reply::{list, malformed, pairs, text, unsigned};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
+use super::{BoundedConnection, QueueKeys, QueueStore, Script, coalesce, script};
 use crate::election::Leader;
+use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Stats, TaskTiming, due_time, predicted_wait};
 
@@ -100,17 +101,35 @@ impl QueueStore {
                 });
             }
         }
-        parse(self, replies, leader)
+        let backlog = self.complete_backlog(connection, std::mem::take(&mut replies[0][0]))?;
+        parse(self, &backlog, replies, leader)
             .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
     pub(crate) fn read_backlog(&self, connection: &mut BoundedConnection) -> Result<Backlog, Error> {
         let keys = &self.keys;
-        let failed = |error| Error::call(format!("measure the stream {:?}", keys.stream), error);
-        let reply = connection
-            .send(&keys.stream, &backlog_command(keys, self.options.delete_on_ack))
-            .map_err(failed)?;
-        parse_backlog(reply).ok_or_else(|| failed(malformed()))
+        let reply = connection.send(&keys.stream, &backlog_command(keys, self.options.delete_on_ack));
+        self.complete_backlog(connection, reply.map_err(|error| self.not_measured(error))?)
+    }
+
+    /// Reads the reply of the backlog's script, and adds the wait of a busy coalescing key. That takes another call, since
+    /// a cluster refuses a script with two keys while their slot moves.
+    fn complete_backlog(&self, connection: &mut BoundedConnection, reply: Value) -> Result<Backlog, Error> {
+        let mut backlog = parse_backlog(reply).ok_or_else(|| self.not_measured(malformed()))?;
+        let Some(arguments) = &backlog.lane_and_delivered else { return Ok(backlog) };
+        let lanes = self.keys.limit_lanes();
+        let waited = match connection.send(&lanes, &coalesce::READ_WAIT.eval_with(&[&lanes], arguments)) {
+            Err(error) if is_denied(&error) => None,
+            reply => unsigned(&reply.map_err(|error| self.not_measured(error))?).map(Duration::from_millis),
+        };
+        for age in [&mut backlog.oldest, &mut backlog.longest_wait, &mut backlog.oldest_new] {
+            *age = waited.max(*age);
+        }
+        Ok(backlog)
+    }
+
+    fn not_measured(&self, error: CallError) -> Error {
+        Error::call(format!("measure the stream {:?}", self.keys.stream), error)
     }
 }
 
@@ -124,7 +143,12 @@ pub(super) fn parse_metrics_field<'a>(keys: &QueueKeys, field: &'a str) -> Optio
 }
 
 /// Reads the replies for each key.
-fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader>) -> Option<Stats> {
+fn parse(
+    store: &QueueStore,
+    backlog: &Backlog,
+    mut replies: Vec<Vec<Value>>,
+    leader: Option<Leader>,
+) -> Option<Stats> {
     let delayed_sets = replies.split_off(6);
     let [stream, retries, dead_letters, instances, metrics, pause] =
         <[Vec<Value>; 6]>::try_from(replies).ok()?;
@@ -132,12 +156,10 @@ fn parse(store: &QueueStore, mut replies: Vec<Vec<Value>>, leader: Option<Leader
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
     let time = |ms: &Value| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(ms)?));
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
-    let backlog = stream.into_iter().next()?;
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let [failing, limits, outbox] = <[Value; 3]>::try_from(retries).ok()?;
     let (limited, limits) = parse_limits(limits)?;
-    let backlog = parse_backlog(backlog)?;
-    let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = backlog;
+    let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = *backlog;
     let instances = InstanceCount::of(store, &parse_instances(instances)?);
     let timings = parse_timings(&store.keys, metrics)?;
     let last_average = list(last_average)?;
@@ -214,6 +236,8 @@ pub(crate) struct Backlog {
     /// The pending entries that wait for an instance that knows their task.
     unhandled: u64,
     pub(crate) has_group: bool,
+    /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others.
+    lane_and_delivered: Option<[String; 2]>,
 }
 
 /// How long a new queue may wait for its first instance before that counts as a delay.
@@ -242,6 +266,7 @@ fn parse_backlog(reply: Value) -> Option<Backlog> {
     let values = list(reply)?;
     let number = |index: usize| unsigned(values.get(index)?);
     let age = |index| number(index).map(Duration::from_millis);
+    let string = |index: usize| text(values.get(index)?).map(str::to_owned);
     Some(Backlog {
         length: number(0)?,
         pending: number(1)?,
@@ -253,6 +278,7 @@ fn parse_backlog(reply: Value) -> Option<Backlog> {
         unhandled: number(7).unwrap_or(0),
         oldest_new: age(8),
         returned_idle: age(9),
+        lane_and_delivered: string(10).zip(string(11)).map(Into::into),
     })
 }
 
@@ -284,7 +310,8 @@ mod tests {
             vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
             vec![Value::Nil],
         ];
-        let found = parse(&store("queue"), replies, None).expect("replies that fit");
+        let backlog = parse_backlog(replies[0][0].clone()).expect("a backlog");
+        let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
         assert_eq!((found.delayed, found.next_due, found.instances, found.leader), (0, None, 0, None));
@@ -311,7 +338,8 @@ mod tests {
             vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
             vec![Value::Nil],
         ];
-        let found = parse(&store("queue"), replies, None).expect("replies that fit");
+        let backlog = parse_backlog(replies[0][0].clone()).expect("a backlog");
+        let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
         assert_eq!(found.predicted_wait, Duration::from_millis(200));

@@ -67,9 +67,12 @@ pub(super) enum Kind {
     Metered,
     /// One at a time per key, and only the latest of those that wait.
     Coalescing,
+    /// The same, and it waits for a quiet time, which ends only when the test skips it.
+    Debounced,
 }
 
 impl Kind {
+    /// Without `Debounced`, whose quiet time `TestClient` ignores.
     pub(super) const ALL: [Self; 10] = [
         Self::Plain,
         Self::NoRetries,
@@ -95,6 +98,7 @@ impl Kind {
             Self::Ordered => "1 0 1 %d+",
             Self::Metered => "1 0 1",
             Self::Coalescing => "coalesce 0,0",
+            Self::Debounced => "quiet",
         }
     }
 
@@ -106,12 +110,14 @@ impl Kind {
         }
     }
 
+    pub(super) fn coalesces(self) -> bool {
+        matches!(self, Self::Coalescing | Self::Debounced)
+    }
+
     /// Whether it returns its job's number.
     pub(super) fn has_result(self) -> bool {
-        matches!(
-            self,
-            Self::NoRetries | Self::UniqueByKey | Self::Ordered | Self::TimesOut | Self::Coalescing
-        )
+        matches!(self, Self::NoRetries | Self::UniqueByKey | Self::Ordered | Self::TimesOut)
+            || self.coalesces()
     }
 
     pub(super) fn task(self) -> Task<Job> {
@@ -124,6 +130,7 @@ impl Kind {
             Self::Ordered => task.concurrency_by(1, |job| job.key.clone()),
             Self::Metered => task.concurrency(1).rate_limit(1000, Duration::from_secs(1)),
             Self::Coalescing => task.coalesce_by(|job| job.key.clone()),
+            Self::Debounced => task.coalesce_by(|job| job.key.clone()).debounce(HOUR, 2 * HOUR),
             _ => task,
         }
     }
@@ -179,7 +186,7 @@ impl Job {
     /// Jobs of one group run in order if this is the same.
     pub(super) fn lane(&self) -> Option<(usize, Kind, &str)> {
         match self.kind {
-            Kind::Ordered | Kind::Coalescing => Some((self.queue, self.kind, &self.key)),
+            Kind::Ordered | Kind::Coalescing | Kind::Debounced => Some((self.queue, self.kind, &self.key)),
             Kind::Metered => Some((self.queue, self.kind, "")),
             _ => None,
         }

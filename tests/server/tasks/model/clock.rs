@@ -17,6 +17,20 @@ impl Clock<'_> {
         self.wake("delayed");
     }
 
+    /// Ends the quiet time of the lane in whose line this task is first. Its maximum stays.
+    pub(super) fn end_quiet_time(&self, id: &str) {
+        let script = "for _, name in ipairs(redis.call('HKEYS', KEYS[1])) do
+              local before, first, after = string.match(redis.call('HGET', KEYS[1], name), '^(%S* (%S*) %S* %S* %S* %S* %S* %S* )%d+(.*)')
+              if first == ARGV[1] then
+                redis.call('HSET', KEYS[1], name, before .. '1' .. after)
+                return redis.call('ZADD', KEYS[2], 'XX', 1, name)
+              end
+            end
+            return redis.error_reply('the task waits for no quiet time')";
+        self.run(&["EVAL", script, "2", &self.of_stream("limit-lanes"), &self.of_stream("limit-timers"), id]);
+        self.run(&["PUBLISH", &format!("taskrunner:wake:{}", self.of_stream("limits")), "timer"]);
+    }
+
     pub(super) fn make_schedules_due(&self) {
         let script = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do
             if string.find(field, '^done:') then redis.call('HSET', KEYS[1], field, (redis.call('TIME')[1] - ARGV[1]) .. '000') end

@@ -29,6 +29,8 @@ pub(super) struct Model {
     pub(super) awaited: Vec<Event>,
     /// The limited tasks that have not ended, in the order in which they joined their lanes.
     lined_up: Vec<usize>,
+    /// How many tasks have joined a lane.
+    joined: usize,
     /// Every schedule that was ever declared, and whether it is due.
     schedules: BTreeMap<&'static str, bool>,
 }
@@ -42,6 +44,11 @@ pub(super) struct ModelTask {
     pub(super) kills: u32,
     /// It ends when an instance fetches it.
     pub(super) is_expired: bool,
+    was_delayed: bool,
+    /// When it first joined its lane. A requeue keeps that, except for a delayed task, whose id has no time.
+    joined: Option<usize>,
+    /// Its key's quiet time holds it back.
+    is_debouncing: bool,
     /// It has returned from the retries or the dead letters, and has not been admitted since.
     has_returned: bool,
     /// Its failures, and its runs that were lost to a kill.
@@ -118,6 +125,9 @@ impl ModelTask {
             state,
             kills: 0,
             is_expired: false,
+            was_delayed: state == State::Delayed,
+            joined: None,
+            is_debouncing: false,
             has_returned: false,
             attempts: 0,
             possible_attempts: 0,
@@ -132,6 +142,10 @@ impl ModelTask {
 
     pub(super) fn is_open(&self) -> bool {
         self.is_unfinished() || matches!(self.state, State::Delayed | State::Limited)
+    }
+
+    pub(super) fn waits_for_quiet(&self) -> bool {
+        self.state == State::Limited && self.is_debouncing
     }
 
     pub(super) fn is_in_queue(&self) -> bool {
@@ -195,7 +209,9 @@ impl Model {
         for number in 0..self.tasks.len() {
             let task = &mut self.tasks[number];
             if task.state == State::Waiting && task.job.lane().is_some() && !self.lined_up.contains(&number) {
-                task.state = State::Limited;
+                (task.state, task.is_debouncing) = (State::Limited, task.job.kind == Kind::Debounced);
+                self.joined += 1;
+                task.joined.get_or_insert(self.joined);
                 self.coalesce(number);
                 self.lined_up.push(number);
             }
@@ -205,7 +221,8 @@ impl Model {
         for (position, &task) in lined_up.iter().enumerate() {
             let waits =
                 |other: &usize| tasks[*other].is_open() && tasks[*other].job.lane() == tasks[task].job.lane();
-            if (tasks[task].job.kind, tasks[task].state) == (Kind::Coalescing, State::Failing)
+            if tasks[task].job.kind.coalesces()
+                && tasks[task].state == State::Failing
                 && lined_up[position + 1..].iter().any(waits)
             {
                 tasks[task].state = State::Ended;
@@ -215,7 +232,7 @@ impl Model {
         for (position, &task) in lined_up.iter().enumerate() {
             let is_first =
                 lined_up[..position].iter().all(|other| tasks[*other].job.lane() != tasks[task].job.lane());
-            if is_first && tasks[task].state == State::Limited {
+            if is_first && tasks[task].state == State::Limited && !tasks[task].is_debouncing {
                 (tasks[task].state, tasks[task].has_returned) = (State::Waiting, false);
             }
         }
@@ -225,7 +242,7 @@ impl Model {
     fn coalesce(&mut self, new: usize) {
         let job = &self.tasks[new].job;
         let last = self.lined_up.iter().rfind(|other| self.tasks[**other].job.lane() == job.lane());
-        let Some(&old) = last.filter(|_| job.kind == Kind::Coalescing) else { return };
+        let Some(&old) = last.filter(|_| job.kind.coalesces()) else { return };
         let is_replaceable = match self.tasks[old].state {
             State::Limited | State::Failing => true,
             // The lane does not know the entry of a retry that is due.
@@ -233,15 +250,22 @@ impl Model {
             _ => false,
         };
         if is_replaceable {
+            // The quiet time of a task in the queue is over, and does not start again.
+            self.tasks[new].is_debouncing &= self.tasks[old].state != State::Waiting;
             let ended = if self.tasks[new].has_returned { new } else { old };
             self.tasks[ended].state = State::Ended;
+        } else if self.tasks[new].joined < self.tasks[old].joined {
+            self.tasks[new].state = State::Ended;
         }
     }
 
-    /// It is chance whether a job replaces a task that instances pass on.
+    /// It is chance whether a job replaces a task that instances pass on. And a batch in another queue counts a replaced
+    /// member only once there is a leader, which the model leaves out.
     pub(super) fn can_predict(&self, job: &Job) -> bool {
-        job.kind != Kind::Coalescing
-            || !self.tasks.iter().any(|task| task.job.lane() == job.lane() && task.is_passed_on())
+        let is_uncertain =
+            |task: &ModelTask| task.is_passed_on() || task.flow.batch.is_some() && self.instances.is_empty();
+        !job.kind.coalesces()
+            || !self.tasks.iter().any(|task| task.job.lane() == job.lane() && is_uncertain(task))
     }
 
     /// Whether an instance fetches from this task's queue.
@@ -277,6 +301,7 @@ impl Model {
                 self.tasks[task].state = State::Ended;
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
+            Operation::EndQuietTime(task) => self.tasks[task].is_debouncing = false,
             Operation::Finish(task, verdict) => self.tasks[task].finish(verdict),
             Operation::RetryNow(kind) => {
                 let mut count = 0;
@@ -291,8 +316,10 @@ impl Model {
             Operation::Requeue(task) if self.is_locked(&self.tasks[task].job) => return Outcome::Duplicate,
             Operation::Requeue(task) => {
                 self.results.remove(&task);
-                self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
-                self.tasks[task].has_returned = true;
+                let ModelTask { ref job, was_delayed, joined, .. } = self.tasks[task];
+                let (joined, fresh) =
+                    (joined.filter(|_| !was_delayed), ModelTask::new(job.clone(), State::Waiting));
+                self.tasks[task] = ModelTask { has_returned: true, was_delayed, joined, ..fresh };
                 return Outcome::Count(1);
             }
             Operation::DeleteDeadLetter(task) => {

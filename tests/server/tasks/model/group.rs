@@ -67,6 +67,9 @@ impl<'a> Group<'a> {
                 self.clock(QUEUES[self.model.tasks[task].job.queue])
                     .make_due(&delayed.expect("it is listed").entry);
             }
+            Operation::EndQuietTime(task) => {
+                self.clock(QUEUES[self.model.tasks[task].job.queue]).end_quiet_time(&self.ids[&task]);
+            }
             Operation::Finish(task, verdict) => {
                 self.instances[&self.model.instance_of(task)].order(task, &Order::End(verdict));
             }

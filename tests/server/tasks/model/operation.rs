@@ -24,6 +24,8 @@ pub(super) enum Operation {
     Repeat(usize, Options),
     /// A delayed task becomes due.
     MakeDue(usize),
+    /// The quiet time of a debounced task ends.
+    EndQuietTime(usize),
     Finish(usize, Verdict),
     RetryNow(Kind),
     Cancel(usize),
@@ -94,6 +96,7 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
         (4, repeat),
         (4, has_room.then_some(Delay(job))),
         (4, any(|task| task.state == State::Delayed).filter(|_| is_up).filter(joins_now).map(MakeDue)),
+        (6, any(ModelTask::waits_for_quiet).filter(joins_now).map(EndQuietTime)),
         (12, any(|task| task.state == State::Running).map(|task| Finish(task, verdict))),
         (
             5,
@@ -126,10 +129,12 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
 
 /// Draws the next job. It often has the key of an earlier coalescing one, so that they meet.
 fn draw_job(model: &Model, random: &mut StdRng) -> Job {
-    let job = Job::draw(model.tasks.len(), random);
-    let has_key = |task: &&ModelTask| {
-        task.job.kind == Kind::Coalescing && (task.is_open() || task.state == State::Dead)
-    };
+    let mut job = Job::draw(model.tasks.len(), random);
+    if job.kind == Kind::Coalescing && random.random() {
+        job.kind = Kind::Debounced;
+    }
+    let has_key =
+        |task: &&ModelTask| task.job.kind.coalesces() && (task.is_open() || task.state == State::Dead);
     match Vec::from_iter(model.tasks.iter().filter(has_key)).choose(random) {
         Some(task) if random.random_ratio(1, 3) => job.in_lane_of(&task.job),
         _ => job,
@@ -183,7 +188,10 @@ pub(super) fn wind_down(model: &Model) -> Option<Operation> {
         return Some(Operation::Workflow(WorkflowStep::Seal(batch)));
     }
     let of_task = |task: &ModelTask| match task.state {
-        State::Refused | State::Limited | State::Ended => None,
+        _ if task.waits_for_quiet() && model.is_served(task.job.number) => {
+            Some(Operation::EndQuietTime(task.job.number))
+        }
+        State::Refused | State::Limited | State::Ended if !task.waits_for_quiet() => None,
         State::Dead => Some(Operation::DeleteDeadLetter(task.job.number)),
         State::Running => Some(Operation::Finish(task.job.number, Verdict::Succeed)),
         State::Delayed if model.is_served(task.job.number) => Some(Operation::MakeDue(task.job.number)),

@@ -115,7 +115,7 @@ fn serves_as_an_instance_if_asked_to() {
             report(context, Event::Fired(name, version))
         });
     let (input_open, input_closed) = bounded::<()>(0);
-    for kind in Kind::ALL.into_iter().filter(|kind| version.runs(*kind)) {
+    for kind in Kind::ALL.into_iter().chain([Kind::Debounced]).filter(|kind| version.runs(*kind)) {
         let input_closed = input_closed.clone();
         let run =
             move |context: &Context, job: Job| run(context, job.clone(), &input_closed).map(|()| job.number);

@@ -1,5 +1,7 @@
 //! `queue dispatch`.
 
+use taskrunner::runner::Client;
+
 use super::*;
 
 #[test]
@@ -72,4 +74,18 @@ fn a_command_with_an_idempotency_key_can_be_repeated() {
     {
         shop.run(&format!("dispatch mail 1 {arguments}")).exits(2);
     }
+}
+
+#[test]
+fn a_debounced_task_is_shown_with_its_key_and_its_times() {
+    let (shop, hour) = (Shop::new(), Duration::from_secs(3600));
+    let task = Task::<u32>::new("sync").coalesce_by(|it| format!("page-{it}")).debounce(hour, 2 * hour);
+    let client = Client::builder(shop.0.url(), "shop").connect().expect("valid options");
+    let show = format!("show {}", task.dispatch(&client, &7).expect("an id"));
+    assert_has(
+        &shop.text(&show),
+        &[r#"the latest task per key, after 1h of quiet or 2h at most ("page-7")"#],
+    );
+    let limit = &shop.json(&show)[0]["limit"];
+    assert_eq!([&limit["debounce_ms"], &limit["debounce_max_ms"]], [3_600_000, 7_200_000]);
 }

@@ -52,7 +52,7 @@ pub(crate) struct DispatchOptions {
 
     /// Make the command safe to repeat: with the same key, it adds nothing and prints the same ids
     ///
-    /// From standard input, each different payload is added once.
+    /// From standard input, each different payload is added once. It shares no keys with a payload argument.
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
 

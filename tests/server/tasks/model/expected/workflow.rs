@@ -22,7 +22,7 @@ pub(crate) struct TaskFlow {
     pub(super) has_succeeded: bool,
     /// Everything that follows from its end has happened.
     pub(super) is_settled: bool,
-    batch: Option<usize>,
+    pub(super) batch: Option<usize>,
 }
 
 impl Model {
