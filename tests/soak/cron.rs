@@ -129,10 +129,10 @@ impl Group {
 
     /// Starts a machine, and waits until it handles signals.
     fn add(&mut self) {
-        // A lost lease would repeat a run without a kill, so the full run's leases outlast a longer stall.
-        let (number, ttl) = (self.machines.len(), rounds("3s", "2s"));
+        // A lost lease would repeat a run without a kill, so the leases outlast a stall of a second.
+        let number = self.machines.len();
         let mut command = taskrunner(&["cron", "--group", &self.name, "--redis", &self.url]);
-        command.args(["--ttl", ttl, "--wait", "1s"]).arg(self.dir.join("crontab"));
+        command.args(["--ttl", "3s", "--wait", "1s"]).arg(self.dir.join("crontab"));
         command.env("JOURNAL", self.dir.join("journal")).env("MACHINE", number.to_string());
         self.machines.push(Process::capture(&mut command));
         self.machines[number].prints("scheduling");

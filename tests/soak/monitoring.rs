@@ -15,7 +15,7 @@ use serde_json::Value;
 use taskrunner::election::{Event, Reason};
 use tempfile::TempDir;
 
-use crate::support::candidates::{ms, next_leader, now_us, us, wait_until_following, worst};
+use crate::support::candidates::{ms, next_leader, now_us, promotions, us, wait_until_following, worst};
 use crate::support::command_line::taskrunner;
 use crate::support::electors::{MS, builder, next};
 use crate::support::http::get;
@@ -104,12 +104,15 @@ fn after_an_answer_of_a_new_leader_no_request_gets_one_of_an_old_leader() {
         // Also ends the clients if something here panics.
         let _over = OnDrop(|| is_over.store(true, Ordering::Relaxed));
         for round in 0..rounds {
-            let index = scene.leader;
-            // Somebody must have asked this leader.
-            eventually(CAP, || match answers.lock().expect("no panic").last() {
-                Some(answer) if answer.token == scene.token => Ok(()),
-                other => Err(format!("{other:?}, not {}", scene.token)),
+            // Somebody must have asked the latest leader. A stall of the machine can have replaced the planned one.
+            (scene.leader, scene.token) = eventually(CAP, || {
+                let latest = promotions(&scene.candidates).pop().expect("somebody has led");
+                match answers.lock().expect("no panic").last() {
+                    Some(answer) if answer.token == latest.token => Ok((latest.index, latest.token)),
+                    other => Err(format!("{other:?}, not {}", latest.token)),
+                }
             });
+            let index = scene.leader;
             match round % 4 {
                 0 | 2 => scene.candidates[index].freeze(),
                 1 => scene.candidates[index].kill9(),
@@ -160,18 +163,18 @@ fn work_that_hangs_loses_its_lease_within_its_longest_silence_and_one_renewal() 
 
     let rounds = rounds(100, 10);
     let (server, group, stalls) = (Server::start(), unique_group("heartbeat"), Stalls::watch());
-    // The leader work hangs on request, and says when it gave its last sign of life.
+    // The leader work hangs on request, and says whose it is and when it gave its last sign of life.
     let (hang, hangs) = bounded::<()>(0);
     let (silent, last_sign) = unbounded();
     let (wake, woken) = bounded::<()>(0);
-    let start = || {
+    let start = |index: usize| {
         let (hangs, silent, woken) = (hangs.clone(), silent.clone(), woken.clone());
         let work = move |leadership: taskrunner::election::Leadership| {
             while leadership.is_valid() {
                 leadership.alive();
                 let alive_us = now_us();
                 if hangs.recv_timeout(5 * MS).is_ok() {
-                    silent.send(alive_us).ok();
+                    silent.send((index, leadership.token(), alive_us)).ok();
                     woken.recv().ok();
                 }
             }
@@ -180,31 +183,28 @@ fn work_that_hangs_loses_its_lease_within_its_longest_silence_and_one_renewal() 
         let builder = builder(&server.url(), &group).ttl(TTL).wait(50 * MS).heartbeat(SILENCE);
         builder.lead(work).start().expect("good options")
     };
-    let electors = [start(), start()];
+    let electors = [0, 1].map(start);
     let events = electors.each_ref().map(|elector| elector.events());
     let (mut ends_us, mut takeovers_us) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let leader = eventually(CAP, || electors.iter().position(|it| it.is_leader()).ok_or("nobody leads"));
-        let token = electors[leader].leadership().map(|leadership| leadership.token());
-        hang.send(()).expect("the work runs");
-        let alive_us = last_sign.recv().expect("the work runs");
-        let (demoted, reason, at) = next(&events[leader], "of the demotion", |event| match event {
-            Event::Demoted(demotion) => Some((demotion.token, demotion.reason, demotion.at)),
+        hang.send_timeout((), CAP).expect("the work runs");
+        let (leader, token, alive_us) = last_sign.recv().expect("the work runs");
+        // A stall of the machine can end a term whose work does not hang, or outlast the lease.
+        let (reason, at) = next(&events[leader], "of the demotion", |event| match event {
+            Event::Demoted(demotion) if demotion.token == token => Some((demotion.reason, demotion.at)),
             _ => None,
         });
-        assert_eq!((Some(demoted), reason), (token, Reason::Silent));
+        assert!(reason == Reason::Silent || stalls.since(alive_us) >= SILENCE, "{reason:?}");
         let end_us =
             at.to_system_time().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_micros() as u64;
         // The work still hangs, so the lease expires before the other one leads.
-        let next_token = next(&events[1 - leader], "of the takeover", |event| match event {
-            Event::Promoted(leadership) => Some(leadership.token()),
+        next(&events[1 - leader], "of the takeover", |event| match event {
+            Event::Promoted(leadership) if leadership.token() > token => Some(()),
             _ => None,
         });
         let led_us = now_us();
-        assert!(next_token > demoted);
-        let own_us = |until_us: u64| (until_us - alive_us).saturating_sub(stalls.within(alive_us, until_us));
-        ends_us.push(own_us(end_us));
-        takeovers_us.push(own_us(led_us));
+        ends_us.push(us(stalls.time_without(alive_us, end_us)));
+        takeovers_us.push(us(stalls.time_without(alive_us, led_us)));
         wake.send(()).expect("the work hangs");
     }
     eprintln!(

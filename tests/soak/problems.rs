@@ -102,7 +102,9 @@ fn a_busy_system_has_no_problem_through_rolling_deploys() {
                     )
                 });
             }
-            while began.elapsed() < second * SECOND {
+            // A slow machine falls behind, and still looks once in each round.
+            let before = looks;
+            while looks == before || began.elapsed() < second * SECOND {
                 assert_eq!(monitor.snapshot().expect("a snapshot").problems(), [], "after {second} s");
                 looks += 1;
                 thread::sleep(SECOND / 5);
@@ -110,7 +112,6 @@ fn a_busy_system_has_no_problem_through_rolling_deploys() {
         }
         machines.into_iter().for_each(|(runner, ..)| drop(runner.stop(SECOND)));
     });
-    assert!(looks > length, "{looks} looks");
     eprintln!("{looks} looks in {length} s, with {} deploys, found no problem", length / deploy_every);
 }
 

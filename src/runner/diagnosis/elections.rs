@@ -45,7 +45,7 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let mut cause = match term
         .and_then(|term| Some((instance_name(&term.instance), term.started_at, term.end?)))
     {
-        _ if !status.exists => "The server has no trace of this group.".to_owned(),
+        _ if !status.exists => "The server knows of no election in this group.".to_owned(),
         _ if status.lease.remaining.is_some() => "Strict mode is holding the lease back for now.".to_owned(),
         // Redis does not record when a lease expired.
         Some((leader, elected, TermEnd::Abandoned)) => format!(

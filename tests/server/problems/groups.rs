@@ -44,7 +44,10 @@ fn a_job_that_its_leader_does_not_start_is_handed_to_another_machine() {
 #[test]
 fn a_named_group_is_a_problem_until_it_has_a_leader() {
     let shop = Shop::new();
-    assert_eq!(shop.problems("--group billing")[0]["cause"], "The server has no trace of this group.");
+    assert_eq!(
+        shop.problems("--group billing")[0]["cause"],
+        "The server knows of no election in this group."
+    );
     let elector = Elector::builder(shop.server.url(), "billing").start().expect("it starts");
     eventually(CAP, || elector.leadership().ok_or("it follows"));
     assert!(shop.problems("--group billing").is_empty());

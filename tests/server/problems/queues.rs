@@ -99,10 +99,11 @@ fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
 #[test]
 fn a_task_that_ignores_its_cancellation_needs_a_restart() {
     let (shop, (release, held)) = (Shop::new(), crossbeam_channel::bounded::<()>(0));
-    let ignore = move |_: &Context, _: u32| held.recv_timeout(4 * CAP);
-    let runner = shop.instance().host("web-7").task("export", ignore).start().expect("it starts");
+    let (begin, begins) = crossbeam_channel::unbounded();
+    let ignore = move |_: &Context, _: u32| begin.send(()).map(|()| _ = held.recv_timeout(4 * CAP));
+    let _runner = shop.instance().host("web-7").task("export", ignore).start().expect("it starts");
     let id = shop.client.dispatch("export", &0).expect("an id");
-    eventually(CAP, || (runner.activity().busy == 1).then_some(()).ok_or("it is idle"));
+    begins.recv_timeout(CAP).expect("it runs");
     shop.client.cancel(&id).expect("a reply");
     assert!(shop.reports("hung", &["ignores its cancellation", "Restart web-7"])["command"].is_null());
     drop(release);

@@ -112,13 +112,11 @@ fn a_unique_task_comes_back_with_its_lock_and_stays_a_dead_letter_while_another_
 #[test]
 fn a_unique_task_has_released_its_lock_once_it_is_a_dead_letter() {
     let bench = Bench::new("released");
-    let mut monitor = bench.server.admin_within(CAP);
-    monitor.command(&["MONITOR"]);
+    let lines = bench.server.monitor(CAP);
     let task = Task::new("one").unique(MINUTE).retries(0);
     let runner = bench.builder().task(task, |_: &Context, (): ()| Err("no luck")).start().expect("it starts");
     runner.dispatch("one", &()).expect("it is dispatched");
     bench.tells(ErrorKind::Lost, "dead letter");
-    let lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().to_owned());
     let rest = lines.skip_while(|line| !line.contains(&format!(r#""XADD" "{DEAD}""#)));
     let of_script = Vec::from_iter(rest.take_while(|line| line.contains(" lua] ")));
     assert!(of_script.iter().any(|line| line.contains(&format!(r#""DEL" "{LOCK}""#))), "{of_script:?}");

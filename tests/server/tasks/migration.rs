@@ -370,8 +370,7 @@ fn an_acl_that_hides_the_old_stream_is_no_error() {
 #[test]
 fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     let shop = Shop::new(false, &[]);
-    let mut monitor = shop.server.admin_within(CAP);
-    monitor.command(&["MONITOR"]);
+    let lines = shop.server.monitor(CAP);
     let (builder, runs) = runner(&shop.url);
     let runner = builder.start().expect("it starts");
     wait_for_chores(&runner, &runs);
@@ -379,7 +378,6 @@ fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     shop.server.executes("eval", 2);
     runner.stop(CAP).expect("it stops");
     assert_eq!(shop.run("KEYS *default*").list(), []);
-    let lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().to_owned());
     let lines = lines.take_while(|line| !line.contains("*default*"));
     assert_eq!(lines.filter(|line| line.contains(OLD) && !line.contains(" lua]")).count(), 2);
 }

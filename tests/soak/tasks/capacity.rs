@@ -95,12 +95,8 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     // the follower leads then, and decides otherwise.
     server.command(&["SET", WANTED, ASK]);
     server.command(&["BLPOP", ASKED, "60"]);
-    proxy.hold();
-    let before = proxy.traffic().to_server.bytes;
     server.command(&["SET", WANTED, "44"]);
-    server.command(&["RPUSH", ANSWER, "44"]);
-    eventually(CAP, || (proxy.traffic().to_server.bytes > before).then_some(()).ok_or("nothing is sent"));
-    thread::sleep(Duration::from_millis(50));
+    proxy.hold_from("$2\r\n44\r\n", || drop(server.command(&["RPUSH", ANSWER, "44"])));
     leader.process.freeze();
     eventually(CAP, || follower.is_leader().then_some(()).ok_or("it does not lead"));
     eventually(CAP, || match (follower.activity().workers, published(&server, &key)) {
@@ -109,11 +105,10 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     });
     let token = server.command(&["HGET", &key, "token"]);
     // What it decided arrives now. It comes back, and says it once more.
-    let mut monitor = server.admin_within(CAP);
-    assert_eq!(monitor.command(&["MONITOR"]), Reply::Text("OK".to_owned()));
+    let mut monitor = server.monitor(CAP);
     proxy.pass();
     let decision = format!("\"44\" \"{key}:wake\"");
-    while !monitor.read().expect("the decision arrives").text().contains(&decision) {}
+    assert!(monitor.any(|command| command.contains(&decision)));
     leader.process.thaw();
     let old = format!("1 {} 44", u64::MAX >> 12);
     server.command(&["PUBLISH", &format!("{key}:wake"), &old]);

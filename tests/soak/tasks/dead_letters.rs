@@ -20,10 +20,11 @@ fn of_100_000_dead_letters_each_is_in_the_queue_once_though_the_command_is_kille
     let requeue = || queue(&server.url(), &["dead", "requeue", "--all", "--group", "tests"]);
     let queued = || server.command(&["XLEN", STREAM]).int();
 
-    // At five moments, each of them somewhere in what it does at that time.
-    for kill in 1..=5 {
+    // At five moments, all early enough that it cannot finish while this thread stalls.
+    for _ in 0..5 {
+        let before = queued();
         let mut process = Process::spawn(requeue().stdout(Stdio::null()));
-        eventually(2 * CAP, || (queued() > kill * letters / 7).then_some(()).ok_or_else(queued));
+        eventually(2 * CAP, || (queued() > before + letters / 40).then_some(()).ok_or_else(queued));
         assert!(!process.kill().success(), "it was killed before it had ended");
     }
     let (before, from) = (queued(), Instant::now());

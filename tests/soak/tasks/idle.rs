@@ -61,8 +61,7 @@ fn measure(server: &Server, processes: &[&Instance]) -> Cost {
     const END: &str = "the end of the measurement";
     let lasts = Duration::from_secs(rounds(120, 10));
     thread::sleep(WARMING_UP);
-    let mut monitor = server.admin_within(2 * lasts);
-    assert_eq!(monitor.command(&["MONITOR"]), Reply::Text("OK".to_owned()));
+    let monitor = server.monitor(2 * lasts);
     let cpu_of_all = || processes.iter().map(|process| cpu(process)).collect::<Vec<_>>();
     let (from, before) = (Instant::now(), cpu_of_all());
     let mut counts = BTreeMap::<String, u32>::new();
@@ -71,14 +70,13 @@ fn measure(server: &Server, processes: &[&Instance]) -> Cost {
             thread::sleep(lasts);
             server.command(&["ECHO", END]);
         });
-        loop {
-            let line = monitor.read().expect("the server goes on");
+        for line in monitor {
             // `time [database client] "command" ...`; what a script does is the script's.
-            let (_, rest) = line.text().split_once("] ").expect("a line of MONITOR");
+            let (_, rest) = line.split_once("] ").expect("a line of MONITOR");
             if rest.contains(END) {
                 break;
             }
-            if !line.text().contains(" lua] ") {
+            if !line.contains(" lua] ") {
                 *counts.entry(rest.chars().take(60).collect()).or_default() += 1;
             }
         }

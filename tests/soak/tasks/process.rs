@@ -46,6 +46,8 @@ pub(super) enum Work {
     Wait,
     /// Tasks that do nothing, of a queue that keeps what is done.
     Keep,
+    /// As [`Keep`](Self::Keep), and the leader keeps its lease while the machine stands still.
+    KeepLeader,
     /// As [`Keep`](Self::Keep), and the tasks are periodic.
     Repeat,
     /// As [`Note`](Self::Note), and the leader decides the capacity as it is asked to.
@@ -54,8 +56,16 @@ pub(super) enum Work {
     Idle,
 }
 
-const ALL: [Work; 7] =
-    [Work::Note, Work::Fail, Work::Wait, Work::Keep, Work::Repeat, Work::Decide, Work::Idle];
+const ALL: [Work; 8] = [
+    Work::Note,
+    Work::Fail,
+    Work::Wait,
+    Work::Keep,
+    Work::KeepLeader,
+    Work::Repeat,
+    Work::Decide,
+    Work::Idle,
+];
 
 impl Work {
     fn text(self) -> String {
@@ -102,7 +112,7 @@ fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str)
         return builder.task("note", |_: &Context, _: u64| Ok::<(), io::Error>(()));
     }
     let queue = match work {
-        Work::Keep | Work::Repeat => Queue::new("tests", "queue").delete_on_ack(false),
+        Work::Keep | Work::KeepLeader | Work::Repeat => Queue::new("tests", "queue").delete_on_ack(false),
         // With the heartbeats that tasks have by default.
         Work::Wait => Queue::new("tests", "queue"),
         _ => queue(),
@@ -113,7 +123,9 @@ fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str)
         _ => Task::new("note").retries(0),
     };
     let builder = match work {
-        Work::Keep | Work::Repeat => builder.task(task, |_: &Context, _: u64| Ok::<(), io::Error>(())),
+        Work::Keep | Work::KeepLeader | Work::Repeat => {
+            builder.task(task, |_: &Context, _: u64| Ok::<(), io::Error>(()))
+        }
         _ => {
             let notes = Arc::clone(notes);
             builder.task(task, move |context: &Context, task: u64| {
@@ -140,7 +152,8 @@ fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str)
             eprintln!("process {}: {}", process::id(), error);
         }
     });
-    let builder = builder.election(election(number, if work == Work::Decide { LONG_TTL } else { TTL }));
+    let ttl = if matches!(work, Work::Decide | Work::KeepLeader) { LONG_TTL } else { TTL };
+    let builder = builder.election(election(number, ttl));
     match work {
         Work::Repeat => (0..SCHEDULES).fold(builder, |builder, number| {
             let schedule = Schedule::every(PERIOD).name(number.to_string()).missed(Missed::All);

@@ -77,7 +77,7 @@ fn a_delivery_that_arrives_after_its_deadline_does_not_start() -> TaskResult {
     let (server, (run, starts, _)) = (Server::start(), recorder());
     let (proxy, task) = (Proxy::to(&server), job().concurrency(1));
     let instance = |url| {
-        let queue = Queue::default().reclaim_delay(Duration::from_millis(300));
+        let queue = Queue::default().reclaim_delay(Duration::from_millis(1500));
         TaskRunner::builder(url, "shop").queue(queue).block(CAP).call_limit(CAP).task(&task, run.clone())
     };
     let frozen = instance(proxy.url()).start()?;

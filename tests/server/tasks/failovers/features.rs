@@ -77,11 +77,46 @@ fn an_ordered_key_goes_back_to_an_earlier_task_and_on_from_there_in_order() -> T
     (0..3).try_for_each(|number| task.dispatch(&failover.client, &number).map(drop))?;
     expect(&starts, [0]);
     failover.promote();
+    task.dispatch(&failover.client, &3)?;
     drop(gate);
-    expect(&starts, [1, 2]);
+    expect(&starts, [1, 2, 3]);
     reaches(failover.old(), &["XLEN", STREAM], 0);
     failover.switch();
-    expect(&starts, [0, 1, 2]);
+    task.dispatch(&failover.client, &4)?;
+    expect(&starts, [0, 1, 2, 4]);
+    Ok(())
+}
+
+#[test]
+fn the_repeat_of_an_idempotent_dispatch_adds_only_a_task_that_was_lost() -> TaskResult {
+    let (failover, (run, starts, _)) = (Failover::new(), recorder());
+    let send =
+        |number: u32| job().prepare(&failover.client).idempotency_key(number.to_string(), HOUR).send(&number);
+    let kept = send(1)?;
+    failover.promote();
+    let lost = send(2)?;
+    failover.switch();
+    assert_eq!(send(1)?.id(), kept.id());
+    assert_ne!(send(2)?.id(), lost.id());
+    send(3)?;
+    let _runner = failover.instance().workers(1).task(job(), run).start()?;
+    expect(&starts, [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn a_coalescing_key_goes_back_to_the_payload_that_a_lost_task_replaced() -> TaskResult {
+    let (failover, (run, starts, _)) = (Failover::new(), recorder());
+    let task = job().coalesce_by(|_| "key".to_owned());
+    task.dispatch(&failover.client, &1)?;
+    failover.promote();
+    task.dispatch(&failover.client, &2)?;
+    let _runner = failover.instance().task(&task, run).start()?;
+    expect(&starts, [2]);
+    failover.switch();
+    expect(&starts, [1]);
+    task.dispatch(&failover.client, &3)?;
+    expect(&starts, [3]);
     Ok(())
 }
 

@@ -70,12 +70,14 @@ fn members_that_were_lost_count_as_cancelled_once_no_other_runs() -> TaskResult 
     let run_last = move |context: &Context, _| {
         note.send(context.finished_batch().map(|batch| batch.cancelled)).map_err(Box::new)
     };
-    let _runner = shop
-        .instance()
-        .task("deaf", move |_: &Context, ()| ends.recv_timeout(CAP))
-        .task(last(), run_last)
-        .start()?;
-    shop.has("queue", TaskState::Running, &["null"]);
+    let (began, begins) = unbounded();
+    let deaf = move |_: &Context, ()| -> TaskResult {
+        began.send(())?;
+        Ok(ends.recv_timeout(CAP)?)
+    };
+    let _runner = shop.instance().task("deaf", deaf).task(last(), run_last).start()?;
+    // A task that is fetched but has not begun would end at once.
+    begins.recv_timeout(CAP)?;
     assert!(shop.client.cancel_batch(batch.id())?);
     crate::support::wait_until(|| {
         shop.server
@@ -155,12 +157,13 @@ fn the_unique_follow_up_of_a_rebuilt_batch_waits_for_the_lock_of_the_dropped_one
     let (shop, next) = (Shop::new(), Task::<()>::new("next").unique(HOUR));
     let ((end, ends), follow_up) = (unbounded::<()>(), next.clone());
     let runner = shop.instance().task("first", move |context: &Context, ()| context.then(&follow_up, &()));
-    let _runner =
-        runner.task(&next, move |_: &Context, ()| Ok::<_, String>(_ = ends.recv_timeout(CAP))).start()?;
+    let (begin, begins) = unbounded();
+    let hold = move |_: &Context, ()| begin.send(()).map(|()| _ = ends.recv_timeout(CAP));
+    let _runner = runner.task(&next, hold).start()?;
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(Task::<()>::new("first"), &())?;
-    shop.reaches("EXISTS", "taskrunner:unique:next", 1);
-    shop.has("queue", TaskState::Running, &["null"]);
+    begins.recv_timeout(CAP)?;
+    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
     drop(batch);
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(Task::<()>::new("first"), &()).and(batch.seal())?;

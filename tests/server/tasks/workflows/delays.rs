@@ -41,10 +41,11 @@ fn they_run_once_in_their_own_queues_never_early_and_before_the_final_task() -> 
         let (mut batch, began) =
             (last().prepare(&shop.client).header("tenant", "7").batch(&0)?, Instant::now());
         batch.add_after(&later, &1, DELAY).and(batch.seal())?;
-        for (task, queue, delays) in
-            [("later", "queue", 1), ("later", "b", 2), ("unique", "b", 3), ("last", "queue", 3)]
-        {
-            let (name, ran_in, headers, at) = notes.recv_timeout(CAP)?;
+        let mut runs = [(); 4].map(|()| notes.recv_timeout(CAP).expect("a task runs"));
+        // After a stall of the machine, both follow-ups are due together.
+        runs[1..3].sort();
+        let expected = [("later", "queue", 1), ("later", "b", 2), ("unique", "b", 3), ("last", "queue", 3)];
+        for ((name, ran_in, headers, at), (task, queue, delays)) in runs.into_iter().zip(expected) {
             assert_eq!((&*name, &*ran_in, headers), (task, queue, 1));
             assert!(at - began >= delays * DELAY, "{task} ran after {:?}", at - began);
         }
