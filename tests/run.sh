@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests, with and without a server. tests/soak.sh runs those that measure time or take long.
 #
-#   tests/run.sh             all of them
+#   tests/run.sh             all but the generated ones of `tests/soak.sh endings`
 #   tests/run.sh FILTER...   those whose path contains one of the filters
 #
 # Each test starts its own servers. tests/servers.sh finds the program, or installs it. A test that needs another tool
@@ -17,9 +17,10 @@ output=$(mktemp)
 trap 'rm -f "$output"' EXIT
 
 run() {
-    local status=0
+    local status=0 skip=(--skip simulation::)
+    [ "$#" -gt 0 ] || skip+=(--skip tasks::endings::)
     cargo test --no-fail-fast --lib --bins --test local --test server --test compat -- \
-        --include-ignored --skip simulation:: "$@" || status=$?
+        --include-ignored "${skip[@]}" "$@" || status=$?
     cargo test --doc -- "$@" || status=$?
     return "$status"
 }

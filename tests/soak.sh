@@ -23,6 +23,7 @@ failover    22  clusters, Sentinels and replicas whose primary is replaced, dies
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; needs sqlite3
+endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos        2  ten candidates, one server, and random faults of all kinds
 shards       7  shards while processes join, stop, freeze, die and are cut off
@@ -66,6 +67,7 @@ run() {
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server tasks::model::
         ;;
+    endings) cargo test --test server tasks::endings:: ;;
     dispatch) soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers) ;;
     fenced) soak fenced_writes:: ;;
     timing | tasks | limits | chaos | shards | problems | cron) soak "$1::" ;;
