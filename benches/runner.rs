@@ -28,7 +28,7 @@ const GROUP: &str = "bench";
 const STREAM: &str = "bench:queue";
 /// A task as a client writes it.
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
-/// What the ratio to the ceiling must not be below, with the default batch.
+/// What the ratio to the ceiling must not be below, with a batch of 100.
 const LEAST_RATIO: f64 = 0.7;
 /// What part of the rate of no-op tasks the retries of failed ones must reach.
 const LEAST_RETRY_RATIO: f64 = 0.2;

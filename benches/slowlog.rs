@@ -17,17 +17,18 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use report::{STAGE_LIMIT, number};
-use server::Server;
+use server::{Reply, Server};
 use taskrunner::runner::{
-    Builder, Client, Completion, Context, Retention, Retry, Schedule, Stats, Task, TaskQuery, TaskResult,
-    TaskRunner, TaskState,
+    Builder, Client, Completion, Context, ErrorKind, Retention, Retry, Schedule, Stats, Task, TaskQuery,
+    TaskResult, TaskRunner, TaskState,
 };
 
 const LIMIT_MS: f64 = 50.0;
 /// For the operations whose names start with `*`.
 const EXCEPTION_MS: f64 = 500.0;
 const HOUR: Duration = Duration::from_secs(3600);
-const STATES: [&str; 7] = ["waiting", "delayed", "limited", "failing", "unhandled", "dead", "outbox"];
+const STATES: [&str; 9] =
+    ["waiting", "delayed", "limited", "failing", "unhandled", "dead", "outbox", "deleted", "migrated"];
 
 /// The number of a task, and its padding.
 type Payload = (usize, String);
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
     let many = [
         ("schedules", Trial::schedules as fn(Trial, usize) -> Slowest),
         ("limit keys", Trial::limit_keys),
+        ("keys against duplicates", Trial::duplicates),
         ("open batches", Trial::batches),
         ("follow-ups", Trial::follow_ups),
     ];
@@ -67,6 +69,15 @@ fn main() -> ExitCode {
 /// The other benchmarks refuse any other argument.
 fn is_quick() -> bool {
     env::args().any(|it| it == "--quick")
+}
+
+/// Similar payloads of 1.5 kB, each with a key of its own.
+fn payloads(count: usize) -> impl Iterator<Item = Payload> {
+    (0..count).map(|number| (100_000 + number, "x".repeat(1450)))
+}
+
+fn key(payload: &Payload) -> String {
+    payload.0.to_string()
 }
 
 /// By operation: the ms of its slowest command, and that command.
@@ -116,7 +127,11 @@ impl Trial {
     /// Records the slowest command since the last call.
     fn note(&mut self, operation: &'static str) {
         let log = self.server.admin_within(STAGE_LIMIT).command(&["SLOWLOG", "GET", "100000"]);
-        let worst = log.list().iter().max_by_key(|entry| entry.list()[2].int());
+        // Freeing a long log is slow, too.
+        let is_own =
+            |entry: &&Reply| entry.list()[3].list().first().is_some_and(|name| name.text() == "SLOWLOG");
+        let worst =
+            log.list().iter().filter(|entry| !is_own(entry)).max_by_key(|entry| entry.list()[2].int());
         let found = worst.map_or((0.0, String::new()), |entry| {
             (entry.list()[2].int() as f64 / 1000.0, format!("{:?}", entry.list()[3]))
         });
@@ -146,7 +161,8 @@ impl Trial {
     fn wait(&self, is_done: impl Fn(&Stats) -> bool) {
         let began = Instant::now();
         while !is_done(&self.client.stats().expect("the server answers")) {
-            assert!(began.elapsed() < STAGE_LIMIT, "stuck at {:?}", self.client.stats());
+            // A million dead letters take a round trip each.
+            assert!(began.elapsed() < 3 * STAGE_LIMIT, "stuck at {:?}", self.client.stats());
             thread::sleep(Duration::from_millis(100));
         }
     }
@@ -190,12 +206,13 @@ impl Trial {
         let fail = |retry: fn() -> Retry| self.instance().task(&job, move |_: &Context, _| Err(retry()));
         match state {
             "failing" => self.run_until("run", fail(|| Retry::after(HOUR, "down")), |it| it.failing == all),
-            "dead" => self.run_until(
+            "dead" | "deleted" => self.run_until(
                 "run",
                 fail(|| Retry::never("down")).dead_letter_retention(Retention::unlimited()),
                 |it| it.dead_letters == all,
             ),
             "unhandled" => self.run_until("run", self.instance(), |it| it.unhandled == all),
+            "migrated" => _ = self.server.command(&["RENAME", "bench:queue", "default:queue"]),
             "outbox" => {
                 // A key of another type refuses them.
                 self.server.command(&["SET", "bench:next", ""]);
@@ -211,6 +228,13 @@ impl Trial {
 
     fn backlog(mut self, state: &str, count: usize, size: usize) -> Slowest {
         self.fill(state, count, size);
+        if let "deleted" | "migrated" = state {
+            self.command("remove", if state == "deleted" { "dead delete --all" } else { "migrate" });
+            self.wait(|it| {
+                (it.dead_letters, it.length) == (0, if state == "deleted" { 0 } else { count as u64 })
+            });
+            return self.slowest;
+        }
         let listed = TaskState::ALL.iter().find(|it| it.as_str() == state);
         let page = listed.map(|state| {
             self.client.inspector().list("queue", &TaskQuery::new(*state).limit(1)).expect("a page")
@@ -305,6 +329,44 @@ impl Trial {
         self.slowest
     }
 
+    /// Dispatches twice with each kind of key, and runs the tasks, which save a checkpoint. Before that, follow-ups
+    /// replace the coalescing ones.
+    fn duplicates(mut self, count: usize) -> Slowest {
+        let (client, named) = (self.client.clone(), Task::<Payload>::new);
+        let tasks = [
+            named("idempotent"),
+            named("unique").unique_by(HOUR, key),
+            named("coalescing").coalesce_by(key),
+            named("debounced").coalesce_by(key).debounce(Duration::from_secs(10), HOUR),
+        ];
+        let (parent, replaced) = (named("parent"), [tasks[2].clone(), tasks[2].clone().queue("b")]);
+        for task in [&parent, &replaced[1]] {
+            assert!(task.dispatch_many(&client, payloads(count)).iter().all(Result::is_ok));
+        }
+        for round in 0..2 {
+            for (index, task) in tasks.iter().enumerate() {
+                let dispatch = task.prepare(&client);
+                let dispatch = if index == 0 { dispatch.idempotency_key("import", HOUR) } else { dispatch };
+                for sent in dispatch.send_many(payloads(count)) {
+                    assert_eq!(
+                        sent.err().map(|it| it.kind()),
+                        (round == 1 && index == 1).then_some(ErrorKind::Duplicate)
+                    );
+                }
+                self.note("dispatch");
+            }
+        }
+        self.inspect();
+        let save = |context: &Context, payload: Payload| context.save_checkpoint(&payload);
+        let follow = move |context: &Context, payload: Payload| {
+            replaced.iter().try_for_each(|task| context.then(task, &payload))
+        };
+        let runner =
+            tasks.iter().fold(self.instance().task(&parent, follow), |runner, task| runner.task(task, save));
+        self.run_until("run", runner, |it| it.length + it.limited + it.outbox == 0);
+        self.slowest
+    }
+
     fn batches(mut self, count: usize) -> Slowest {
         let (job, client) = (Task::<usize>::new("job"), self.client.clone());
         let open = |number| {
@@ -326,22 +388,32 @@ impl Trial {
     fn follow_ups(mut self, count: usize) -> Slowest {
         let next = Task::<Payload>::new("next");
         let kinds = [
-            ("*plain", next.clone(), false),
-            ("*limited", next.clone().concurrency(1), false),
-            ("*for another queue", next.clone().queue("b"), false),
-            ("*delayed", next.clone(), true),
+            ("*plain", next.clone()),
+            ("*limited", next.clone().concurrency(1)),
+            ("*limited by as many keys", next.clone().concurrency_by(1, key)),
+            ("*replacing a quarter as many", next.clone().coalesce_by(key)),
+            ("*unique", next.clone().unique_by(HOUR, key)),
+            ("*for another queue", next.clone().queue("b")),
+            ("*delayed", next.clone()),
         ];
-        for (operation, task, is_delayed) in kinds {
+        for (operation, task) in kinds {
+            let (is_delayed, is_coalescing) = (operation == "*delayed", operation.starts_with("*replacing"));
+            // A coalescing follow-up counts as four.
+            let count = if is_coalescing { count / 4 } else { count };
             let fan_out = move |context: &Context, ()| {
-                (0..count).map(|number| (100_000 + number, "x".repeat(1450))).try_for_each(|payload| {
-                    match is_delayed {
-                        true => context.then_after(&task, &payload, HOUR),
-                        false => context.then(&task, &payload),
-                    }
+                if is_coalescing {
+                    task.dispatch_many(context.client(), payloads(count))
+                        .into_iter()
+                        .try_for_each(|id| id.map(drop))?;
+                }
+                payloads(count).try_for_each(|payload| match is_delayed {
+                    true => context.then_after(&task, &payload, HOUR),
+                    false => context.then(&task, &payload),
                 })
             };
             let first = Task::<()>::new("first").retries(0).returning::<()>(HOUR);
-            let runner = self.instance().task_with_result(&first, fan_out).start().expect("it starts");
+            let runner =
+                self.instance().workers(1).task_with_result(&first, fan_out).start().expect("it starts");
             let ended =
                 first.dispatch(&self.client, &()).and_then(|id| first.wait(&self.client, &id, STAGE_LIMIT));
             assert_eq!(ended.expect("a reply"), Some(Completion::Succeeded(())));

@@ -56,7 +56,7 @@ fn main() {
     let [serial, metered] =
         [Task::new("nop").concurrency(1), metered].map(|task| number(drain(emptied(&server), &task, unit)));
     println!(
-        "\nA single key runs {serial} tasks a second, and a rate limit checks {metered} starts a second."
+        "\nA single key runs {serial} tasks a second, and a rate limit allows {metered} starts a second."
     );
 
     let of =

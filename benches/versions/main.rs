@@ -71,7 +71,8 @@ fn main() -> ExitCode {
     let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
         is_fast,
-        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=1.1),
+        // Ten times as large fetches take about 2 MB more at full speed.
+        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=2.0),
         row("the same with the program's code, kB", &drain, 1, ..),
         row("pickup, µs", &pickup, 0, ..=1.1),
         row(&format!("retries/s without backoff, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),

@@ -1,12 +1,15 @@
 //! Compares taskrunner's queue with ChasquiMQ and BullMQ for Rust.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
-//! src/guide/performance.md, which describes the method. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
+//! src/guide/performance.md, which describes the method, and fails if taskrunner misses a bound in
+//! `bounds.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
 //! Redis 8.6 or later, which ChasquiMQ needs.
 
+mod bounds;
 mod ledger;
 mod proxy;
 mod queues;
+mod rate_limit;
 #[path = "../../support/report.rs"]
 mod report;
 #[path = "../../../tests/support/server.rs"]
@@ -19,40 +22,50 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use queues::CONTENDERS;
 use server::Server;
-use trial::{Figures, Scenario, Sizes};
+use trial::{Scenario, Sizes};
 
 fn main() -> Result<()> {
     let quick = report::is_quick();
     let server = Server::start();
     check_version(&server)?;
     report::setup(&server);
-    let link_delay = proxy::calibrate(&server, Duration::from_millis(1))?;
+    let near = proxy::calibrate(&server, Duration::from_millis(1))?;
+    let far = proxy::calibrate(&server, Duration::from_millis(5))?;
     drop(server);
 
-    let variants = [("small", 0, None), ("1 kB", 1000, None), ("1 ms round trip", 0, Some(link_delay))];
+    let variants = [
+        ("small", 0, None),
+        ("1 kB", 1000, None),
+        ("1 ms round trip", 0, Some(near)),
+        ("5 ms round trip", 0, Some(far)),
+    ];
     let scenarios = variants.into_iter().flat_map(|(name, padding, link_delay)| {
         [10, 100].map(|workers| Scenario { name, padding, link_delay, workers })
     });
-    let (rounds, scale) = if quick { (1, 0.1) } else { (3, 1.0) };
-    let mut order = Vec::from_iter(0..CONTENDERS.len());
-    let mut results = Vec::new();
+    let (rounds, scale) = if quick { (1, 0.1) } else { (9, 1.0) };
+    let (mut results, mut sizes) = (Vec::new(), Vec::new());
     for scenario in scenarios {
-        eprintln!("measuring: {scenario}");
-        let mut sizes = Vec::new();
-        for (name, queue) in CONTENDERS {
-            sizes.push(Sizes::fit(queue, scenario, scale).context(name)?);
-        }
-        let mut trials: [Vec<Figures>; CONTENDERS.len()] = Default::default();
-        for _ in 0..rounds {
+        eprintln!("sizing: {scenario}");
+        let fitted =
+            CONTENDERS.iter().map(|(name, queue)| Sizes::fit(*queue, scenario, scale).context(*name));
+        sizes.push(fitted.collect::<Result<Vec<_>>>()?);
+        results.push(tables::Results { scenario, trials: Default::default() });
+    }
+    // A machine's speed drifts, and one bound compares rows. So the rows take turns, like the contenders.
+    let mut order = Vec::from_iter(0..CONTENDERS.len());
+    for round in 1..=rounds {
+        eprintln!("measuring: round {round} of {rounds}");
+        for (result, sizes) in results.iter_mut().zip(&sizes) {
             for &index in &order {
                 let (name, queue) = CONTENDERS[index];
-                trials[index].push(trial::run(queue, scenario, sizes[index]).context(name)?);
+                result.trials[index].push(trial::run(queue, result.scenario, sizes[index]).context(name)?);
             }
-            order.rotate_left(1);
         }
-        results.push(tables::Results { scenario, trials });
+        order.rotate_left(1);
     }
     tables::print(&results);
+    let misses = [bounds::misses(&results), rate_limit::measure(rounds, near)?].concat();
+    ensure!(quick || misses.is_empty(), "out of bounds:\n{}", misses.join("\n"));
     Ok(())
 }
 

@@ -37,14 +37,15 @@ impl Drop for Proxy {
     }
 }
 
-/// Finds the one-way delay that gives this round trip, allowing for the proxy's own overhead.
+/// Finds the one-way delay that gives this round trip, allowing for the proxy's own overhead. A busy moment only adds to
+/// that, so the lowest of many measurements counts.
 pub fn calibrate(server: &Server, round_trip: Duration) -> io::Result<Duration> {
-    let mut delay = round_trip / 2;
-    for _ in 0..10 {
-        let proxy = Proxy::start(server, delay)?;
-        delay = delay.mul_f64(round_trip.as_secs_f64() * 1e3 / round_trip_ms(proxy.port)?);
+    let (proxy, mut fastest_ms) = (Proxy::start(server, round_trip / 2)?, f64::MAX);
+    for _ in 0..20 {
+        fastest_ms = fastest_ms.min(round_trip_ms(proxy.port)?);
     }
-    Ok(delay)
+    let overhead = Duration::from_secs_f64(fastest_ms / 1e3).saturating_sub(round_trip);
+    Ok(round_trip.saturating_sub(overhead) / 2)
 }
 
 /// The median time of a `PING`.

@@ -11,15 +11,12 @@ pub struct Results {
 }
 
 pub fn print(results: &[Results]) {
-    let trials = |proxied: bool| {
-        let results = results.iter().filter(move |it| it.scenario.link_delay.is_some() == proxied);
-        results.flat_map(|it| it.trials.iter().flatten())
-    };
-    let [direct, proxied] =
-        [false, true].map(|proxied| median(&Vec::from_iter(trials(proxied).map(|it| it.round_trip_ms))));
-    let tasks: usize = trials(false).chain(trials(true)).map(|it| it.tasks).sum();
-    println!("A `PING` took {direct:.2} ms directly and {proxied:.2} ms through the proxy.");
-    println!("About {} tasks were dispatched, and each ran exactly once.", number(tasks as f64));
+    for alike in results.chunk_by(|a, b| a.scenario.link_delay == b.scenario.link_delay) {
+        let round_trip = median(&samples(alike, |it| it.round_trip_ms).concat());
+        println!("From the row \"{}\" on, a `PING` took {round_trip:.2} ms.", alike[0].scenario);
+    }
+    let tasks: f64 = samples(results, |it| it.tasks as f64).concat().iter().sum();
+    println!("About {} tasks were dispatched, and each ran exactly once.", number(tasks));
 
     header("drain, tasks/s");
     for result in results.chunks(1) {

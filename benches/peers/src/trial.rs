@@ -53,7 +53,7 @@ impl Sizes {
         let mut pilot = Self { single: 50, bulk: BULK, latency: 0 };
         loop {
             let figures = run(queue, scenario, pilot)?;
-            if pilot.bulk as f64 / figures.drain_rate > scale / 10.0 {
+            if pilot.bulk as f64 / figures.drain_rate > scale / 3.0 {
                 // ChasquiMQ trims its stream at a million entries.
                 let bulk = scaled(figures.drain_rate).next_multiple_of(BULK).min(500_000);
                 return Ok(Self { single: scaled(figures.single_rate / 5.0), bulk, latency: scaled(300.0) });
@@ -146,7 +146,7 @@ fn latencies(
     calls.into_iter().map(latency).collect()
 }
 
-fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> Result<T> {
+pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> Result<T> {
     let from = Instant::now();
     loop {
         if let Some(value) = check() {

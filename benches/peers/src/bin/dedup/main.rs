@@ -74,6 +74,9 @@ fn main() -> Result<()> {
             }
         }
     }
+    // A single `XADD`, which no dispatch with a key can beat.
+    let rates = (0..rounds).map(|_| taskrunner::send_plain(single)).collect::<Result<Vec<_>>>()?;
+    report::row("no key, one by one", [number(median(&rates)), String::new(), String::new()]);
     let rates = (0..rounds).map(|_| taskrunner::send_texts(single)).collect::<Result<Vec<_>>>()?;
     report::row("`send_text`", [number(median(&rates)), String::new(), String::new()]);
 

@@ -28,6 +28,15 @@ pub fn connect(url: &str, mode: Mode) -> Result<Box<dyn Producer>> {
     Ok(Box::new(Taskrunner { client: Client::builder(url, GROUP).connect()?, task, mode }))
 }
 
+/// Returns how many tasks without a key are dispatched per second.
+pub fn send_plain(count: usize) -> Result<f64> {
+    let server = Server::start();
+    let (client, task) = (Client::builder(server.url(), GROUP).connect()?, Task::<usize>::new("record"));
+    let began = Instant::now();
+    (0..count).try_for_each(|number| task.dispatch(&client, &number).map(drop))?;
+    Ok(count as f64 / began.elapsed().as_secs_f64())
+}
+
 /// Returns how many stored texts are sent per second.
 pub fn send_texts(count: usize) -> Result<f64> {
     let server = Server::start();

@@ -1,0 +1,44 @@
+//! What taskrunner has to reach in the comparison.
+
+use crate::report::{median, percentile};
+use crate::tables::Results;
+use crate::trial::Figures;
+
+/// Of the best peer's drain rate.
+const LEAST_DRAIN_RATIO: f64 = 1.25;
+/// Of its own drain rate on loopback, with a round trip of 1 ms.
+const LEAST_NETWORK_RATIO: f64 = 0.8;
+/// As a share of the round trip that a row names.
+const MOST_ROUND_TRIP_ERROR: f64 = 0.2;
+
+/// Describes each bound that taskrunner, the first contender, has missed.
+pub fn misses(results: &[Results]) -> Vec<String> {
+    let mut misses = Vec::new();
+    for result in results {
+        let scenario = result.scenario;
+        let [ours, peers @ ..] = medians(result, |it| it.drain_rate);
+        let ratio = ours / peers.into_iter().fold(0.0, f64::max);
+        if ratio < LEAST_DRAIN_RATIO {
+            misses.push(format!("{scenario}: it drains {ratio:.2} times as fast as the best peer"));
+        }
+        let round_trip = medians(result, |it| it.round_trip_ms)[0];
+        let named = scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse::<f64>().ok());
+        if named.is_some_and(|ms| (round_trip / ms - 1.0).abs() > MOST_ROUND_TRIP_ERROR) {
+            misses.push(format!("{scenario}: the round trip took {round_trip:.2} ms, so the row is invalid"));
+        }
+        let loopback = results.iter().find(|it| it.scenario.workers == scenario.workers).unwrap_or(result);
+        let kept = ours / medians(loopback, |it| it.drain_rate)[0];
+        if scenario.name.starts_with("1 ms") && kept < LEAST_NETWORK_RATIO {
+            misses.push(format!("{scenario}: it keeps {kept:.2} of its rate on loopback"));
+        }
+        let [ours, peers @ ..] = medians(result, |it| percentile(&it.lateness_ms, 50));
+        if peers.iter().any(|peer| *peer < ours) {
+            misses.push(format!("{scenario}: a peer starts delayed tasks sooner"));
+        }
+    }
+    misses
+}
+
+fn medians(result: &Results, figure: impl Fn(&Figures) -> f64) -> [f64; 4] {
+    result.trials.each_ref().map(|trials| median(&Vec::from_iter(trials.iter().map(&figure))))
+}

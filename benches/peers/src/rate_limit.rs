@@ -1,0 +1,69 @@
+//! Whether taskrunner reaches a high rate limit, and keeps to it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use taskrunner::runner::{Client, Context, Task, TaskRunner};
+
+use crate::ledger::Ledger;
+use crate::proxy::Proxy;
+use crate::report::{self, median, number, percentile};
+use crate::server::Server;
+use crate::trial::wait_for;
+
+const RATE: u32 = 20_000;
+/// The default for this rate.
+const BURST: usize = 2000;
+const TASKS: usize = 60_000;
+const LEAST_SHARE: f64 = 0.95;
+
+/// Prints a table, and describes each bound that was missed.
+pub fn measure(rounds: usize, link_delay: Duration) -> Result<Vec<String>> {
+    let mut misses = Vec::new();
+    report::header(&["a limit of 20,000 a second", "starts/s after the burst", "most starts above the rate"]);
+    for (name, link_delay) in [("loopback", None), ("1 ms round trip", Some(link_delay))] {
+        let (rates, excesses): (Vec<_>, Vec<_>) =
+            (0..rounds).map(|_| trial(link_delay)).collect::<Result<_>>()?;
+        let (rate, excess) = (median(&rates), percentile(&excesses, 100));
+        report::row(name, [number(rate), format!("{excess:.0}")]);
+        if rate < LEAST_SHARE * f64::from(RATE) || excess > BURST as f64 {
+            misses.push(format!(
+                "{name}: the rate limit lets {rate:.0} tasks a second start, and {excess:.0} at once"
+            ));
+        }
+    }
+    Ok(misses)
+}
+
+/// Returns the rate, and the most starts by which any period exceeds the limit.
+fn trial(link_delay: Option<Duration>) -> Result<(f64, f64)> {
+    let server = Server::start();
+    let proxy = link_delay.map(|delay| Proxy::start(&server, delay)).transpose()?;
+    let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.port));
+    let task = Task::<usize>::new("record").rate_limit(RATE, Duration::from_secs(1));
+    let client = Client::builder(&url, "peers").connect()?;
+    task.dispatch_many(&client, 0..TASKS).into_iter().try_for_each(|sent| sent.map(drop))?;
+
+    let ledger = Arc::new(Ledger::new(TASKS, 0));
+    let recorded = Arc::clone(&ledger);
+    let record = move |_: &Context, id| {
+        recorded.record(id, "");
+        Ok::<(), Infallible>(())
+    };
+    let runner = TaskRunner::builder(&url, "peers").workers(10).task(&task, record).start()?;
+    let mut starts =
+        (0..TASKS).map(|id| wait_for("a start", || ledger.start_of(id))).collect::<Result<Vec<_>>>()?;
+    runner.stop(Duration::from_secs(10))?;
+    ledger.verify()?;
+
+    starts.sort();
+    // A bucket that each start fills and that empties at the rate: its highest level is the excess of the worst period.
+    let (mut level, mut excess) = (1.0_f64, 1.0_f64);
+    for pair in starts.windows(2) {
+        level = (level - (pair[1] - pair[0]).as_secs_f64() * f64::from(RATE)).max(0.0) + 1.0;
+        excess = excess.max(level);
+    }
+    Ok(((TASKS - 1 - BURST) as f64 / (starts[TASKS - 1] - starts[BURST]).as_secs_f64(), excess))
+}
