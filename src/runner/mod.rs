@@ -1,19 +1,15 @@
-//! The task queue: the instances of a group share the tasks of one stream, and the leader alone does what must be done
-//! once.
+//! The task queue: the instances of a group share its tasks, and the leader enqueues delayed and periodic ones.
 //!
 //! # What it promises
 //!
-//! - **At least once, never lost.** A task that was dispatched is done, whichever instance is killed at whatever
-//!   moment. It can be done more than once, so write tasks that can be repeated.
-//! - **A delayed task goes to the queue once**, and not before its time by the server's clock, even if the leadership
-//!   changes or two instances believe that they lead. On a cluster it is at least once.
-//! - **A periodic task goes to the queue once each time**, however many instances there are, also if the leader dies just
-//!   before it is due.
-//! - **Only the leader does the chores.** All that it writes goes through scripts that check the lease and its token.
-//! - **Nothing loops, and nothing vanishes.** A task that nobody can do becomes a dead letter, with its error.
-//! - **Every wait has a bound**, [`stop`](TaskRunner::stop) included.
+//! - **A task runs at least once**, whenever an instance is killed. It can run again, so make handlers idempotent.
+//! - **A delayed task is enqueued once**, and never early by the server's clock, even if the leader changes or two
+//!   instances believe that they lead. On a cluster, it can be enqueued twice.
+//! - **Each occurrence of a periodic task is enqueued once**, however many instances are running.
+//! - **A task that fails permanently becomes a dead letter**, with its error.
+//! - **Every wait is bounded**, including [`stop`](TaskRunner::stop).
 //!
-//! Redis must keep its data: what it loses in a restart or a failover is lost, as in any queue on Redis.
+//! Tasks that Redis loses in a restart or a failover are gone.
 //!
 //! # Example
 //!

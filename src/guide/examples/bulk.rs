@@ -8,7 +8,7 @@ use taskrunner::runner::{Client, Task};
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
-    let client = Client::builder(&url, "shop").connect()?;
+    let client = Client::builder(&url, "billing").connect()?;
     let invoice = Task::<u32>::new("invoice");
     let numbers = 1..=100_000;
     let results = invoice.dispatch_many(&client, numbers.clone());

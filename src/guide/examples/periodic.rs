@@ -26,7 +26,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         .periodic(&task, "stock", often)
         .start()?;
     // The runner declares its schedules in the background.
-    while runner.client().schedules()?.is_empty() {
+    while !runner.client().schedules()?.iter().any(|it| it.name == "nightly") {
         std::thread::sleep(Duration::from_millis(10));
     }
     runner.client().run_schedule("nightly")?;

@@ -26,7 +26,7 @@ fn bash(script: &str) -> String {
 #[test]
 fn every_documented_command_line_uses_existing_options() {
     let help = output(&mut taskrunner(&["run", "--help"]));
-    let texts = [COMMAND_LINE, SCHEDULED, CRONTAB, README, &help];
+    let texts = [COMMAND_LINE, SCHEDULED, CRONTAB, README, &help].map(|text| text.replace("\\\n", ""));
     let spans = texts.iter().flat_map(|text| text.split(['\n', '`', '|', '#']));
     let examples: Vec<_> = spans
         .filter_map(|span| span.rsplit_once("taskrunner ")?.1.split(" -- ").next())
