@@ -52,8 +52,12 @@ impl Wait {
         deadline
     }
 
-    fn interrupt(&self) {
-        locked(&self.deadline).shorten(Instant::now());
+    /// Ends the wait, unless the thread has taken all changes: it may already be connecting because of the last one.
+    fn interrupt_for(&self, changes: &Sender<Change>) {
+        let deadline = locked(&self.deadline);
+        if !changes.is_empty() {
+            deadline.shorten(Instant::now());
+        }
     }
 }
 
@@ -98,9 +102,9 @@ impl ListenerThread {
     }
 
     fn change(&self, change: Change) {
-        // Nobody misses a thread that has panicked.
+        // This fails only after a panic of the thread, which is logged.
         self.changes.send(change).ok();
-        self.wait.interrupt();
+        self.wait.interrupt_for(&self.changes);
     }
 
     /// Ends the thread, whatever it waits for.
@@ -140,8 +144,11 @@ impl ListenerLoop {
         loop {
             // In this order: a change that comes after the look into the channel ends the wait.
             let deadline = self.wait.begin();
-            if !self.apply_changes() {
-                return;
+            match self.changes.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                // It may have ended this wait.
+                Ok(change) if self.apply(&change) => continue,
+                Ok(_) | Err(TryRecvError::Disconnected) => return,
             }
             if self.groups.is_empty() {
                 self.listener.reset();
@@ -183,17 +190,7 @@ impl ListenerLoop {
         }
     }
 
-    /// Applies the changes that have been sent; false if the thread must end.
-    fn apply_changes(&mut self) -> bool {
-        loop {
-            match self.changes.try_recv() {
-                Ok(change) if self.apply(&change) => {}
-                Err(TryRecvError::Empty) => return true,
-                Ok(_) | Err(TryRecvError::Disconnected) => return false,
-            }
-        }
-    }
-
+    /// Returns false if the thread must end.
     fn apply(&mut self, change: &Change) -> bool {
         match change {
             Change::End => return false,
@@ -234,5 +231,23 @@ impl Drop for ListenerLoop {
             );
             (self.report)(Err(CallError::not_sent("the listening thread has panicked")));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_the_thread_has_already_taken_does_not_interrupt_it() {
+        let (wait, (changes, of_thread)) = (Wait::new(Waker::new().expect("a waker")), unbounded());
+        changes.send(Change::Reconnect).expect("it is sent");
+        of_thread.recv().expect("it is taken");
+        let connecting = wait.begin();
+        wait.interrupt_for(&changes);
+        assert!(connecting.remaining().is_some());
+        changes.send(Change::End).expect("it is sent");
+        wait.interrupt_for(&changes);
+        assert!(connecting.remaining().is_none());
     }
 }
