@@ -232,14 +232,14 @@ fn read_claimed(
         let asked = claimed.len().min(sizes.next() as usize);
         match queue.store.read_claimed(connection, consumer, &claimed[..asked]) {
             Ok((entries, cancelled)) => {
-                sizes.record(entries.len(), entries.iter().map(Entry::size).sum());
+                claimed.drain(..entries.len());
+                sizes.record(entries.len(), entries.iter().flatten().map(Entry::size).sum());
                 let (deleted, entries): (Vec<_>, Vec<_>) =
-                    entries.into_iter().partition(|entry| entry.fields.is_empty());
+                    entries.into_iter().flatten().partition(|entry| entry.fields.is_empty());
                 deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
                 if !entries.is_empty() {
                     accepted = Some(instance.accept(queue, consumer, (entries, confirmation), &cancelled));
                 }
-                claimed.drain(..asked);
             }
             Err(error) if error.outcome() == Outcome::Unknown => {
                 sizes.failed(u32::try_from(asked).unwrap_or(u32::MAX));

@@ -124,25 +124,29 @@ impl QueueStore {
         Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
     }
 
-    /// Reads the entries that this consumer still has, and the ids of cancelled tasks. Entries that were deleted have
-    /// no fields.
+    /// Reads the first entries, as many as fit into one call, and the ids of cancelled tasks. An entry is `None` if this
+    /// consumer no longer has it, and has no fields if it was deleted.
     pub(crate) fn read_claimed(
         &self,
         connection: &mut BoundedConnection,
         consumer: &str,
         claimed: &[ClaimedEntry],
-    ) -> Result<(Vec<Entry>, HashSet<String>), CallError> {
+    ) -> Result<(Vec<Option<Entry>>, HashSet<String>), CallError> {
         let keys = &self.keys;
         let mut eval = READ_CLAIMED.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
         claimed.iter().for_each(|one| _ = eval.arg(&*one.id));
         let (entries, cancelled) = self.with_cancelled(connection, &eval)?;
-        let entries = list(entries).ok_or_else(malformed)?.into_iter().map(|value| {
-            let entry = Entry::from_delivery(value)?;
-            let one = claimed.iter().find(|one| one.id == entry.id)?;
-            Some(Entry { deliveries: one.deliveries, has_waited: one.has_waited, ..entry })
+        let entries = list(entries).filter(|entries| !entries.is_empty()).ok_or_else(malformed)?;
+        let entries = entries.into_iter().zip(claimed).map(|(value, one)| {
+            if value == Value::Nil {
+                return Ok(None);
+            }
+            let entry =
+                Entry::from_delivery(value).filter(|entry| entry.id == one.id).ok_or_else(malformed)?;
+            Ok(Some(Entry { deliveries: one.deliveries, has_waited: one.has_waited, ..entry }))
         });
-        Ok((entries.collect::<Option<_>>().ok_or_else(malformed)?, cancelled))
+        Ok((entries.collect::<Result<_, CallError>>()?, cancelled))
     }
 
     /// Hands a consumer's entries back to the group, and notifies the instances. Returns the ids of those that had been
@@ -230,4 +234,31 @@ fn digest(entry: &Entry) -> String {
         .iter()
         .fold(Sha1::new(), |hash, (field, value)| hash.chain_update(field).chain_update(value));
     hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::RedisStore;
+    use crate::runner::settings::Queue;
+    use crate::server::Server;
+    use crate::server::wait::CAP;
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn a_read_of_claimed_entries_stops_at_its_budget_and_counts_those_it_skips() {
+        let (server, ids) = (Server::start(), ["0-1", "0-2", "0-3", "0-4"]);
+        for id in ids {
+            server.command(&["XADD", "tests:queue", id, "payload", &"x".repeat(600_000)]);
+        }
+        server.command(&["XGROUP", "CREATE", "tests:queue", "group", "0-1"]);
+        server.command(&["XREADGROUP", "GROUP", "group", "worker", "STREAMS", "tests:queue", ">"]);
+        let redis = RedisStore::open(&server.url()).expect("a good URL");
+        let store = QueueStore::new(redis, "group", &Queue::new("tests", "queue")).expect("good names");
+        let claimed = ids.map(|id| ClaimedEntry { id: id.into(), deliveries: 2, has_waited: false });
+        let read = store.read_claimed(&mut store.connection(&Arc::default(), CAP), "worker", &claimed);
+        let (entries, _) = read.expect("a reply");
+        let found = Vec::from_iter(entries.iter().map(|entry| Some(&*entry.as_ref()?.id)));
+        assert_eq!(found, [None, Some("0-2"), Some("0-3")]);
+    }
 }
