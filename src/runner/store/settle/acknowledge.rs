@@ -86,7 +86,7 @@ impl QueueStore {
         }
         let ids = Vec::from_iter(ids.filter_map(parse_id));
         let range = [ids.iter().min()?, ids.iter().max()?].map(|(ms, number)| format!("{ms}-{number}"));
-        Some(TRIM.eval_with(&[&self.keys.stream], &range))
+        Some(TRIM.eval_with(&[&self.keys.stream], &range).arg(&self.keys.group).take())
     }
 
     /// Checks that this connection can acknowledge, with an id that no entry has.
@@ -155,6 +155,8 @@ mod tests {
         assert_eq!(acknowledge_after(&["PING"], 301, 0), (1000, 0));
         assert_eq!(acknowledge_after(&["XACK", STREAM, "group", "0-1"], 2, 0), (1000, 0));
         assert_eq!(acknowledge_after(&["XGROUP", "CREATE", STREAM, "other", "0"], 1, 0), (1000, 0));
+        // A group that is created again delivers whatever is left.
+        assert_eq!(acknowledge_after(&["XGROUP", "DESTROY", STREAM, "group"], 1, 250), (1000, 0));
         assert_eq!(acknowledge_after(&["ACL", "SETUSER", "default", "-xtrim"], 1, 0), (1000, 0));
     }
 }
