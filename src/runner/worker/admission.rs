@@ -1,6 +1,7 @@
 //! Checking a fetched task against its deadline and its limits, just before it starts.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::handler::Handler;
@@ -66,7 +67,10 @@ pub(super) fn admit(
     }
     // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
     let charges_later = is_admitted && !task.limits().has_slow_rate();
-    if charges_later && !fetched.batch.is_reclaimed() && fetched.cancelled_at().is_none() {
+    let must_ask = fetched.batch.is_reclaimed()
+        || fetched.cancelled_at().is_some()
+        || queue.is_charge_failing.load(Ordering::Relaxed);
+    if charges_later && !must_ask {
         fetched.set_uncharged(true);
         if queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok() {
             return Ok(true);

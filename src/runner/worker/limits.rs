@@ -4,6 +4,7 @@
 //! An instance sets its timer when it starts a task, and gives it up when another instance was faster. So the calls grow
 //! with the rate, and not with the rate times the instances.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::instance::Instance;
@@ -31,7 +32,9 @@ pub(super) fn charge_starts<'a>(
     tasks: impl Iterator<Item = &'a FetchedEntry>,
 ) -> Result<(), Error> {
     for part in Vec::from_iter(tasks.filter(|task| task.is_uncharged())).chunks(CHARGES_PER_CALL) {
-        let timer = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()))?;
+        let charged = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()));
+        queue.is_charge_failing.store(charged.is_err(), Ordering::Relaxed);
+        let timer = charged?;
         part.iter().for_each(|task| task.set_uncharged(false));
         timer.into_iter().for_each(|after| set_timer(queue, after));
     }

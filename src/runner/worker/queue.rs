@@ -59,6 +59,8 @@ pub(crate) struct QueueState {
     pub(crate) can_acknowledge: AtomicBool,
     /// Too many tasks cannot end because the server is full. Nothing is fetched or reclaimed meanwhile.
     pub(super) waits_for_memory: AtomicBool,
+    /// The last call to charge started tasks has failed. Meanwhile, each task with a rate asks before it starts.
+    pub(super) is_charge_failing: AtomicBool,
 }
 
 impl QueueState {
@@ -90,6 +92,7 @@ impl QueueState {
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),
             waits_for_memory: AtomicBool::new(false),
+            is_charge_failing: AtomicBool::new(false),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use taskrunner::runner::Retry;
+use taskrunner::runner::{ErrorKind, Retry};
 
 use super::{Fleet, HOUR, key, per_key, plain};
 use crate::support::CAP;
@@ -85,4 +85,22 @@ fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
     (0..100).for_each(|_| _ = noted.recv_timeout(CAP).expect("it runs"));
     assert!(from.elapsed() >= RECLAIM + Duration::from_millis(900));
     fleet.leaves_nothing();
+}
+
+#[test]
+fn a_fast_rate_starts_no_further_task_while_the_server_refuses_to_count_them() {
+    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)));
+    fleet.send(&task, "a1 a2 a3 a4 a5");
+    let allow = |rule| fleet.bench.server.command(&["ACL", "SETUSER", "default", rule]);
+    // The fifth waits for a worker, and each of the others may or may not start before the first refusal.
+    allow("-hget");
+    let runner = fleet.start(&task);
+    let first = fleet.next();
+    fleet.bench.tells(ErrorKind::Permanent, "charge started tasks");
+    drop(first);
+    fleet.bench.tells(ErrorKind::Permanent, "check a task against");
+    let others = Vec::from_iter(fleet.runs.1.try_iter().map(|run| run.payload));
+    assert!(!others.contains(&"a5".to_owned()), "{others:?}");
+    allow("+hget");
+    runner.stop(CAP).expect("it stops");
 }
