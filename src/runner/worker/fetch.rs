@@ -25,6 +25,8 @@ use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server, rea
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
+/// How often a fetcher without room checks for entries that go before the prefetched ones.
+const OVERTAKE_EVERY: Duration = Duration::from_millis(10);
 /// How soon a fetcher notices that a queue was resumed or may be tried again: while it sleeps, and while it blocks.
 const SHORT_SLEEP: Duration = Duration::from_millis(50);
 const SHORT_BLOCK: Duration = Duration::from_millis(500);
@@ -45,7 +47,12 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
         {
             Some(reservation) => fetcher.take_turn(reservation.count()),
             None => {
-                instance.pool.wait_for_room(finished + throughput.least_room(), instance.stopping.receiver());
+                let timeout = fetcher.overtake_prefetched();
+                instance.pool.wait_for_room(
+                    finished + throughput.least_room(),
+                    timeout,
+                    instance.stopping.receiver(),
+                );
             }
         }
     }
@@ -146,6 +153,28 @@ impl<'a> Fetcher<'a> {
             Ok((claimed, _)) => self.turns.fetched(next, claimed),
             Err(error) => self.failed(next, error),
         }
+    }
+
+    /// In strict priority, fetches entries that go before those that wait for a worker, which may be slower than expected.
+    /// Returns the time until the next call.
+    fn overtake_prefetched(&mut self) -> Duration {
+        let Instance { pool, settings, .. } = self.instance;
+        let Some(priority) = settings.is_strict.then(|| pool.first_priority()).flatten() else {
+            return Duration::MAX;
+        };
+        for index in 0..self.sources.len() {
+            let FetchSource { queue, read_at, .. } = self.sources[index];
+            let is_watched = self.instance.has_watchers() && queue.is_empty.load(Ordering::Relaxed);
+            if queue.store.options.weight > priority
+                && read_at.elapsed() >= OVERTAKE_EVERY
+                && !is_watched
+                && !queue.has_returned.load(Ordering::Relaxed)
+                && self.is_usable(index)
+            {
+                self.read(&[index], pool.target(), None);
+            }
+        }
+        OVERTAKE_EVERY
     }
 
     fn wait_for_entries(&mut self, empty: &[usize], count: u32) {

@@ -229,9 +229,9 @@ impl Pool {
         }
     }
 
-    /// Waits until the workers have [finished](Self::finished) this many entries, something else may have made room, or
-    /// `stop` disconnects.
-    pub(crate) fn wait_for_room(&self, finished: u64, stop: &Receiver<()>) {
+    /// Waits until the workers have [finished](Self::finished) this many entries, something else may have made room,
+    /// `timeout` passes or `stop` disconnects.
+    pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &Receiver<()>) {
         self.room_at.store(finished, Ordering::SeqCst);
         let _waiting = WaitingFetcher::new(self);
         // Either may have happened before this fetcher was counted.
@@ -241,7 +241,17 @@ impl Pool {
         crossbeam_channel::select! {
             recv(self.room.1) -> _ => {}
             recv(stop) -> _ => {}
+            default(timeout) => {}
         }
+    }
+
+    /// The priority of the first entry that waits for a worker. One that cannot be handed back does not count, since it
+    /// may wait for long.
+    pub(crate) fn first_priority(&self) -> Option<u32> {
+        let state = self.lock();
+        let first =
+            state.batches.iter().find(|shared| shared.is_startable() && shared.can_return_to(shared.queue));
+        first.map(|shared| shared.priority)
     }
 
     /// Whether an entry of this queue has waited this long while no worker is free, or while its cap is reached.

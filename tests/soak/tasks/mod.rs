@@ -11,6 +11,7 @@ mod kills;
 mod neighbours;
 mod pause;
 mod periodic;
+mod priority;
 mod process;
 mod restarts;
 mod retries;

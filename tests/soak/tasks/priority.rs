@@ -1,0 +1,47 @@
+//! How long urgent tasks wait in strict priority.
+
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::unbounded;
+use taskrunner::runner::{Context, Queue, Task, TaskRunner};
+
+use crate::support::{CAP, Server};
+
+const FAST_TASKS: usize = 1000;
+const SLOW: Duration = Duration::from_millis(50);
+
+/// Ten slow tasks would start before the rest is handed back.
+#[test]
+fn urgent_tasks_overtake_prefetched_ones_that_turn_out_to_be_slow() {
+    // A cap makes the instance watch each queue by itself, as on a cluster.
+    for urgent in [Queue::named("urgent"), Queue::named("urgent").max_workers(2)] {
+        let mut counts = [(); 5].map(|()| slow_starts_before_three_urgent_ones(urgent.clone()));
+        counts.sort();
+        eprintln!("slow tasks that started first: {counts:?}");
+        assert!(counts[2] <= 5, "{counts:?}");
+    }
+}
+
+fn slow_starts_before_three_urgent_ones(queue: Queue) -> usize {
+    let (server, (sender, starts)) = (Server::start(), unbounded());
+    let (bulk, urgent, of_bulk) =
+        (Task::<usize>::new("bulk"), Task::<()>::new("urgent").queue("urgent"), sender.clone());
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .add_queue(queue.weight(2))
+        .strict_priority()
+        .workers(1)
+        .task(&urgent, move |_: &Context, ()| sender.send("urgent"))
+        .task(&bulk, move |_: &Context, number| match number {
+            ..FAST_TASKS => Ok(()),
+            _ => of_bulk.send("slow").map(|()| thread::sleep(SLOW)),
+        })
+        .start()
+        .expect("it starts");
+    assert!(bulk.dispatch_many(runner.client(), 0..2 * FAST_TASKS).iter().all(Result::is_ok));
+    let next = || starts.recv_timeout(CAP).expect("a task starts");
+    // By the second one, the fetcher has stopped.
+    assert_eq!([next(), next()], ["slow"; 2]);
+    assert!(urgent.dispatch_many(runner.client(), [(); 3]).iter().all(Result::is_ok));
+    (0..3).map(|_| std::iter::repeat_with(next).take_while(|task| *task == "slow").count()).sum()
+}
