@@ -30,7 +30,7 @@ impl Client {
     /// text. `delete` gets the ids of the rows that were sent. An empty table is read ten times a second.
     ///
     /// While Redis is unavailable or full, the rows stay. So do rows that cannot be read, and those for a queue that the
-    /// server refuses: they are logged, and hold up no others. A [duplicate](ErrorKind::Duplicate) is deleted.
+    /// server refuses: they are logged, and hold up no others. A [duplicate](ErrorKind::Duplicate) is logged and deleted.
     ///
     /// # Errors
     ///
@@ -47,6 +47,7 @@ impl Client {
         F: Into<Box<dyn StdError + Send + Sync>>,
     {
         let (mut skipped, mut pause, mut warn_at) = (0, Duration::ZERO, Instant::now());
+        let mut warn_of_duplicate_at = warn_at;
         while leadership.sleep(pause).is_ok() {
             let wanted = ROWS + skipped;
             let rows = select(wanted).map_err(Into::into)?;
@@ -54,6 +55,10 @@ impl Client {
             let pass = self.send_rows(rows, leadership);
             if !pass.done.is_empty() {
                 delete(&pass.done).map_err(Into::into)?;
+            }
+            if let Some(error) = pass.duplicate.filter(|_| warn_of_duplicate_at <= Instant::now()) {
+                log::warn!("{error}; the relay has deleted its row");
+                warn_of_duplicate_at = Instant::now() + WARN_EVERY;
             }
             skipped = pass.skipped;
             pause = match pass.is_cut_short {
@@ -76,7 +81,8 @@ impl Client {
     }
 
     fn send_rows<Id>(&self, rows: Vec<(Id, String)>, leadership: &Leadership) -> RelayPass<Id> {
-        let mut pass = RelayPass { done: Vec::new(), skipped: 0, error: None, is_cut_short: false };
+        let mut pass =
+            RelayPass { done: Vec::new(), duplicate: None, skipped: 0, error: None, is_cut_short: false };
         // The later rows of such a queue must not overtake the one that was refused.
         let mut refused_queues = HashSet::new();
         for (id, text) in rows.into_iter().take_while(|_| leadership.is_valid()) {
@@ -90,6 +96,7 @@ impl Client {
                 Ok(_) => pass.done.push(id),
                 Err((ErrorKind::Duplicate, error)) => {
                     log::debug!("{error}");
+                    pass.duplicate.get_or_insert(error);
                     pass.done.push(id);
                 }
                 Err((kind @ (ErrorKind::Payload | ErrorKind::Permanent), error)) => {
@@ -108,6 +115,8 @@ impl Client {
 /// What became of the rows of one `select`.
 struct RelayPass<Id> {
     done: Vec<Id>,
+    /// The first row among those whose unique task was refused.
+    duplicate: Option<Error>,
     skipped: usize,
     /// Why the first row was skipped, or why the pass was cut short.
     error: Option<Error>,

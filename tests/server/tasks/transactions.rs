@@ -7,6 +7,8 @@ use taskrunner::election::{Elector, MemoryStore};
 use taskrunner::runner::{Task, TestClient};
 
 use super::*;
+use crate::support::in_own_process;
+use crate::support::warnings::warnings;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -123,4 +125,24 @@ fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResu
     wait_until(|| rows() == 90);
     assert_eq!(client.for_queue("refused")?.stats()?.waiting, 90);
     Ok(())
+}
+
+#[test]
+fn a_relay_warns_when_it_deletes_the_rows_of_duplicates() {
+    in_own_process(|| {
+        let (warnings, client, (sender, deleted)) = (warnings(), TestClient::new(), unbounded());
+        let dispatch = Task::<u32>::new("job").unique(HOUR).prepare(&client);
+        let rows = Vec::from_iter((0..3).map(|id| (id, dispatch.to_text(&id).expect("a text"))));
+        let elector = Elector::builder(MemoryStore::new(), "relay").lead(move |leadership| {
+            client.relay(&leadership, |_| Ok::<_, Error>(rows.clone()), |ids| sender.send(ids.to_vec()))
+        });
+        let _elector = elector.start().expect("it starts");
+        (0..3).for_each(|_| assert_eq!(deleted.recv_timeout(CAP), Ok(vec![0, 1, 2])));
+        let warnings = warnings.lock().expect("no panic").clone();
+        assert_eq!(
+            warnings.iter().filter(|it| it.contains("the relay has deleted its row")).count(),
+            1,
+            "{warnings:?}"
+        );
+    });
 }
