@@ -118,6 +118,10 @@ impl<'a> Preparer<'a> {
     ) -> Result<DelayedDraft, Error> {
         let name = &**self.task.name();
         let payload = to_json(name, payload)?;
+        // A worker would refuse a bad key only once the task is due.
+        if self.task.limits().coalesces() {
+            self.task.limits().lanes(name, &payload)?;
+        }
         let lock = match with_lock.then(|| self.task.lock(&payload)) {
             Some(Err(error)) if waits_in.is_some() => return Err(error),
             // If the key's closure fails, the leader calls it again and reports that.

@@ -223,9 +223,12 @@ fn settle_failure(
                     report(error.and(", so it waits up to an hour for an instance that can"));
                 }
                 _ if !uses_attempt => log::debug!("{error}"),
-                _ => report(
-                    error.and(&format!(", and is tried again in {:?}", Duration::from_millis(millis(delay)))),
-                ),
+                _ => {
+                    let coalesces = handler.is_some_and(|handler| handler.task.limits().coalesces());
+                    let unless = if coalesces { " unless a later task replaces it" } else { "" };
+                    let delay = Duration::from_millis(millis(delay));
+                    report(error.and(&format!(", and is tried again in {delay:?}{unless}")));
+                }
             }
             let lock = lock.zip(message.map(|message| delay.saturating_add(message.lock_lasts())));
             Settlement::Retry(Box::new(ScheduledRetry { entry: fetched, delay, counts, lock, error: why }))

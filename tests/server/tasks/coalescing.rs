@@ -152,7 +152,9 @@ fn a_dispatch_during_a_run_starts_another_after_it() {
 fn a_failed_task_makes_way_for_a_later_one() {
     on_server_and_cluster(|server, url| {
         let client = client_at(url);
-        let (_runner, next) = start(runner_at(url), &sync(), |context, payload| match payload {
+        let (sender, errors) = unbounded();
+        let builder = runner_at(url).on_error(move |error| _ = sender.send(error.to_string()));
+        let (_runner, next) = start(builder, &sync(), |context, payload| match payload {
             1 => Err(Retry::after(HOUR, "down").into()),
             // This one is replaced before it fails.
             2 => send(&sync(), context.client(), [3])
@@ -164,6 +166,7 @@ fn a_failed_task_makes_way_for_a_later_one() {
         wait_until(|| payloads(&client, TaskState::Failing) == ["1"]);
         send(&sync(), &client, [2])?;
         assert_eq!([next(), next(), next()], [1, 2, 3]);
+        wait_until(|| errors.try_iter().any(|error| error.contains("unless a later task replaces it")));
         is_emptied(server, &client);
         Ok(())
     });
@@ -330,8 +333,10 @@ fn options_that_contradict_each_other_are_refused() {
         (sync().debounce(2 * HOUR, HOUR), "the shorter first"),
         (Task::new("sync").coalesce_by(|_| String::new()), "is empty"),
     ] {
-        let error = task.dispatch(&client, &1).expect_err("refused").to_string();
-        assert!(error.contains(expected), "{error}");
+        for dispatch in [task.prepare(&client), task.prepare(&client).delay(HOUR)] {
+            let error = dispatch.send(&1).expect_err("refused").to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
     assert!(client.batch(sync(), &1).is_err());
 }
