@@ -191,7 +191,8 @@ impl Scheduler {
                 })
             }
             Step::Wait { done_until } => {
-                if progress.done_until > Some(done_until) {
+                // A stored time can be more precise than a schedule.
+                if progress.done_until >= Some(done_until + TICK) {
                     self.say("the clock of Redis was set far back, so the schedule starts again from now");
                 }
                 let next = schedule.next_after(done_until);
