@@ -223,7 +223,7 @@ fn a_process_warns_once_for_each_server_that_evicts() {
         assert_eq!(elect(&volatile.url().replace("//", "//svc:svc@")), [""; 0], "this user may not ask");
         let found = elect(&volatile.url());
         assert!(
-            matches!(&found[..], [it] if it.contains("volatile-lru") && it.contains("noeviction")),
+            matches!(&found[..], [it] if ["volatile-lru", "batches", "noeviction"].iter().all(|word| it.contains(word))),
             "{found:?}"
         );
 

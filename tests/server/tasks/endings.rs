@@ -152,7 +152,7 @@ impl Subject {
                 move |payload| if shares_key(payload) { "subject".to_owned() } else { payload.clone() },
             );
             // Half of them also pass through a quiet time.
-            if features & BATCH != 0 {
+            if features & CHECKPOINT != 0 {
                 task = task.debounce(SOON / 25, SOON / 5);
             }
         }

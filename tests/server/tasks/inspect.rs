@@ -154,9 +154,15 @@ fn a_task_is_found_and_listed_in_every_state_with_its_details() {
             assert_eq!(shop.state(sent.id()), None, "it is not in the default queue");
             found.push(task);
         }
+        // An instance reports the start only once a task has run for a while.
+        let without_start = |mut tasks: Vec<TaskInfo>| {
+            tasks.iter_mut().for_each(|task| task.started = None);
+            tasks
+        };
+        let found = without_start(found);
         for task in &found {
             let page = shop.inspector.list(&task.queue, &TaskQuery::new(task.state)).expect("a page");
-            assert_eq!((page.tasks, page.next), (vec![task.clone()], None));
+            assert_eq!((without_start(page.tasks), page.next), (vec![task.clone()], None));
         }
         let instance = eventually(CAP, || {
             shop.inspector
@@ -166,7 +172,7 @@ fn a_task_is_found_and_listed_in_every_state_with_its_details() {
                 .filter(|instance| instance.is_leader)
                 .ok_or("no leader")
         });
-        assert_eq!((&*instance.host, &*instance.running), (runner.host(), &found[1..2]));
+        assert_eq!((&*instance.host, &*without_start(instance.running)), (runner.host(), &found[1..2]));
         assert_eq!(instance.queues, ["queue", "mail"]);
         drop(release);
         eventually(CAP, || {

@@ -245,14 +245,18 @@ fn a_monitor_reads_all_groups_over_a_few_connections_and_a_broken_queue_hides_no
     drop((elector, shards));
     let mut admin = server.admin();
     admin.command(&["CONFIG", "RESETSTAT"]);
-    monitor.metrics().expect("a page");
-    for name in names {
+    for name in names.repeat(4) {
+        monitor.metrics().expect("a page");
         assert!(
             monitor.client(name).and_then(|client| client.stats()).expect("stats").paused_since.is_some()
         );
         history(monitor.store(), name).and(inspect_shards(monitor.store(), name)).expect("replies");
     }
-    assert!(admin.command(&["INFO", "stats"]).text().contains("total_connections_received:0\r"));
+    // Four threads read groups over three kinds of connection. The first page opened only those that it needed at once.
+    let stats = admin.command(&["INFO", "stats"]);
+    let opened =
+        stats.text().lines().find_map(|line| line.strip_prefix("total_connections_received:")?.parse().ok());
+    assert!(matches!(opened, Some(0..=12_u32)), "{opened:?}");
 }
 
 #[test]
