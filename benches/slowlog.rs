@@ -55,7 +55,9 @@ fn main() -> ExitCode {
     report::header(&["slowest command (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
     let many = [
         ("schedules", Trial::schedules as fn(Trial, usize) -> Slowest),
-        ("limit keys", Trial::limit_keys),
+        ("limit keys", |trial, count| trial.limit_keys(count, 1)),
+        ("limit keys with a fast rate", |trial, count| trial.limit_keys(count, 100)),
+        ("a tenth as many replaced tasks of 1 MB", |trial, count| trial.replaced(count / 10)),
         ("keys against duplicates", Trial::duplicates),
         ("open batches", Trial::batches),
         ("follow-ups", Trial::follow_ups),
@@ -312,9 +314,9 @@ impl Trial {
         self.slowest
     }
 
-    fn limit_keys(mut self, count: usize) -> Slowest {
+    fn limit_keys(mut self, count: usize, rate: u32) -> Slowest {
         let task = Task::<usize>::new("job").concurrency_by(1, usize::to_string).rate_limit_by(
-            1,
+            rate,
             Duration::from_secs(1),
             usize::to_string,
         );
@@ -326,6 +328,22 @@ impl Trial {
         let runner = self.instance().task(&task, |_: &Context, _| TaskResult::Ok(()));
         self.run_until("run", runner, |it| it.limited <= count as u64);
         self.command("purge", "purge --yes --queue queue");
+        self.slowest
+    }
+
+    /// Small tasks replace large ones: half of them by a dispatch, and half as follow-ups.
+    fn replaced(mut self, count: usize) -> Slowest {
+        let (task, parent) =
+            (Task::<Payload>::new("job").coalesce_by(key).queue("b"), Task::<Payload>::new("parent"));
+        let large = payloads(count).map(|(number, _)| (number, "x".repeat(1_000_000)));
+        assert!(task.dispatch_many(&self.client, large.chain(payloads(count / 2))).iter().all(Result::is_ok));
+        assert!(
+            parent.dispatch_many(&self.client, payloads(count).skip(count / 2)).iter().all(Result::is_ok)
+        );
+        self.note("dispatch");
+        let runner =
+            self.instance().task(&parent, move |context: &Context, payload| context.then(&task, &payload));
+        self.run_until("run", runner, |it| it.length + it.outbox == 0);
         self.slowest
     }
 

@@ -5,6 +5,9 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
+#[path = "../support/proxy.rs"]
+#[allow(dead_code, reason = "both builds get the same delay, so it needs no calibration")]
+mod proxy;
 #[path = "../support/report.rs"]
 mod report;
 #[path = "../../tests/support/server.rs"]
@@ -17,6 +20,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use proxy::Proxy;
 use report::{median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
@@ -65,6 +69,7 @@ fn main() -> ExitCode {
         return u8::from(!is_fast).into();
     }
     let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
+    let remote = pairs(&server, PAIRS, [(&old, "pickup-remote", 300), (&new, "pickup-remote", 300)]);
     let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
     let backoff = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "backoff", 5000)]);
     let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
@@ -75,6 +80,7 @@ fn main() -> ExitCode {
         row("peak heap and stacks meanwhile, kB", &drain, 3, ..=2.0),
         row("the same with the program's code, kB", &drain, 1, ..),
         row("pickup, µs", &pickup, 0, ..=1.1),
+        row("the same with 1 ms added to the round trip", &remote, 0, ..=1.1),
         row(&format!("retries/s without backoff, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
         row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, 0.2..),
         row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
@@ -143,7 +149,11 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     };
     tenths.iter().for_each(|(stream, tenths)| fill(server, stream, tasks / 10 * tenths));
     let per_task = (used() - empty) / f64::from(tasks);
-    let printed = output(Command::new(program).args(["trial", kind, &server.url(), &tasks.to_string()]));
+    let proxy = (kind == "pickup-remote")
+        .then(|| Proxy::start(server, Duration::from_micros(500)).expect("it starts"));
+    let url =
+        proxy.as_ref().map_or_else(|| server.url(), |proxy| format!("redis://127.0.0.1:{}", proxy.port));
+    let printed = output(Command::new(program).args(["trial", kind, &url, &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
     [figures[0], figures[1], per_task, figures[2]]
 }

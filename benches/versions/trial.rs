@@ -28,7 +28,7 @@ pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
         "drain" | "queues" => drain(builder, tasks, 0, Duration::ZERO),
         "retries" => drain(builder, tasks, RETRIES, Duration::ZERO) * f64::from(RETRIES),
         "backoff" => drain(builder, tasks, RETRIES, Duration::from_millis(1)) * f64::from(RETRIES),
-        "pickup" => pickup(builder, tasks),
+        "pickup" | "pickup-remote" => pickup(builder, tasks),
         "limits" => limits(builder, &client(), tasks),
         "workflows" => workflows(builder, &client(), tasks),
         "single" => rate(tasks, || {

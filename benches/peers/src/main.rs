@@ -7,6 +7,7 @@
 
 mod bounds;
 mod ledger;
+#[path = "../../support/proxy.rs"]
 mod proxy;
 mod queues;
 mod rate_limit;

@@ -12,13 +12,13 @@ use crate::report::median;
 use crate::server::{Admin, Server};
 
 /// Accepts connections until it is dropped. A connection's threads end when either side closes it.
-pub struct Proxy {
-    pub port: u16,
+pub(crate) struct Proxy {
+    pub(crate) port: u16,
     listener: TcpListener,
 }
 
 impl Proxy {
-    pub fn start(server: &Server, delay: Duration) -> io::Result<Self> {
+    pub(crate) fn start(server: &Server, delay: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let (accepting, server) = (listener.try_clone()?, server.address());
         thread::spawn(move || {
@@ -39,7 +39,7 @@ impl Drop for Proxy {
 
 /// Finds the one-way delay that gives this round trip, allowing for the proxy's own overhead. A busy moment only adds to
 /// that, so the lowest of many measurements counts.
-pub fn calibrate(server: &Server, round_trip: Duration) -> io::Result<Duration> {
+pub(crate) fn calibrate(server: &Server, round_trip: Duration) -> io::Result<Duration> {
     let (proxy, mut fastest_ms) = (Proxy::start(server, round_trip / 2)?, f64::MAX);
     for _ in 0..20 {
         fastest_ms = fastest_ms.min(round_trip_ms(proxy.port)?);
@@ -49,7 +49,7 @@ pub fn calibrate(server: &Server, round_trip: Duration) -> io::Result<Duration> 
 }
 
 /// The median time of a `PING`.
-pub fn round_trip_ms(port: u16) -> io::Result<f64> {
+pub(crate) fn round_trip_ms(port: u16) -> io::Result<f64> {
     let mut connection = Admin::tcp(port, Duration::from_secs(10))?;
     let ping = |_| {
         let from = Instant::now();
