@@ -162,16 +162,21 @@ impl<'a> Fetcher<'a> {
         let Some(priority) = settings.is_strict.then(|| pool.first_priority()).flatten() else {
             return Duration::MAX;
         };
-        for index in 0..self.sources.len() {
+        let weight = |index: &usize| self.sources[*index].queue.store.options.weight;
+        let mut higher = Vec::from_iter((0..self.sources.len()).filter(|index| weight(index) > priority));
+        higher.sort_by_key(weight);
+        for index in higher.into_iter().rev() {
             let FetchSource { queue, read_at, .. } = self.sources[index];
             let is_watched = self.instance.has_watchers() && queue.is_empty.load(Ordering::Relaxed);
-            if queue.store.options.weight > priority
-                && read_at.elapsed() >= OVERTAKE_EVERY
-                && !is_watched
-                && !queue.has_returned.load(Ordering::Relaxed)
-                && self.is_usable(index)
+            if is_watched || !self.is_usable(index) {
+                continue;
+            }
+            // A lower queue is read only once this one has proved empty.
+            if read_at.elapsed() < OVERTAKE_EVERY
+                || queue.has_returned.load(Ordering::Relaxed)
+                || self.read(&[index], pool.target().div_ceil(settings.fetchers), None) > 0
             {
-                self.read(&[index], pool.target(), None);
+                break;
             }
         }
         OVERTAKE_EVERY
