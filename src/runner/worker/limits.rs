@@ -4,7 +4,6 @@
 //! An instance sets its timer when it starts a task, and gives it up when another instance was faster. So the calls grow
 //! with the rate, and not with the rate times the instances.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::instance::Instance;
@@ -23,7 +22,7 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 /// Timers that are closer than this run together.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// How many starts one script charges. It admits at most as many.
-const CHARGES_PER_CALL: usize = 500;
+pub(super) const CHARGES_PER_CALL: usize = 500;
 
 /// Charges those of these tasks to their rates that have started without it.
 pub(super) fn charge_starts<'a>(
@@ -32,9 +31,7 @@ pub(super) fn charge_starts<'a>(
     tasks: impl Iterator<Item = &'a FetchedEntry>,
 ) -> Result<(), Error> {
     for part in Vec::from_iter(tasks.filter(|task| task.is_uncharged())).chunks(CHARGES_PER_CALL) {
-        let charged = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()));
-        queue.is_charge_failing.store(charged.is_err(), Ordering::Relaxed);
-        let timer = charged?;
+        let timer = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()))?;
         part.iter().for_each(|task| task.set_uncharged(false));
         timer.into_iter().for_each(|after| set_timer(queue, after));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::confirm::confirm;
 use super::instance::Instance;
-use super::limits::charge_starts;
+use super::limits::{CHARGES_PER_CALL, charge_starts, set_timer};
 use super::queue::QueueState;
 use super::returns::hand_back;
 use super::settlement::{
@@ -36,6 +36,8 @@ pub(super) const TURN: Duration = Duration::from_millis(50);
 pub(super) trait Operation: Sized {
     /// How many are kept while the server refuses them. With `None`, the workers wait instead.
     const MAX_WAITING: Option<usize> = Some(10_000);
+    /// Whether [`send`](Self::send) charges the starts of its tasks, so that they need no call before it.
+    const CHARGES_STARTS: bool = false;
 
     /// The entry that gets heartbeats until this is done.
     fn entry(&self) -> Option<&FetchedEntry> {
@@ -109,10 +111,11 @@ impl OperationContext<'_> {
                 done(&mut foreign);
             }
             // Otherwise the end would free the permit of a start that was never counted.
-            let charged = charge_starts(queue, context.connection, items.iter().filter_map(T::entry));
-            let uncharged = Vec::from_iter(
-                items.extract_if(.., |item| item.entry().is_some_and(FetchedEntry::is_uncharged)),
-            );
+            let needs_charge =
+                |item: &T| !T::CHARGES_STARTS && item.entry().is_some_and(FetchedEntry::is_uncharged);
+            let starts = items.iter().filter(|item| needs_charge(item)).filter_map(T::entry);
+            let charged = charge_starts(queue, context.connection, starts);
+            let uncharged = Vec::from_iter(items.extract_if(.., |item| needs_charge(item)));
             let sent = if items.is_empty() { Ok(()) } else { T::send(items, context) };
             items.extend(uncharged);
             sent.and(charged)
@@ -137,17 +140,20 @@ impl OperationContext<'_> {
 
     fn end_runs<'a>(
         &mut self,
-        tasks: impl Iterator<Item = &'a EndedTask>,
+        tasks: impl Iterator<Item = &'a EndedTask> + Clone,
         needs_memory: bool,
     ) -> Result<(), CallError> {
-        let requests = tasks.map(|task| EndRequest {
+        let requests = tasks.clone().map(|task| EndRequest {
             entry: task.entry.entry(),
             consumer: &task.entry.batch.consumer,
             ending: task.ending,
             effects: &task.effects,
             lock: task.lock.as_ref(),
+            is_uncharged: task.entry.is_uncharged(),
         });
         let ended = self.queue.store.end_runs(self.connection, requests.collect(), needs_memory)?;
+        tasks.for_each(|task| task.entry.set_uncharged(false));
+        ended.timer.into_iter().for_each(|after| set_timer(self.queue, after));
         if ended.needs_upkeep {
             self.instance.note_records(self.queue);
         }
@@ -179,8 +185,9 @@ fn done<T: Operation>(items: &mut Vec<T>) {
 /// Charges starts at once, since a long task would otherwise keep its part of the burst.
 impl Operation for StartedTask {
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        charge_starts(context.queue, context.connection, items.iter().map(|task| &task.0))
-            .map(|()| items.clear())
+        let charged = charge_starts(context.queue, context.connection, items.iter().map(|task| &task.0));
+        context.queue.is_charge_failing.store(charged.is_err(), Ordering::Relaxed);
+        charged.map(|()| items.clear())
     }
 
     fn report_dropped(context: &OperationContext<'_>, count: usize) {
@@ -230,6 +237,8 @@ impl Operation for Acknowledgement {
 
 /// Ends tracked tasks, together with what follows from them.
 impl Operation for EndedTask {
+    const CHARGES_STARTS: bool = true;
+
     fn entry(&self) -> Option<&FetchedEntry> {
         Some(&self.entry)
     }
@@ -239,6 +248,11 @@ impl Operation for EndedTask {
     }
 
     fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        let mut charges = 0;
+        let waiting = waiting.take_while(|task| {
+            charges += usize::from(task.entry.is_uncharged());
+            charges <= CHARGES_PER_CALL
+        });
         endings_per_call(waiting.map(|task| (task.entry.entry(), &task.effects)))
     }
 

@@ -79,7 +79,7 @@ struct Settler {
 }
 
 impl Settler {
-    /// In the order in which they are sent.
+    /// In the order in which they are sent. The end of a short task charges its start, too.
     fn queues(&mut self) -> [&mut dyn AnyRetryQueue; 9] {
         let Self {
             starts,
@@ -93,7 +93,7 @@ impl Settler {
             reassignments,
             ..
         } = self;
-        [starts, acknowledgements, endings, growing, deletions, locks, retries, dead_letters, reassignments]
+        [acknowledgements, endings, starts, growing, deletions, locks, retries, dead_letters, reassignments]
     }
 
     /// Waits until there is something to do, and receives settlements. Returns false at the end.

@@ -93,9 +93,8 @@ impl QueueStore {
         }
         let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
         let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
-        self.end_runs(connection, vec![EndRequest { entry, consumer, ending, lock: None, effects }], false)
-            .map(drop)
-            .map_err(failed)?;
+        let request = EndRequest { entry, consumer, ending, lock: None, effects, is_uncharged: false };
+        self.end_runs(connection, vec![request], false).map_err(failed)?;
         Ok(dead_letter.copied_to.take())
     }
 

@@ -118,8 +118,8 @@ local function commit_locks()
   return true
 end
 
--- Returns whether the queue needs upkeep.
-local function commit_endings()
+-- Returns whether the queue needs upkeep. A caller that waits for the limits' next timer itself passes `is_quiet`.
+local function commit_endings(is_quiet)
   check_endings(true)
   -- First, since a follow-up can end the task that it replaces.
   workflow.commit()
@@ -127,7 +127,7 @@ local function commit_endings()
   if opened_limits then
     if holder_ids[1] then hand_over(opened_limits, holder_lanes, holder_entries, holder_ids, endings.limited) end
     for _, id in ipairs(endings.limited) do opened_limits.task_ended(id) end
-    opened_limits.commit()
+    opened_limits.commit(is_quiet)
   end
   in_parts(endings.acknowledged, function(...) redis.call('XACK', queue_keys.stream, queue_options.group, ...) end)
   call_in_parts('XDEL', queue_keys.stream, endings.deleted)

@@ -9,8 +9,7 @@ local limits = open_limits(KEYS[1])
 limits.check_access()
 for i = 1, #ARGV, 2 do
   local id, entry = ARGV[i], ARGV[i + 1]
-  local task = limits.task(id)
-  if task and task.entry == entry and not task.fields then limits.start(task) end
+  limits.charge(id, entry)
 end
 limits.commit(true)
 return limits.next_timer()

@@ -154,6 +154,12 @@ local function open_limits(stream)
     task.has_started = true
   end
 
+  -- Charges a task that has started without asking. It is safe to repeat.
+  function self.charge(id, entry)
+    local task = self.task(id)
+    if task and task.entry == entry and not task.fields then self.start(task) end
+  end
+
   function self.check_after(task, micros) checks[task.id] = to_score(micros + FIRST_CHECK) end
 
   -- Returns the fields of a task that was held back.

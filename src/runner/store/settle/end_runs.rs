@@ -2,8 +2,7 @@
 //! for the delivery that still holds the entry, and so once.
 
 use std::slice;
-
-use redis::Value;
+use std::time::Duration;
 
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
@@ -29,6 +28,8 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) ending: Ending,
     pub(crate) lock: Option<&'a UniqueLock>,
     pub(crate) effects: &'a Effects,
+    /// Its start has yet to be charged to its rate.
+    pub(crate) is_uncharged: bool,
 }
 
 impl EndRequest<'_> {
@@ -73,6 +74,8 @@ pub(crate) struct RunsEnded {
     pub(crate) unreleased: Vec<UniqueLock>,
     /// Whether a record, the outbox or the list of locks was written.
     pub(crate) needs_upkeep: bool,
+    /// The time until the limits' next timer, if a start was charged.
+    pub(crate) timer: Option<Duration>,
 }
 
 /// How many of these tasks fit into one call of [`QueueStore::end_runs`]: at least one.
@@ -115,12 +118,12 @@ impl QueueStore {
             (task.consumer, task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number)))
         });
         let (mut values, mut previous) = (Packer::default(), None);
-        values.list(6 * tasks.len());
+        values.list(7 * tasks.len());
         for task in &tasks {
             let EndRequest { entry, consumer, .. } = *task;
             let next_consumer = (previous.replace(consumer) != Some(consumer)).then_some(consumer);
             values.text(&*entry.id).text_or_false(next_consumer).number(entry.deliveries);
-            values.text(entry.task_id()).text_or_false(entry.only_lane());
+            values.text(entry.task_id()).text_or_false(entry.only_lane()).number(task.is_uncharged.into());
             task.pack_effects(self, &mut values);
         }
         let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
@@ -128,6 +131,7 @@ impl QueueStore {
         let mut eval = self.eval_ending(END_RUNS, &lock_keys);
         eval.arg(values.0).arg(needs_memory);
         locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
-        Ok(RunsEnded { needs_upkeep: connection.send(&keys.stream, &eval)? == Value::Int(1), unreleased })
+        let (needs_upkeep, timer): (bool, Option<u64>) = connection.query(&keys.stream, &eval)?;
+        Ok(RunsEnded { needs_upkeep, unreleased, timer: timer.map(Duration::from_micros) })
     }
 }
