@@ -37,7 +37,7 @@ if [ "$status" -ne 0 ]; then
     printf '\n== failures\n'
     grep -E '^test .*FAILED$|^error' "$output" | head -n 50 || true
     # The output has no panics of tests that passed.
-    grep -A 1 -E '^thread .* panicked at ' "$output" | head -n 100 || true
+    grep -A 3 -E '^thread .* panicked at ' "$output" | head -n 100 || true
 elif [ "$passed" -eq 0 ]; then
     printf '\nno test matches: %s\n' "$*"
     status=2
