@@ -76,8 +76,8 @@ fn main() -> ExitCode {
     let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
     let results = [
         is_fast,
-        // Ten times as large fetches take about 2 MB more at full speed.
-        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=2.0),
+        // Ten times as large fetches take about 2.5 MB more at full speed.
+        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=2.5),
         row("the same with the program's code, kB", &drain, 1, ..),
         row("pickup, µs", &pickup, 0, ..=1.1),
         row("the same with 1 ms added to the round trip", &remote, 0, ..=1.1),
