@@ -32,8 +32,9 @@ const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_
 const LEAST_RATIO: f64 = 0.7;
 /// What part of the rate of no-op tasks the retries of failed ones must reach.
 const LEAST_RETRY_RATIO: f64 = 0.2;
-/// What part of the rate of a loop that sends the same bytes the dispatch in bulk must reach.
-const LEAST_BULK_RATIO: f64 = 0.6;
+/// What part of the rate of a loop that sends the same bytes the dispatch in bulk must reach. Without unique ids it would
+/// be 0.8, and they may cost 40%, which `versions` checks.
+const LEAST_BULK_RATIO: f64 = 0.5;
 /// How many tasks are dispatched in bulk.
 const BULK: usize = 500_000;
 /// How many of them are sent together.
