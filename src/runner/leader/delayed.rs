@@ -140,6 +140,10 @@ impl DelayedScheduler {
         connection: &mut BoundedConnection,
         times: &RunTimes,
     ) -> Result<Instant, ChoreError> {
+        // Every new delayed task wakes this chore. The read that goes with the move finds it, too.
+        if let Some(at) = self.upcoming.imminent_move(Instant::now()) {
+            return Ok(at);
+        }
         match self.move_due(term, connection, times) {
             Ok(next) => {
                 self.halvings = self.halvings.saturating_sub(1);

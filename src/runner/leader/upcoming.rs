@@ -17,15 +17,17 @@ const AHEAD: Duration = Duration::from_millis(2);
 const ROUND_TRIPS_AHEAD: u32 = 6;
 /// A slower call says little about the next one.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
-/// How long after a task is due the leader's call should arrive, so that it is rarely too early.
-const MARGIN: Duration = Duration::from_micros(50);
+/// How long after a task is due the leader's call should arrive, so that it is rarely too early: this long, plus
+/// the round trip divided by this number. A longer round trip varies more, and an early call wastes a whole one.
+const MARGIN: Duration = Duration::from_micros(30);
+const MARGIN_DIVISOR: u32 = 8;
 /// How long a router is used. Making one can take a call.
 const ROUTER_LASTS: Duration = Duration::from_secs(1);
 
 /// The entries of one set that are about to be due.
 #[derive(Default)]
 pub(super) struct UpcomingTasks {
-    /// Each with the time to send its move.
+    /// Each with the earliest time to send its move.
     entries: Vec<(Instant, Vec<u8>)>,
     round_trip: Duration,
     /// With the time at which it was made.
@@ -51,6 +53,12 @@ impl UpcomingTasks {
         Self { entries, round_trip: Duration::ZERO, router: Some((router, now)) }
     }
 
+    /// The time of the next move, if a call that began `now` would delay it.
+    pub(super) fn imminent_move(&self, now: Instant) -> Option<Instant> {
+        let at = self.entries.first()?.0 + self.margin();
+        (now < at && at < now + self.round_trip).then_some(at)
+    }
+
     /// Moves the entries whose time has come, and reads those that are due after the first `skipped`.
     pub(super) fn move_and_read(
         &mut self,
@@ -69,7 +77,8 @@ impl UpcomingTasks {
         let DueEntries { entries, next, upcoming } =
             term.fenced.move_and_read(connection, &moves, (set, skipped), (max_bytes, ahead))?;
         self.round_trip = sent.elapsed().min(LONGEST_ROUND_TRIP);
-        self.entries.extend(upcoming.into_iter().map(|(until, entry)| (sent + until + MARGIN, entry)));
+        let margin = self.margin();
+        self.entries.extend(upcoming.into_iter().map(|(until, entry)| (sent + until, entry)));
         if !self.entries.is_empty()
             && self.router.as_ref().is_none_or(|(_, made)| made.elapsed() > ROUTER_LASTS)
         {
@@ -77,13 +86,17 @@ impl UpcomingTasks {
             self.router = Router::new(term, connection, set).ok().map(|router| (router, sent));
         }
         let pause =
-            |until: Duration| if until > ahead { until - ahead / 2 } else { until }.saturating_add(MARGIN);
+            |until: Duration| if until > ahead { until - ahead / 2 } else { until }.saturating_add(margin);
         Ok(DueReading {
             entries,
             has_more: next == Some(Duration::ZERO),
             has_moved: !moves.is_empty(),
             next: next.map_or(Instant::NEVER, |until| sent + pause(until)),
         })
+    }
+
+    fn margin(&self) -> Duration {
+        MARGIN + self.round_trip / MARGIN_DIVISOR
     }
 
     /// Forgets all entries, and plans those that are due. It stops at one that needs more than the shortcut, which keeps the order.
@@ -103,5 +116,21 @@ impl UpcomingTasks {
                 planned.other_queue.is_none() && planned.lock().is_none() && !planned.is_unreadable()
             })
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_waits_only_for_a_move_within_one_round_trip() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut upcoming = UpcomingTasks { round_trip: Duration::from_millis(8), ..UpcomingTasks::default() };
+        assert_eq!(upcoming.imminent_move(start), None);
+        upcoming.entries.push((at(20), Vec::new()));
+        let sent = Some(at(21) + MARGIN);
+        assert_eq!([13, 14, 21, 22].map(|ms| upcoming.imminent_move(at(ms))), [None, sent, sent, None]);
     }
 }
