@@ -1,6 +1,5 @@
 //! The store of one queue. The other files add its operations.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use super::connection::pool::{Borrower, ConnectionPool};
 use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
+use super::settle::trim::Trimmer;
 use crate::election::{self, Leader, RedisStore};
 use crate::redis::{CallError, Generation, Outcome, ServerChanges};
 use crate::runner::error::Error;
@@ -37,8 +37,7 @@ pub(crate) struct QueueStore {
     /// See [`Queue::name_in`].
     pub(crate) name: Arc<str>,
     pub(super) ids: Mutex<IdSource>,
-    /// The server has refused XTRIM once.
-    pub(super) cannot_trim: AtomicBool,
+    pub(super) trimmer: Trimmer,
     pool: Arc<ConnectionPool>,
 }
 
@@ -75,7 +74,7 @@ impl QueueStore {
             options: queue.clone(),
             name: queue.name_in(group).into(),
             ids: Mutex::default(),
-            cannot_trim: AtomicBool::new(false),
+            trimmer: Trimmer::default(),
             pool,
         })
     }
@@ -180,7 +179,7 @@ impl QueueStore {
             options: self.options.clone(),
             name: Arc::clone(&self.name),
             ids: Mutex::default(),
-            cannot_trim: AtomicBool::new(false),
+            trimmer: Trimmer::default(),
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
         }
     }

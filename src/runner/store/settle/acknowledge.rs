@@ -1,7 +1,6 @@
 //! Acknowledging and deleting the entries of tasks that have ended, and releasing their locks.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use redis::{Cmd, Value, cmd};
 
@@ -9,13 +8,9 @@ use crate::redis::CallError;
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, confirmations, release_command};
-use crate::runner::store::reply::parse_id;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
-const TRIM: Script = script!("settle/trim");
-/// From how many entries on a trim saves the server more time than its script takes.
-const LEAST_TRIMMED: usize = 200;
 
 /// The results of the commands that were sent along with an acknowledgement.
 pub(crate) struct Acknowledged {
@@ -38,11 +33,11 @@ impl QueueStore {
     ) -> Result<Acknowledged, CallError> {
         let (keys, deletes) = (&self.keys, self.options.delete_on_ack);
         let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
-        let trim = self.trim_command(ids.clone());
-        let trims = trim.is_some();
-        commands.extend(trim);
-        if deletes {
-            commands.push(with_ids(cmd("XDEL").arg(&keys.stream), ids));
+        let mut trim = deletes.then(|| self.trimmer.plan(keys, ids.clone())).flatten();
+        commands.extend(trim.as_mut().map(|trim| trim.command.take()));
+        let delete = || with_ids(cmd("XDEL").arg(&keys.stream), ids.clone());
+        if deletes && !trim.as_ref().is_some_and(|trim| trim.deletes_rest) {
+            commands.push(delete());
         }
         if !keys.is_cluster {
             commands.extend(locks.map(release_command));
@@ -60,9 +55,14 @@ impl QueueStore {
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
         replies.truncate(confirmed);
-        // XDEL has deleted whatever it has left.
-        if trims && matches!(replies.remove(1), Ok(Value::Int(0))) {
-            self.cannot_trim.store(true, Ordering::Relaxed);
+        if let Some(trim) = trim {
+            self.trimmer.record(&trim, &replies[1]);
+            if !trim.deletes_rest {
+                // Only the reply to the XDEL counts.
+                drop(replies.remove(1));
+            } else if replies[0].is_ok() && replies[1].is_err() {
+                replies[1] = connection.send(&keys.stream, &delete());
+            }
         }
         let mut replies = confirmations(replies);
         replies.next().transpose()?;
@@ -74,19 +74,6 @@ impl QueueStore {
         }
         let deleted = if deletes { replies.next() } else { None };
         Ok(Acknowledged { deleted, unlocked: replies })
-    }
-
-    /// The command that deletes most of these entries at once, if that is worthwhile.
-    fn trim_command<'a>(&self, ids: impl Iterator<Item = &'a str> + Clone) -> Option<Cmd> {
-        if !self.options.delete_on_ack
-            || self.cannot_trim.load(Ordering::Relaxed)
-            || ids.clone().count() < LEAST_TRIMMED
-        {
-            return None;
-        }
-        let ids = Vec::from_iter(ids.filter_map(parse_id));
-        let range = [ids.iter().min()?, ids.iter().max()?].map(|(ms, number)| format!("{ms}-{number}"));
-        Some(TRIM.eval_with(&[&self.keys.stream], &range).arg(&self.keys.group).take())
     }
 
     /// Checks that this connection can acknowledge, with an id that no entry has.
@@ -110,53 +97,4 @@ impl QueueStore {
 fn with_ids<'a>(command: &mut Cmd, ids: impl Iterator<Item = &'a str>) -> Cmd {
     ids.for_each(|id| _ = command.arg(id));
     command.take()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::iter::empty;
-
-    use super::*;
-    use crate::election::RedisStore;
-    use crate::runner::settings::Queue;
-    use crate::server::Server;
-    use crate::server::wait::CAP;
-
-    const STREAM: &str = "tests:queue";
-
-    /// Delivers the entries `0-1` to `0-2000`, runs `command`, and acknowledges 1,000 of them in two calls, from `first` on and
-    /// except `running`. Returns the number of entries left, and of XTRIM calls.
-    fn acknowledge_after(command: &[&str], first: u32, running: u32) -> (i64, u64) {
-        let server = Server::start();
-        let fill = "for i = 1, 2000 do redis.call('XADD', KEYS[1], '0-' .. i, 'payload', '') end";
-        server.command(&["EVAL", fill, "1", STREAM]);
-        server.command(&["XGROUP", "CREATE", STREAM, "group", "0"]);
-        server.command(&["XREADGROUP", "GROUP", "group", "worker", "STREAMS", STREAM, ">"]);
-        server.command(command);
-        let redis = RedisStore::open(&server.url()).expect("a good URL");
-        let store = QueueStore::new(redis, "group", &Queue::new("tests", "queue")).expect("good names");
-        let mut connection = store.connection(&Arc::default(), CAP);
-        let ids = Vec::from_iter(
-            (first..).filter(|number| *number != running).take(1000).map(|number| format!("0-{number}")),
-        );
-        for ids in ids.chunks(500) {
-            let done = store.acknowledge(&mut connection, ids.iter().map(String::as_str), empty(), empty());
-            done.expect("they are acknowledged").deleted.expect("it deletes").expect("they are deleted");
-        }
-        (server.command(&["XLEN", STREAM]).int(), server.admin().calls("xtrim"))
-    }
-
-    #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
-    fn a_trim_deletes_nothing_but_the_acknowledged_entries() {
-        assert_eq!(acknowledge_after(&["PING"], 1, 0), (1000, 2));
-        assert_eq!(acknowledge_after(&["PING"], 1, 250), (1000, 1));
-        // The first entries are pending, kept from earlier, or not yet read by another group.
-        assert_eq!(acknowledge_after(&["PING"], 301, 0), (1000, 0));
-        assert_eq!(acknowledge_after(&["XACK", STREAM, "group", "0-1"], 2, 0), (1000, 0));
-        assert_eq!(acknowledge_after(&["XGROUP", "CREATE", STREAM, "other", "0"], 1, 0), (1000, 0));
-        // A group that is created again delivers whatever is left.
-        assert_eq!(acknowledge_after(&["XGROUP", "DESTROY", STREAM, "group"], 1, 250), (1000, 0));
-        assert_eq!(acknowledge_after(&["ACL", "SETUSER", "default", "-xtrim"], 1, 0), (1000, 0));
-    }
 }

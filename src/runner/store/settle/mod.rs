@@ -4,6 +4,7 @@ pub(super) mod acknowledge;
 pub(super) mod cancel;
 pub(super) mod cancelled;
 pub(super) mod end_runs;
+pub(super) mod trim;
 
 use redis::{Cmd, cmd};
 use serde_json::json;

@@ -1,0 +1,165 @@
+//! Deleting many acknowledged entries at once, by trimming the stream.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use redis::{Cmd, Value};
+
+use crate::redis::Reply;
+use crate::runner::store::reply::{parse_id, text};
+use crate::runner::store::{QueueKeys, Script, script};
+
+const TRIM: Script = script!("settle/trim");
+/// From how many entries on a trim saves the server more time than its script takes.
+const LEAST_TRIMMED: usize = 200;
+
+/// What the earlier trims of a queue have shown.
+#[derive(Debug, Default)]
+pub(in crate::runner::store) struct Trimmer {
+    /// The server has refused XTRIM once.
+    is_refused: AtomicBool,
+    /// The last trim dropped at least half of its entries.
+    was_effective: AtomicBool,
+}
+
+pub(super) struct PlannedTrim {
+    pub(super) command: Cmd,
+    /// Whether the script also deletes the entries that it cannot drop. Otherwise an XDEL of all must follow. The script
+    /// needs more time for each id, but skips those that it has dropped.
+    pub(super) deletes_rest: bool,
+    middle_id: (u64, u64),
+}
+
+impl Trimmer {
+    /// Plans a trim for these entries, if that is worthwhile.
+    pub(super) fn plan<'a>(
+        &self,
+        keys: &QueueKeys,
+        ids: impl Iterator<Item = &'a str> + Clone,
+    ) -> Option<PlannedTrim> {
+        if self.is_refused.load(Ordering::Relaxed) || ids.clone().count() < LEAST_TRIMMED {
+            return None;
+        }
+        let mut ids: Vec<_> = ids.map(|id| Some((parse_id(id)?, id))).collect::<Option<_>>()?;
+        ids.sort_by_key(|(parsed, _)| *parsed);
+        let deletes_rest = self.was_effective.load(Ordering::Relaxed);
+        let list = match deletes_rest {
+            true => String::from_iter(ids.iter().flat_map(|(_, id)| [" ", id]).chain([" "])),
+            false => String::new(),
+        };
+        let command = TRIM.eval_with(&[&keys.stream], &[ids.first()?.1, ids.last()?.1, &keys.group, &list]);
+        Some(PlannedTrim { command, deletes_rest, middle_id: ids[ids.len() / 2].0 })
+    }
+
+    pub(super) fn record(&self, trim: &PlannedTrim, reply: &Reply) {
+        let first_kept = reply.as_ref().ok().and_then(text).and_then(parse_id);
+        self.was_effective.store(first_kept.is_some_and(|id| id >= trim.middle_id), Ordering::Relaxed);
+        self.is_refused.fetch_or(matches!(reply, Ok(Value::Nil)), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::empty;
+    use std::sync::Arc;
+
+    use crate::election::RedisStore;
+    use crate::runner::settings::Queue;
+    use crate::runner::store::QueueStore;
+    use crate::server::Server;
+    use crate::server::wait::CAP;
+
+    const STREAM: &str = "tests:queue";
+
+    /// The pending entries `0-1` to `0-4000`, in blocks of 100.
+    struct TrimFixture {
+        server: Server,
+        store: QueueStore,
+    }
+
+    impl TrimFixture {
+        fn new() -> Self {
+            let server = Server::start();
+            let fill = "for i = 1, 4000 do redis.call('XADD', KEYS[1], '0-' .. i, 'payload', '') end";
+            server.command(&["EVAL", fill, "1", STREAM]);
+            server.command(&["XGROUP", "CREATE", STREAM, "group", "0"]);
+            server.command(&["XREADGROUP", "GROUP", "group", "worker", "STREAMS", STREAM, ">"]);
+            let redis = RedisStore::open(&server.url()).expect("a good URL");
+            let store = QueueStore::new(redis, "group", &Queue::new("tests", "queue")).expect("good names");
+            Self { server, store }
+        }
+
+        /// Returns whether it reports the entries as deleted.
+        fn acknowledge(&self, numbers: impl Iterator<Item = u32>) -> bool {
+            let ids = Vec::from_iter(numbers.map(|number| format!("0-{number}")));
+            let mut connection = self.store.connection(&Arc::default(), CAP);
+            let done =
+                self.store.acknowledge(&mut connection, ids.iter().map(String::as_str), empty(), empty());
+            done.expect("they are acknowledged").deleted.expect("it deletes").is_ok()
+        }
+
+        fn remaining(&self) -> Vec<u32> {
+            let entries = self.server.command(&["XRANGE", STREAM, "-", "+"]);
+            entries
+                .list()
+                .iter()
+                .map(|entry| entry.list()[0].text()[2..].parse().expect("a number"))
+                .collect()
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn a_trim_deletes_exactly_the_acknowledged_entries() {
+        // A command, an entry that is not acknowledged with the others, and the number of trims.
+        let cases: [(&[&str], u32, u64); 9] = [
+            (&["PING"], 3000, 1),
+            (&["PING"], 750, 1),
+            (&["PING"], 701, 1),
+            // The first entry is pending, kept from earlier, or not yet read by another group.
+            (&["PING"], 501, 0),
+            (&["XACK", STREAM, "group", "0-501"], 501, 0),
+            (&["XGROUP", "CREATE", STREAM, "other", "0"], 3000, 0),
+            // A group that is created again delivers whatever is left.
+            (&["XGROUP", "DESTROY", STREAM, "group"], 750, 0),
+            (&["ACL", "SETUSER", "default", "-xtrim"], 3000, 0),
+            (&["ACL", "SETUSER", "default", "-eval"], 3000, 0),
+        ];
+        for (command, skipped, trims) in cases {
+            for has_trimmed in [false, true] {
+                let queue = TrimFixture::new();
+                let step = if has_trimmed { 500 } else { 100 };
+                assert!(Vec::from_iter(1..=500).chunks(step).all(|it| queue.acknowledge(it.iter().copied())));
+                queue.server.command(command);
+                let case = format!("{command:?}, {skipped}, {has_trimmed}");
+                assert!(queue.acknowledge((501..=3000).rev().filter(|it| *it != skipped)), "{case}");
+                assert!(queue.remaining().into_iter().eq([skipped].into_iter().chain(3001..=4000)), "{case}");
+                assert_eq!(queue.server.admin().calls("xtrim"), trims + u64::from(has_trimmed), "{case}");
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn ids_go_to_the_script_only_while_it_drops_most_of_them() {
+        let queue = TrimFixture::new();
+        queue.server.command(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+        let first_deleted = |numbers| {
+            assert!(queue.acknowledge(numbers));
+            let log = queue.server.command(&["SLOWLOG", "GET"]);
+            let mut commands = log.list().iter().map(|entry| entry.list()[3].list());
+            commands.find(|command| command[0].text() == "XDEL").expect("a deletion")[2].text().to_owned()
+        };
+        // The third call is not at the start of the stream, so its trim drops nothing.
+        let calls = [1..=500, 501..=1050, 2001..=2500, 1051..=1500];
+        assert_eq!(calls.map(first_deleted), ["0-1", "0-1001", "0-2001", "0-1051"]);
+    }
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn a_refused_deletion_after_a_trim_is_reported() {
+        let queue = TrimFixture::new();
+        assert!(queue.acknowledge(1..=500));
+        queue.server.command(&["ACL", "SETUSER", "default", "-xdel"]);
+        assert!(!queue.acknowledge(501..=1050));
+    }
+}
