@@ -222,11 +222,12 @@ impl Builder {
     /// round trips at their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
     /// It also asks for about 8 MiB at most, judging by the previous fetch. Redis cannot limit a reply by size, so lower this
-    /// if a backlog of tiny, fast tasks can be followed by hundreds of very large ones.
+    /// if a backlog of tiny, fast tasks can be followed by hundreds of very large ones. A reply of a gigabyte blocks Redis for
+    /// seconds, which can cost a leader its lease.
     ///
-    /// Defaults to 1,000.
+    /// Defaults to 1,000, or to 2,500 if a round trip to the server takes half a millisecond or more.
     pub fn batch(mut self, batch: u32) -> Self {
-        self.settings.batch = batch;
+        self.settings.batch = Some(batch);
         self
     }
 

@@ -188,7 +188,8 @@ pub(crate) struct Settings {
     pub(crate) workers: u32,
     pub(crate) max_workers: Option<u32>,
     pub(crate) fetchers: u32,
-    pub(crate) batch: u32,
+    /// `None` follows the round trip.
+    pub(crate) batch: Option<u32>,
     pub(crate) block: Duration,
     pub(crate) call_limit: Duration,
     pub(crate) wait_for_replicas: u32,
@@ -212,7 +213,7 @@ impl Default for Settings {
             workers: 10,
             max_workers: None,
             fetchers: 1,
-            batch: 1000,
+            batch: None,
             block: Duration::from_secs(5),
             call_limit: Duration::from_secs(2),
             wait_for_replicas: 0,
@@ -234,8 +235,21 @@ const MAX_THREADS: u32 = 10_000;
 const MAX_QUEUES: usize = 100;
 /// The most entries that one fetch asks for.
 const MAX_BATCH: u32 = 100_000;
+/// The default of `batch` below this round trip, and from it on. One command must be able to acknowledge a whole fetch.
+const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
+const NEAR_BATCH: u32 = 1000;
+pub(crate) const FAR_BATCH: u32 = 2500;
 
 impl Settings {
+    /// The most entries that one fetch asks for. By default that grows with the round trip, during which the server is idle.
+    pub(crate) fn batch_for(&self, round_trip: Duration) -> u32 {
+        self.batch.unwrap_or(if round_trip < FAR_ROUND_TRIP { NEAR_BATCH } else { FAR_BATCH })
+    }
+
+    pub(crate) fn largest_batch(&self) -> u32 {
+        self.batch_for(Duration::MAX)
+    }
+
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.retention.check()?;
         let max_workers = self.max_workers();
@@ -244,7 +258,7 @@ impl Settings {
             ("max_workers", max_workers, MAX_THREADS),
             ("fetchers", self.fetchers, MAX_THREADS),
             ("max_connections", self.max_connections, MAX_THREADS),
-            ("batch", self.batch, MAX_BATCH),
+            ("batch", self.largest_batch(), MAX_BATCH),
             ("failed_task_tries", self.failed_task_tries, u32::MAX),
         ];
         for (name, number, max) in numbers {
@@ -344,7 +358,7 @@ mod tests {
         type Change = fn(&mut Settings);
         let cases: [(Change, &str); 7] = [
             (|s| s.workers = 0, "workers (0) must be from 1 to 10000"),
-            (|s| s.batch = 100_001, "batch (100001) must be from 1 to 100000"),
+            (|s| s.batch = Some(100_001), "batch (100001) must be from 1 to 100000"),
             (|s| s.max_workers = Some(3), "max_workers (3) must not be less than workers (10)"),
             (|s| s.block = Duration::ZERO, "block (0ns) must be from 10ms to 86400s"),
             (|s| s.queue.reclaim_delay = Duration::MAX, "must be from 50ms to 86400s"),
@@ -363,5 +377,14 @@ mod tests {
             assert!(!error.contains(char::is_control), "{error:?}");
         }
         Queue::new("prefix of Jörg's", "{q}").check("группа").expect("names of other kinds");
+    }
+
+    #[test]
+    fn only_the_default_batch_grows_with_the_round_trip() {
+        let sizes = |batch| {
+            let settings = Settings { batch, ..Settings::default() };
+            [100, 1000].map(|micros| settings.batch_for(Duration::from_micros(micros)))
+        };
+        assert_eq!([None, Some(1000), Some(5000)].map(sizes), [[1000, 2500], [1000; 2], [5000; 2]]);
     }
 }

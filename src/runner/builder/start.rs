@@ -93,7 +93,7 @@ impl Builder {
         let (queues, settlements_received): (Vec<_>, Vec<_>) = served
             .map(|(index, store)| {
                 let (settlements, received) = bounded(settle::MAX_UNRECEIVED);
-                (QueueState::new(index, store, settings.batch, settlements), received)
+                (QueueState::new(index, store, settings.largest_batch(), settlements), received)
             })
             .unzip();
         let ((key_thread, run_keys), (policy_thread, run_policy)) =

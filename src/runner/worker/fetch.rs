@@ -19,7 +19,6 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turns};
-use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::Confirmation;
 use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server, read_new};
 
@@ -35,10 +34,12 @@ const SHORT_BLOCK: Duration = Duration::from_millis(500);
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
     let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
     let mut throughput = Throughput::new(Instant::now());
-    let Settings { fetchers, batch, .. } = *instance.settings;
+    let fetchers = instance.settings.fetchers;
     while !instance.stopping.is_set() {
         let (finished, workers) = (instance.pool.finished(), instance.pool.threads() as u64);
-        throughput.measure(finished, workers, fetcher.round_trip.unwrap_or_default(), Instant::now());
+        let round_trip = fetcher.round_trip.unwrap_or_default();
+        throughput.measure(finished, workers, round_trip, Instant::now());
+        let batch = instance.settings.batch_for(round_trip);
         // Dropped only when the entries are accepted, and so count as waiting: in between, other fetchers would take the
         // workers for idle and fetch entries for them, too.
         match instance

@@ -89,7 +89,7 @@ impl<'a> Reclaimer<'a> {
             queue,
             consumer: queue.store.keys.consumer(&instance.host, 0).into(),
             longest_pause: (queue.store.options.reclaim_delay / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE),
-            sizes: BatchSizer::new(instance.settings.batch.min(MAX_IDS as u32)),
+            sizes: BatchSizer::new(instance.settings.largest_batch().min(MAX_IDS as u32)),
             searched_at: None,
             extra: Weak::new(),
         }

@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, Sender, select};
 use super::instance::Instance;
 #[cfg(doc)]
 use super::operations::Operation;
-use super::operations::{BATCH, CAPACITY, OperationContext, report_left_in_stream};
+use super::operations::{BATCH, OperationContext, report_left_in_stream};
 use super::queue::QueueState;
 use super::retry_queue::{AnyRetryQueue, RetryQueue};
 use super::settlement::{
@@ -23,7 +23,7 @@ use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
 
 /// How many settlements can wait for the thread `tr-settle`. If there are more, the workers wait.
-pub(crate) const MAX_UNRECEIVED: usize = 2 * CAPACITY;
+pub(crate) const MAX_UNRECEIVED: usize = 4 * BATCH;
 
 /// How many tasks may wait for a full server, and with how many bytes of results and follow-ups, before no more are fetched.
 const MAX_GROWING: usize = BATCH;
