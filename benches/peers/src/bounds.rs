@@ -6,8 +6,6 @@ use crate::trial::Figures;
 
 /// Of the best peer's drain rate.
 const LEAST_DRAIN_RATIO: f64 = 1.25;
-/// Of its own drain rate on loopback, with a round trip of 1 ms.
-const LEAST_NETWORK_RATIO: f64 = 0.8;
 /// As a share of the round trip that a row names.
 const MOST_ROUND_TRIP_ERROR: f64 = 0.2;
 
@@ -25,11 +23,6 @@ pub fn misses(results: &[Results]) -> Vec<String> {
         let named = scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse::<f64>().ok());
         if named.is_some_and(|ms| (round_trip / ms - 1.0).abs() > MOST_ROUND_TRIP_ERROR) {
             misses.push(format!("{scenario}: the round trip took {round_trip:.2} ms, so the row is invalid"));
-        }
-        let loopback = results.iter().find(|it| it.scenario.workers == scenario.workers).unwrap_or(result);
-        let kept = ours / medians(loopback, |it| it.drain_rate)[0];
-        if scenario.name.starts_with("1 ms") && kept < LEAST_NETWORK_RATIO {
-            misses.push(format!("{scenario}: it keeps {kept:.2} of its rate on loopback"));
         }
         let [ours, peers @ ..] = medians(result, |it| percentile(&it.lateness_ms, 50));
         if peers.iter().any(|peer| *peer < ours) {

@@ -2,11 +2,12 @@
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
 //! src/guide/performance.md, which describes the method, and fails if taskrunner misses a bound in
-//! `bounds.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
+//! `bounds.rs`, `network.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
 //! Redis 8.6 or later, which ChasquiMQ needs.
 
 mod bounds;
 mod ledger;
+mod network;
 #[path = "../../support/proxy.rs"]
 mod proxy;
 mod queues;
@@ -52,7 +53,7 @@ fn main() -> Result<()> {
         sizes.push(fitted.collect::<Result<Vec<_>>>()?);
         results.push(tables::Results { scenario, trials: Default::default() });
     }
-    // A machine's speed drifts, and one bound compares rows. So the rows take turns, like the contenders.
+    // A machine's speed drifts, so the rows take turns, like the contenders.
     let mut order = Vec::from_iter(0..CONTENDERS.len());
     for round in 1..=rounds {
         eprintln!("measuring: round {round} of {rounds}");
@@ -65,7 +66,12 @@ fn main() -> Result<()> {
         order.rotate_left(1);
     }
     tables::print(&results);
-    let misses = [bounds::misses(&results), rate_limit::measure(rounds, near)?].concat();
+    let misses = [
+        bounds::misses(&results),
+        network::measure(3 * rounds, scale, near)?,
+        rate_limit::measure(rounds, near)?,
+    ]
+    .concat();
     ensure!(quick || misses.is_empty(), "out of bounds:\n{}", misses.join("\n"));
     Ok(())
 }

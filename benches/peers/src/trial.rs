@@ -61,6 +61,10 @@ impl Sizes {
             pilot.bulk *= 3;
         }
     }
+
+    pub fn backlog_only(self) -> Self {
+        Self { single: 0, latency: 0, ..self }
+    }
 }
 
 /// Rates are in tasks per second.

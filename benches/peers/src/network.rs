@@ -1,0 +1,38 @@
+//! How much of its drain rate taskrunner keeps over a round trip of 1 ms.
+//!
+//! The machine's speed changes within seconds, by more than the network costs. So this compares adjacent trials of the same
+//! backlog, instead of two rows of the drain table.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::queues::CONTENDERS;
+use crate::report::{self, median, percentile};
+use crate::trial::{self, Scenario, Sizes};
+
+const LEAST_RATIO: f64 = 0.8;
+
+/// Prints a table, and describes each bound that was missed.
+pub fn measure(pairs: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
+    let (queue, mut misses) = (CONTENDERS[0].1, Vec::new());
+    report::header(&["share of the drain rate on loopback", "median", "lower quartile", "upper quartile"]);
+    for workers in [10, 100] {
+        let loopback = Scenario { name: "small", workers, padding: 0, link_delay: None };
+        let remote = Scenario { name: "1 ms round trip", link_delay: Some(link_delay), ..loopback };
+        let sizes = Sizes::fit(queue, loopback, scale)?.backlog_only();
+        let mut ratios = Vec::new();
+        for pair in 0..pairs {
+            let mut rates = [0.0; 2];
+            for side in [pair % 2, 1 - pair % 2] {
+                rates[side] = trial::run(queue, [remote, loopback][side], sizes)?.drain_rate;
+            }
+            ratios.push(rates[0] / rates[1]);
+        }
+        report::row(&remote.to_string(), [50, 25, 75].map(|at| format!("{:.2}", percentile(&ratios, at))));
+        if median(&ratios) < LEAST_RATIO {
+            misses.push(format!("{remote}: it keeps {:.2} of its rate on loopback", median(&ratios)));
+        }
+    }
+    Ok(misses)
+}
