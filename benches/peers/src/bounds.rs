@@ -2,7 +2,7 @@
 
 use crate::report::{median, percentile};
 use crate::tables::Results;
-use crate::trial::Figures;
+use crate::trial::{Figures, Scenario};
 
 /// Of the best peer's drain rate.
 const LEAST_DRAIN_RATIO: f64 = 1.25;
@@ -19,17 +19,20 @@ pub fn misses(results: &[Results]) -> Vec<String> {
         if ratio < LEAST_DRAIN_RATIO {
             misses.push(format!("{scenario}: it drains {ratio:.2} times as fast as the best peer"));
         }
-        let round_trip = medians(result, |it| it.round_trip_ms)[0];
-        let named = scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse::<f64>().ok());
-        if named.is_some_and(|ms| (round_trip / ms - 1.0).abs() > MOST_ROUND_TRIP_ERROR) {
-            misses.push(format!("{scenario}: the round trip took {round_trip:.2} ms, so the row is invalid"));
-        }
+        misses.extend(wrong_round_trip(scenario, medians(result, |it| it.round_trip_ms)[0]));
         let [ours, peers @ ..] = medians(result, |it| percentile(&it.lateness_ms, 50));
         if peers.iter().any(|peer| *peer < ours) {
             misses.push(format!("{scenario}: a peer starts delayed tasks sooner"));
         }
     }
     misses
+}
+
+/// Describes a measured round trip that is too far from the one in the scenario's name.
+pub fn wrong_round_trip(scenario: Scenario, measured_ms: f64) -> Option<String> {
+    let named_ms: f64 = scenario.name.split_once(" ms")?.0.parse().ok()?;
+    ((measured_ms / named_ms - 1.0).abs() > MOST_ROUND_TRIP_ERROR)
+        .then(|| format!("{scenario}: the round trip took {measured_ms:.2} ms, so the row is invalid"))
 }
 
 fn medians(result: &Results, figure: impl Fn(&Figures) -> f64) -> [f64; 4] {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::bounds::wrong_round_trip;
 use crate::queues::CONTENDERS;
 use crate::report::{self, median, percentile};
 use crate::trial::{self, Scenario, Sizes};
@@ -21,14 +22,18 @@ pub fn measure(pairs: usize, scale: f64, link_delay: Duration) -> Result<Vec<Str
         let loopback = Scenario { name: "small", workers, padding: 0, link_delay: None };
         let remote = Scenario { name: "1 ms round trip", link_delay: Some(link_delay), ..loopback };
         let sizes = Sizes::fit(queue, loopback, scale)?.backlog_only();
-        let mut ratios = Vec::new();
+        let run = |scenario: Scenario| trial::run(queue, scenario, sizes);
+        let (mut ratios, mut round_trips) = (Vec::new(), Vec::new());
         for pair in 0..pairs {
-            let mut rates = [0.0; 2];
-            for side in [pair % 2, 1 - pair % 2] {
-                rates[side] = trial::run(queue, [remote, loopback][side], sizes)?.drain_rate;
+            let (near, far);
+            match pair % 2 {
+                0 => (near, far) = (run(loopback)?, run(remote)?),
+                _ => (far, near) = (run(remote)?, run(loopback)?),
             }
-            ratios.push(rates[0] / rates[1]);
+            ratios.push(far.drain_rate / near.drain_rate);
+            round_trips.push(far.round_trip_ms);
         }
+        misses.extend(wrong_round_trip(remote, median(&round_trips)));
         report::row(&remote.to_string(), [50, 25, 75].map(|at| format!("{:.2}", percentile(&ratios, at))));
         if median(&ratios) < LEAST_RATIO {
             misses.push(format!("{remote}: it keeps {:.2} of its rate on loopback", median(&ratios)));
