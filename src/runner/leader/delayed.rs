@@ -140,7 +140,7 @@ impl DelayedScheduler {
         connection: &mut BoundedConnection,
         times: &RunTimes,
     ) -> Result<Instant, ChoreError> {
-        // Every new delayed task wakes this chore. The read that goes with the move finds it, too.
+        // A read now would delay the next move, whose own read finds any new task.
         if let Some(at) = self.upcoming.imminent_move(Instant::now()) {
             return Ok(at);
         }

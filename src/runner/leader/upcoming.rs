@@ -17,9 +17,9 @@ const AHEAD: Duration = Duration::from_millis(2);
 const ROUND_TRIPS_AHEAD: u32 = 6;
 /// A slower call says little about the next one.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
-/// How long after a task is due the leader's call should arrive, so that it is rarely too early: this long, plus
-/// the round trip divided by this number. A longer round trip varies more, and an early call wastes a whole one.
+/// How long after a task is due the leader's call should arrive at least, so that it is rarely too early.
 const MARGIN: Duration = Duration::from_micros(30);
+/// The margin also includes the round trip divided by this. A longer one varies more, and an early call wastes all of it.
 const MARGIN_DIVISOR: u32 = 8;
 /// How long a router is used. Making one can take a call.
 const ROUTER_LASTS: Duration = Duration::from_secs(1);
@@ -29,7 +29,9 @@ const ROUTER_LASTS: Duration = Duration::from_secs(1);
 pub(super) struct UpcomingTasks {
     /// Each with the earliest time to send its move.
     entries: Vec<(Instant, Vec<u8>)>,
+    /// The faster of the last two calls, so that a single stall delays no later task.
     round_trip: Duration,
+    last_call: Option<Duration>,
     /// With the time at which it was made.
     router: Option<(Router, Instant)>,
 }
@@ -50,7 +52,7 @@ impl UpcomingTasks {
     pub(super) fn due_now(router: Router, entries: &[String]) -> Self {
         let now = Instant::now();
         let entries = entries.iter().map(|entry| (now, entry.clone().into_bytes())).collect();
-        Self { entries, round_trip: Duration::ZERO, router: Some((router, now)) }
+        Self { entries, router: Some((router, now)), ..Self::default() }
     }
 
     /// The time of the next move, if a call that began `now` would delay it.
@@ -76,7 +78,8 @@ impl UpcomingTasks {
         let sent = Instant::now();
         let DueEntries { entries, next, upcoming } =
             term.fenced.move_and_read(connection, &moves, (set, skipped), (max_bytes, ahead))?;
-        self.round_trip = sent.elapsed().min(LONGEST_ROUND_TRIP);
+        let took = sent.elapsed().min(LONGEST_ROUND_TRIP);
+        self.round_trip = took.min(self.last_call.replace(took).unwrap_or(took));
         let margin = self.margin();
         self.entries.extend(upcoming.into_iter().map(|(until, entry)| (sent + until, entry)));
         if !self.entries.is_empty()
