@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value, cmd};
 
-use crate::redis::CallError;
+use crate::redis::{CallError, Outcome};
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, confirmations, release_command};
@@ -60,7 +60,10 @@ impl QueueStore {
             if !trim.deletes_rest {
                 // Only the reply to the XDEL counts.
                 drop(replies.remove(1));
-            } else if replies[0].is_ok() && replies[1].is_err() {
+            } else if replies[0].is_ok()
+                && replies[1].as_ref().is_err_and(|it| it.outcome() == Outcome::Refused)
+            {
+                // XDEL may work where the script does not. The caller's `on_one_server` keeps it from reaching a new primary.
                 replies[1] = connection.send(&keys.stream, &delete());
             }
         }

@@ -2,7 +2,7 @@
 -- whole blocks of them, which is much faster than XDEL. It drops nothing outside their range.
 -- KEYS: stream.
 -- ARGV: their lowest and highest id; the group; all ids in order, each between spaces, or nothing if an XDEL follows.
--- Returns the id before which all are dropped, or nothing if the user or the server cannot trim.
+-- Returns the id before which all of these are dropped, or nothing if the user or the server cannot trim.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 
