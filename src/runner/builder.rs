@@ -225,7 +225,7 @@ impl Builder {
     /// if a backlog of tiny, fast tasks can be followed by hundreds of very large ones. A reply of a gigabyte blocks Redis for
     /// seconds, which can cost a leader its lease.
     ///
-    /// Defaults to 1,000, or to 2,500 if a round trip to the server takes half a millisecond or more.
+    /// Defaults to 1,000, or to 2,500 if even the fastest fetch has taken half a millisecond or more.
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = Some(batch);
         self

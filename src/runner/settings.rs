@@ -235,13 +235,14 @@ const MAX_THREADS: u32 = 10_000;
 const MAX_QUEUES: usize = 100;
 /// The most entries that one fetch asks for.
 const MAX_BATCH: u32 = 100_000;
-/// The default of `batch` below this round trip, and from it on. One command must be able to acknowledge a whole fetch.
+/// A server counts as far away if a round trip takes at least this long.
 const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
 const NEAR_BATCH: u32 = 1000;
+/// One command acknowledges a whole fetch, and must have fewer than 3,000 arguments.
 pub(crate) const FAR_BATCH: u32 = 2500;
 
 impl Settings {
-    /// The most entries that one fetch asks for. By default that grows with the round trip, during which the server is idle.
+    /// The most entries that one fetch asks for. The default is larger for a distant server, which idles between fetches.
     pub(crate) fn batch_for(&self, round_trip: Duration) -> u32 {
         self.batch.unwrap_or(if round_trip < FAR_ROUND_TRIP { NEAR_BATCH } else { FAR_BATCH })
     }
