@@ -54,6 +54,20 @@ impl Browser {
         self
     }
 
+    /// Waits while a search gets further. The time limit applies to each step, since the whole can take longer on a busy machine.
+    #[track_caller]
+    pub(crate) fn wait_for_search(&self, total: u64) {
+        let mut examined = 0;
+        while examined < total {
+            examined = eventually(CAP, || {
+                let page = self.text()?;
+                let rest = page.split_once(" in the first ").or(page.split_once(" among "));
+                let count = rest.and_then(|(_, rest)| rest.split(' ').next()?.replace(',', "").parse().ok());
+                count.filter(|count| *count > examined).ok_or(format!("the search stands still: {page}"))
+            });
+        }
+    }
+
     #[track_caller]
     pub(crate) fn reload_until(&self, texts: &[&str]) -> &Self {
         eventually(CAP, || {
@@ -105,12 +119,16 @@ impl Browser {
         self
     }
 
-    fn find_texts(&self, texts: &[&str]) -> Result<(), String> {
+    fn text(&self) -> Result<String, String> {
         let page = self.run(
             r"return document.readyState == 'complete' && document.body.innerText.replace(/\s+/g, ' ')",
             &[],
         )?;
-        let page = page.as_str().ok_or("the page is loading")?;
+        Ok(page.as_str().ok_or("the page is loading")?.to_owned())
+    }
+
+    fn find_texts(&self, texts: &[&str]) -> Result<(), String> {
+        let page = self.text()?;
         texts
             .iter()
             .find(|text| !page.contains(**text))

@@ -24,6 +24,7 @@ fn one_search_finds_a_customers_task_among_100_000() {
     );
     browser.open(&shop.dashboard.url).fill("q", "Customer99998@example.com").press(&[ENTER]);
     browser.shows(&["Searching: found 0 in the first", "of about 100,000 tasks"]);
+    browser.wait_for_search(100_000);
     browser.shows(&["Found 1 among 100,000 tasks", r#"{"to":"customer99998@example.com"}"#, "Waiting"]);
 }
 
