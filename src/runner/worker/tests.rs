@@ -120,3 +120,20 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
     runner.stop(CAP).expect("it stops");
     assert_eq!(server.command(&["ZCARD", "tests:queue:retries:group"]).int(), TASKS as i64);
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn after_a_very_large_task_a_fetch_of_small_ones_asks_for_100() {
+    let (server, (ran, of_ran)) = (Server::start(), unbounded());
+    let runner = TaskRunner::builder(server.url(), "group")
+        .task("note", move |_: &Context, text: String| ran.send(text.len()));
+    let runner = runner.start().expect("it starts");
+    let is_limited = [1, 1 << 20, 1].map(|size| {
+        runner.dispatch("note", &"x".repeat(size)).expect("it is dispatched");
+        assert_eq!(of_ran.recv_timeout(CAP), Ok(size));
+        let mut sizer = runner.instance.queues[0].fetch_sizes().clone();
+        sizer.record(1000, 200_000);
+        sizer.next() == 100
+    });
+    assert_eq!(is_limited, [false, true, true]);
+}

@@ -1,7 +1,17 @@
 //! How many entries to ask for, so that a reply has a bounded size.
 
+use std::time::Duration;
+
+use crate::clock::Instant;
+
 /// How many bytes of entries one reply should have at most.
 pub(crate) const REPLY_BYTES: usize = 8 << 20;
+/// The same if all its entries turn out as large as the largest recent one.
+const WORST_REPLY_BYTES: usize = 64 << 20;
+/// How long an entry counts as recent.
+const RECENT_FOR: Duration = Duration::from_secs(10 * 60);
+/// One large entry does not make the batches of small ones smaller than this.
+const LOWEST_CEILING: u32 = 100;
 
 /// Decides how many entries to ask for at once, so that the reply arrives within the call limit and does not keep the
 /// server busy.
@@ -12,17 +22,19 @@ pub(crate) const REPLY_BYTES: usize = 8 << 20;
 pub(crate) struct BatchSizer {
     next: u32,
     max: u32,
+    /// How many entries the largest recent one allows, and until when.
+    ceiling: Option<(u32, Instant)>,
 }
 
 impl BatchSizer {
     /// Never asks for more than `max` entries.
     pub(crate) fn new(max: u32) -> Self {
-        Self { next: 1, max: max.max(1) }
+        Self { next: 1, max: max.max(1), ceiling: None }
     }
 
     /// How many entries to ask for now.
     pub(crate) fn next(&self) -> u32 {
-        self.next
+        self.ceiling.map_or(self.next, |(ceiling, _)| self.next.min(ceiling))
     }
 
     /// Records a reply with this many entries and bytes.
@@ -30,6 +42,14 @@ impl BatchSizer {
         if let Some(average) = bytes.checked_div(entries) {
             let fitting = REPLY_BYTES / average.max(1);
             self.next = u32::try_from(fitting.min(2 * entries)).unwrap_or(u32::MAX).clamp(1, self.max);
+        }
+    }
+
+    /// Records the size of a reply's largest entry. Many more like it may wait right behind a run of small ones.
+    pub(crate) fn record_largest(&mut self, bytes: usize, now: Instant) {
+        let allowed = u32::try_from(WORST_REPLY_BYTES / bytes.max(1)).unwrap_or(u32::MAX).max(LOWEST_CEILING);
+        if self.ceiling.is_none_or(|(ceiling, until)| allowed <= ceiling || until <= now) {
+            self.ceiling = Some((allowed, now + RECENT_FOR));
         }
     }
 
@@ -59,6 +79,18 @@ mod tests {
         assert_eq!(sizer.next(), 1);
         sizer.record(3, 0);
         assert_eq!(sizer.next(), 6);
+    }
+
+    #[test]
+    fn a_large_entry_keeps_the_batches_of_small_ones_small_for_ten_minutes() {
+        let (mut sizer, start) = (BatchSizer::new(2500), Instant::now());
+        let replies = [(0, 200), (1, 128 << 10), (2, 10 << 20), (3, 1 << 20), (12, 200), (13, 200)];
+        let sizes = replies.map(|(minute, largest)| {
+            sizer.record_largest(largest, start + Duration::from_secs(60 * minute));
+            sizer.record(2000, 400_000);
+            sizer.next()
+        });
+        assert_eq!(sizes, [2500, 512, 100, 100, 100, 2500]);
     }
 
     #[test]
