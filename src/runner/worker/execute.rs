@@ -46,7 +46,7 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 fn work(instance: &Instance) {
     let pool = &instance.pool;
     while let Some((shared, capped)) = pool.next_batch() {
-        let queue = &instance.queues[shared.queue];
+        let (queue, began, mut tasks) = (&instance.queues[shared.queue], Instant::now(), 0);
         while let Some((index, busy)) = pool.take(&shared) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
             if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
@@ -55,10 +55,12 @@ fn work(instance: &Instance) {
                 instance.report_worker_panic(&full_id(queue, shared.batch.entry(index)), &panic);
             }
             drop(busy);
+            tasks += 1;
             if capped.is_some() {
                 instance.wake_fetcher.wake();
             }
         }
+        pool.record_pace(tasks, began);
     }
 }
 

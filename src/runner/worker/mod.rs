@@ -29,6 +29,7 @@ pub(crate) mod listen;
 pub(crate) mod metrics;
 mod operations;
 mod overdue;
+mod pace;
 mod poll;
 pub(crate) mod pool;
 pub(crate) mod queue;

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, Thread, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::cap::{CappedWorker, WorkerCap};
+use super::pace::Pace;
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
@@ -19,10 +21,9 @@ use crate::runner::threads::{GracePeriod, Threads};
 ///
 /// To wake a thread takes longer than to run a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes. Workers take entries from a batch without the lock.
+/// They leave a batch of tiny tasks to the first one for a moment, see [`Pace`].
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
-    /// Wakes a worker that sleeps.
-    work: Condvar,
     /// How many entries wait for a worker.
     waiting: AtomicUsize,
     busy: AtomicU32,
@@ -50,9 +51,11 @@ struct PoolState {
     substitutes: u32,
     /// How many there are.
     workers: u32,
-    sleeping: u32,
-    /// A worker was woken and does not run yet.
-    is_waking: bool,
+    /// The last one is woken first, since its core still has its data.
+    sleeping: Vec<Thread>,
+    /// The worker that was woken and does not run yet.
+    waking: Option<ThreadId>,
+    pace: Pace,
     is_closed: bool,
 }
 
@@ -68,6 +71,10 @@ pub(crate) struct SharedBatch {
     cap: Option<Arc<WorkerCap>>,
     /// A batch with a higher priority has arrived, so the workers have to leave this one.
     is_overtaken: AtomicBool,
+    /// A worker has begun it.
+    has_worker: AtomicBool,
+    /// Until then, one worker is enough.
+    solo_until: Option<Instant>,
 }
 
 impl SharedBatch {
@@ -96,6 +103,14 @@ impl SharedBatch {
         count
     }
 
+    /// How much longer the batch is left to the worker that it has.
+    fn solo_time_left(&self) -> Option<Duration> {
+        let has_worker =
+            self.has_worker.load(Ordering::Relaxed) && !self.is_overtaken.load(Ordering::Relaxed);
+        let left = self.solo_until.filter(|_| has_worker)?.saturating_duration_since(Instant::now());
+        (!left.is_zero()).then_some(left)
+    }
+
     fn is_startable(&self) -> bool {
         self.left() > 0 && !self.cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
@@ -111,7 +126,6 @@ impl Default for Pool {
     fn default() -> Self {
         Self {
             state: Mutex::default(),
-            work: Condvar::new(),
             waiting: AtomicUsize::new(0),
             busy: AtomicU32::new(0),
             reserved: AtomicU32::new(0),
@@ -171,8 +185,7 @@ impl Pool {
             }
         }
         self.count_excess(&state);
-        drop(state);
-        self.work.notify_all();
+        Self::wake_all(state);
         self.room.0.try_send(()).ok();
         spawned
     }
@@ -292,26 +305,30 @@ impl Pool {
         cap.iter().for_each(|cap| cap.add_entries(batch.len()));
         let at = state.batches.partition_point(|other| other.priority >= priority);
         state.batches.range(at..).for_each(|later| later.is_overtaken.store(true, Ordering::Relaxed));
-        let (next, is_overtaken) = Default::default();
+        let (next, is_overtaken, has_worker) = Default::default();
+        let added = Instant::now();
         let shared = SharedBatch {
             queue,
             batch: Arc::clone(batch),
             next,
-            added: Instant::now(),
+            added,
             priority,
             cap: cap.cloned(),
             is_overtaken,
+            has_worker,
+            solo_until: state.pace.solo_until(batch.len(), added),
         };
         state.batches.insert(at, Arc::new(shared));
-        self.wake_worker(state);
+        Self::wake_worker(state);
         true
     }
 
     /// Lets the workers take no more entries, and end after the task that they run. Returns the batches with entries
     /// that no worker has taken.
     pub(crate) fn close(&self) -> Vec<Arc<SharedBatch>> {
-        self.lock().is_closed = true;
-        self.work.notify_all();
+        let mut state = self.lock();
+        state.is_closed = true;
+        Self::wake_all(state);
         self.take_waiting(|_| true)
     }
 
@@ -337,12 +354,40 @@ impl Pool {
     }
 
     /// Wakes a worker if one sleeps and none is waking.
-    fn wake_worker(&self, mut state: MutexGuard<'_, PoolState>) {
-        if state.sleeping > 0 && !state.is_waking {
-            state.is_waking = true;
-            drop(state);
-            self.work.notify_one();
+    fn wake_worker(mut state: MutexGuard<'_, PoolState>) {
+        if state.waking.is_some() {
+            return;
         }
+        let Some(worker) = state.sleeping.pop() else { return };
+        state.waking = Some(worker.id());
+        drop(state);
+        worker.unpark();
+    }
+
+    fn wake_all(mut state: MutexGuard<'_, PoolState>) {
+        let workers = std::mem::take(&mut state.sleeping);
+        drop(state);
+        workers.iter().for_each(Thread::unpark);
+    }
+
+    /// Releases the lock until this worker is woken or `timeout` passes. It may also return earlier.
+    fn sleep(
+        &self,
+        mut state: MutexGuard<'_, PoolState>,
+        timeout: Option<Duration>,
+    ) -> MutexGuard<'_, PoolState> {
+        let worker = thread::current();
+        let id = worker.id();
+        state.sleeping.push(worker);
+        drop(state);
+        timeout.map_or_else(thread::park, thread::park_timeout);
+        let mut state = self.lock();
+        if state.waking == Some(id) {
+            state.waking = None;
+        } else if let Some(at) = state.sleeping.iter().rposition(|worker| worker.id() == id) {
+            state.sleeping.remove(at);
+        }
+        state
     }
 
     /// Waits for a batch with entries that no worker has taken. `None` tells the worker to end.
@@ -359,7 +404,7 @@ impl Pool {
                 self.count_excess(&state);
                 // This worker may have been woken for entries that another one has to take now.
                 if !state.batches.is_empty() {
-                    self.wake_worker(state);
+                    Self::wake_worker(state);
                 }
                 return None;
             }
@@ -367,19 +412,25 @@ impl Pool {
                 // Finished batches would pile up behind one that has reached its cap.
                 state.batches.retain(|shared| shared.left() > 0);
             }
-            if let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()) {
+            let first = state.batches.iter().find(|shared| shared.is_startable());
+            let solo_time = first.and_then(|shared| shared.solo_time_left());
+            if let (Some(shared), None) = (first, solo_time) {
+                shared.has_worker.store(true, Ordering::Relaxed);
                 shared.is_overtaken.store(false, Ordering::Relaxed);
                 let shared = (Arc::clone(shared), shared.cap.as_ref().map(WorkerCap::enter));
                 if has_more {
-                    self.wake_worker(state);
+                    Self::wake_worker(state);
                 }
                 return Some(shared);
             }
-            state.sleeping += 1;
-            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
-            state.sleeping -= 1;
-            state.is_waking = false;
+            state = self.sleep(state, solo_time);
         }
+    }
+
+    /// Records that a worker has run this many tasks in a row.
+    pub(crate) fn record_pace(&self, tasks: u32, began: Instant) {
+        let now = Instant::now();
+        self.lock().pace.record(tasks, began, now);
     }
 
     /// Takes the next entry of a batch. `None` if there is no other, another batch comes first, or a worker has to end.
@@ -461,3 +512,6 @@ impl Drop for Reservation<'_> {
         self.pool.wake_fetcher();
     }
 }
+
+#[cfg(test)]
+mod tests;

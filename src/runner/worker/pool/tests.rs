@@ -1,0 +1,75 @@
+//! Which worker gets a batch, and when.
+
+use super::*;
+use crate::runner::model::Entry;
+use crate::server::wait::{CAP, wait_until};
+
+fn add(pool: &Pool, priority: u32, count: usize) {
+    let entry = |_| Entry { id: "1-0".into(), fields: Default::default(), deliveries: 1, has_waited: false };
+    assert!(pool.add(0, priority, None, &EntryBatch::new(&"c".into(), (0..count).map(entry).collect(), CAP)));
+}
+
+/// Starts a worker that takes one entry and never comes back for another. It reports that entry's priority.
+fn worker(pool: &Arc<Pool>) -> Receiver<Option<u32>> {
+    let (pool, (taken, receiver)) = (Arc::clone(pool), bounded(1));
+    pool.lock().target += 1;
+    pool.lock().workers += 1;
+    thread::spawn(move || taken.send(pool.next_batch().and_then(|(it, _)| it.take().map(|_| it.priority))));
+    receiver
+}
+
+fn sleeping_worker(pool: &Arc<Pool>) -> Receiver<Option<u32>> {
+    let before = pool.lock().sleeping.len();
+    let worker = worker(pool);
+    wait_until(|| pool.lock().sleeping.len() > before);
+    worker
+}
+
+#[test]
+fn the_worker_that_fell_asleep_last_is_woken_first() {
+    let pool = Arc::default();
+    let workers = [(); 3].map(|()| sleeping_worker(&pool));
+    for worker in workers.iter().rev() {
+        add(&pool, 0, 1);
+        assert_eq!(worker.recv_timeout(CAP), Ok(Some(0)));
+    }
+}
+
+#[test]
+fn all_workers_join_a_batch_whose_tasks_are_not_tiny_after_all() {
+    let pool = Arc::default();
+    let workers = [(); 5].map(|()| sleeping_worker(&pool));
+    let later = Instant::now() + CAP;
+    pool.lock().pace.record(100, later, later);
+    add(&pool, 0, 100);
+    workers.iter().for_each(|worker| assert_eq!(worker.recv_timeout(CAP), Ok(Some(0))));
+    assert!(pool.lock().batches[0].solo_until.is_some_and(|until| until <= Instant::now()));
+}
+
+/// A pool whose batch is left to its first worker for longer than a test waits.
+fn solo_pool() -> Arc<Pool> {
+    let pool = Arc::<Pool>::default();
+    add(&pool, 0, 100);
+    Arc::get_mut(&mut pool.lock().batches[0]).expect("no worker has it").solo_until =
+        Some(Instant::now() + 10 * CAP);
+    assert_eq!(worker(&pool).recv_timeout(CAP), Ok(Some(0)));
+    pool
+}
+
+#[test]
+fn an_urgent_entry_interrupts_a_batch_that_is_left_to_one_worker() {
+    let pool = solo_pool();
+    let waiting = sleeping_worker(&pool);
+    add(&pool, 1, 1);
+    assert_eq!(waiting.recv_timeout(CAP), Ok(Some(1)));
+    // Its worker has had to leave it, so another goes on at once.
+    assert_eq!(worker(&pool).recv_timeout(CAP), Ok(Some(0)));
+}
+
+#[test]
+fn a_stop_ends_the_workers_that_wait_to_join_a_batch() {
+    let pool = solo_pool();
+    let waiting = [(); 2].map(|()| sleeping_worker(&pool));
+    assert_eq!(pool.close().len(), 1);
+    assert_eq!(waiting.map(|worker| worker.recv_timeout(CAP)), [Ok(None); 2]);
+}
