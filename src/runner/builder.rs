@@ -221,8 +221,8 @@ impl Builder {
     /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms and two
     /// round trips at their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
-    /// It also asks for about 8 MiB at most, judging by the previous fetch. For ten minutes after a large task, it
-    /// asks for only as many as would fit into 64 MiB at that size, or for 100 if that is more.
+    /// It also asks for about 8 MiB at most, judging by the previous fetch. For at least ten minutes after a large
+    /// task, it asks for only as many as would fit into 64 MiB at that size. This limit never drops below 100.
     ///
     /// Redis cannot limit a reply by size, so lower this if a backlog of tiny, fast tasks can be followed without warning by
     /// hundreds of very large ones. A reply of a gigabyte blocks Redis for seconds, which can cost a leader its lease.

@@ -279,7 +279,6 @@ impl<'a> Fetcher<'a> {
         queue.is_empty.store(is_empty, Ordering::Relaxed);
         if count > 0 {
             queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
-            queue.fetch_sizes().record_largest(entries.iter().map(Entry::size).fold(0, usize::max), *read_at);
             // The members of a cancelled batch stay in the stream. If this read fails, the first heartbeat repeats it.
             let cancelled = match entries.iter().any(|entry| entry.tag().batch.is_some()) {
                 true => queue.store.read_cancelled(&mut self.connection).unwrap_or_default(),

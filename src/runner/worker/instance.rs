@@ -13,6 +13,7 @@ use super::metrics::QueueCounters;
 use super::pool::Pool;
 use super::queue::QueueState;
 use super::settlement::Settlement;
+use crate::clock::Instant;
 use crate::election::{Elector, Leader};
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
@@ -150,6 +151,9 @@ impl Instance {
         (entries, confirmation): (Vec<Entry>, Confirmation),
         cancelled: &HashSet<String>,
     ) -> Arc<EntryBatch> {
+        queue
+            .fetch_sizes()
+            .record_largest(entries.iter().map(Entry::size).fold(0, usize::max), Instant::now());
         let batch = EntryBatch::new(consumer, entries, queue.heartbeat_interval());
         batch.confirm(confirmation);
         batch.cancel(cancelled);

@@ -123,7 +123,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-fn after_a_very_large_task_a_fetch_of_small_ones_asks_for_100() {
+fn a_very_large_task_lowers_the_fetch_limit_of_its_queue() {
     let (server, (ran, of_ran)) = (Server::start(), unbounded());
     let runner = TaskRunner::builder(server.url(), "group")
         .task("note", move |_: &Context, text: String| ran.send(text.len()));

@@ -6,9 +6,9 @@ use crate::clock::Instant;
 
 /// How many bytes of entries one reply should have at most.
 pub(crate) const REPLY_BYTES: usize = 8 << 20;
-/// The same if all its entries turn out as large as the largest recent one.
+/// The size limit of a reply whose entries are all as large as the largest recent one.
 const WORST_REPLY_BYTES: usize = 64 << 20;
-/// How long an entry counts as recent.
+/// An entry counts as recent for the rest of its period of this length, and for the next.
 const RECENT_FOR: Duration = Duration::from_secs(10 * 60);
 /// One large entry does not make the batches of small ones smaller than this.
 const LOWEST_CEILING: u32 = 100;
@@ -22,19 +22,21 @@ const LOWEST_CEILING: u32 = 100;
 pub(crate) struct BatchSizer {
     next: u32,
     max: u32,
-    /// How many entries the largest recent one allows, and until when.
-    ceiling: Option<(u32, Instant)>,
+    /// The size of the largest entry in this period, and in the one before.
+    largest: [usize; 2],
+    period_end: Instant,
 }
 
 impl BatchSizer {
     /// Never asks for more than `max` entries.
     pub(crate) fn new(max: u32) -> Self {
-        Self { next: 1, max: max.max(1), ceiling: None }
+        Self { next: 1, max: max.max(1), largest: [0; 2], period_end: Instant::from_nanos(0) }
     }
 
     /// How many entries to ask for now.
     pub(crate) fn next(&self) -> u32 {
-        self.ceiling.map_or(self.next, |(ceiling, _)| self.next.min(ceiling))
+        let fitting = WORST_REPLY_BYTES / self.largest[0].max(self.largest[1]).max(1);
+        self.next.min(u32::try_from(fitting).unwrap_or(u32::MAX).max(LOWEST_CEILING))
     }
 
     /// Records a reply with this many entries and bytes.
@@ -47,10 +49,10 @@ impl BatchSizer {
 
     /// Records the size of a reply's largest entry. Many more like it may wait right behind a run of small ones.
     pub(crate) fn record_largest(&mut self, bytes: usize, now: Instant) {
-        let allowed = u32::try_from(WORST_REPLY_BYTES / bytes.max(1)).unwrap_or(u32::MAX).max(LOWEST_CEILING);
-        if self.ceiling.is_none_or(|(ceiling, until)| allowed <= ceiling || until <= now) {
-            self.ceiling = Some((allowed, now + RECENT_FOR));
+        if now >= self.period_end {
+            (self.largest, self.period_end) = ([0, self.largest[0]], now + RECENT_FOR);
         }
+        self.largest[0] = self.largest[0].max(bytes);
     }
 
     /// Records that no reply came to a request for `asked` entries, and halves the number.
@@ -82,15 +84,15 @@ mod tests {
     }
 
     #[test]
-    fn a_large_entry_keeps_the_batches_of_small_ones_small_for_ten_minutes() {
+    fn a_large_entry_keeps_the_batches_of_small_ones_small_for_at_least_ten_minutes() {
         let (mut sizer, start) = (BatchSizer::new(2500), Instant::now());
-        let replies = [(0, 200), (1, 128 << 10), (2, 10 << 20), (3, 1 << 20), (12, 200), (13, 200)];
+        let replies = [(0, 200), (9, 10 << 20), (10, 200), (19, 128 << 10), (20, 200), (29, 200), (30, 200)];
         let sizes = replies.map(|(minute, largest)| {
             sizer.record_largest(largest, start + Duration::from_secs(60 * minute));
             sizer.record(2000, 400_000);
             sizer.next()
         });
-        assert_eq!(sizes, [2500, 512, 100, 100, 100, 2500]);
+        assert_eq!(sizes, [2500, 100, 100, 100, 512, 512, 2500]);
     }
 
     #[test]
