@@ -13,10 +13,10 @@ const TINY_TASK: Duration = Duration::from_micros(10);
 const LEAST_TASKS: u32 = 64;
 /// How long a measurement counts.
 const VALID_FOR: Duration = Duration::from_millis(50);
-/// How long after a batch's arrival the other workers join in. Entries are fetched further ahead than this, so they do
-/// whenever one worker does not keep up.
+/// How long after a batch's arrival the other workers join in. It is shorter than the time for which entries are
+/// fetched ahead, so the others join once one worker falls behind.
 const SOLO_FOR: Duration = Duration::from_millis(10);
-/// How long no batch is left to one worker after a task that would have held it up for all of `SOLO_FOR`.
+/// How long no batch is left to one worker after a run of tasks has taken `SOLO_FOR` longer than tiny ones may.
 const MIXED_FOR: Duration = Duration::from_millis(100);
 
 /// Whether the latest tasks were tiny.

@@ -21,7 +21,7 @@ use crate::runner::threads::{GracePeriod, Threads};
 ///
 /// To wake a thread takes longer than to run a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes. Workers take entries from a batch without the lock.
-/// They leave a batch of tiny tasks to the first one for a moment, see [`Pace`].
+/// They leave a batch of tiny tasks to the first worker for a moment, see [`Pace`].
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// How many entries wait for a worker.
@@ -402,7 +402,8 @@ impl Pool {
             if state.is_closed || state.workers > state.most_workers() {
                 state.workers -= 1;
                 self.count_excess(&state);
-                // This worker may have been woken for entries that another one has to take now.
+                // This worker may have had a batch to itself, or been woken for entries that another one has to take now.
+                state.batches.iter().for_each(|shared| shared.has_worker.store(false, Ordering::Relaxed));
                 if !state.batches.is_empty() {
                     Self::wake_worker(state);
                 }

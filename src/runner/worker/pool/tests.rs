@@ -73,3 +73,12 @@ fn a_stop_ends_the_workers_that_wait_to_join_a_batch() {
     assert_eq!(pool.close().len(), 1);
     assert_eq!(waiting.map(|worker| worker.recv_timeout(CAP)), [Ok(None); 2]);
 }
+
+#[test]
+fn another_worker_takes_over_a_batch_whose_only_worker_has_to_end() {
+    let pool = solo_pool();
+    let waiting = sleeping_worker(&pool);
+    pool.lock().target = 1;
+    assert!(pool.next_batch().is_none());
+    assert_eq!(waiting.recv_timeout(CAP), Ok(Some(0)));
+}
