@@ -32,17 +32,16 @@ impl QueueStore {
         ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {
         let (keys, deletes) = (&self.keys, self.options.delete_on_ack);
-        let mut commands = vec![with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone())];
+        // A crash or a failover can cut the pipeline short, and nobody would release the lock of an acknowledged entry.
+        let mut commands = Vec::from_iter(locks.filter(|_| !keys.is_cluster).map(release_command));
+        let releases = commands.len();
+        commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
         let mut trim = deletes.then(|| self.trimmer.plan(keys, ids.clone())).flatten();
         commands.extend(trim.as_mut().map(|trim| trim.command.take()));
         let delete = || with_ids(cmd("XDEL").arg(&keys.stream), ids.clone());
         if deletes && !trim.as_ref().is_some_and(|trim| trim.deletes_rest) {
             commands.push(delete());
         }
-        if !keys.is_cluster {
-            commands.extend(locks.map(release_command));
-        }
-        let confirmed = commands.len();
         let moved =
             ended.clone().filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id)));
         let moved = Vec::from_iter(moved);
@@ -54,7 +53,7 @@ impl QueueStore {
         commands.push(cmd("EXISTS").arg(&cancelled).take());
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        replies.truncate(confirmed);
+        let unlocked = confirmations(replies.drain(..releases).collect());
         if let Some(trim) = trim {
             self.trimmer.record(&trim, &replies[1]);
             if !trim.deletes_rest {
@@ -76,7 +75,7 @@ impl QueueStore {
                 .ok();
         }
         let deleted = if deletes { replies.next() } else { None };
-        Ok(Acknowledged { deleted, unlocked: replies })
+        Ok(Acknowledged { deleted, unlocked })
     }
 
     /// Checks that this connection can acknowledge, with an id that no entry has.

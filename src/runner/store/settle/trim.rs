@@ -63,6 +63,7 @@ mod tests {
     use std::sync::Arc;
 
     use crate::election::RedisStore;
+    use crate::runner::model::UniqueLock;
     use crate::runner::settings::Queue;
     use crate::runner::store::QueueStore;
     use crate::server::Server;
@@ -152,6 +153,29 @@ mod tests {
         // The third call is not at the start of the stream, so its trim drops nothing.
         let calls = [1..=500, 501..=1050, 2001..=2500, 1051..=1500];
         assert_eq!(calls.map(first_deleted), ["0-1", "0-1001", "0-2001", "0-1051"]);
+    }
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn locks_are_released_before_their_entries_are_acknowledged() {
+        let TrimFixture { server, store } = TrimFixture::new();
+        let locks = ["wrong", "held"].map(|name| UniqueLock { name: name.into(), value: "mine".into() });
+        server.command(&["LPUSH", "taskrunner:unique:wrong", "type"]);
+        // Only the second trim deletes the rest itself.
+        for numbers in [1..=500, 501..=1050] {
+            server.command(&["SET", "taskrunner:unique:held", "mine"]);
+            let (mut commands, mut connection) =
+                (server.monitor(CAP), store.connection(&Arc::default(), CAP));
+            let ids = Vec::from_iter(numbers.map(|number| format!("0-{number}")));
+            let done =
+                store.acknowledge(&mut connection, ids.iter().map(String::as_str), locks.iter(), empty());
+            let done = done.expect("they are acknowledged");
+            assert!(matches!(done.deleted, Some(Ok(()))));
+            assert_eq!(Vec::from_iter(done.unlocked.map(|it| it.is_ok())), [false, true]);
+            let first =
+                commands.find_map(|line| ["\"DEL\"", "\"XACK\""].into_iter().find(|it| line.contains(it)));
+            assert_eq!(first, Some("\"DEL\""));
+        }
     }
 
     #[test]
