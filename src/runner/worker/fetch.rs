@@ -160,7 +160,7 @@ impl<'a> Fetcher<'a> {
     /// Returns the time until the next call.
     fn overtake_prefetched(&mut self) -> Duration {
         let Instance { pool, settings, .. } = self.instance;
-        let Some(priority) = settings.is_strict.then(|| pool.first_priority()).flatten() else {
+        let Some(priority) = settings.is_strict.then(|| pool.lowest_next_priority()).flatten() else {
             return Duration::MAX;
         };
         let weight = |index: &usize| self.sources[*index].queue.store.options.weight;

@@ -258,13 +258,19 @@ impl Pool {
         }
     }
 
-    /// The priority of the first entry that waits for a worker. One that cannot be handed back does not count, since it
-    /// may wait for long.
-    pub(crate) fn first_priority(&self) -> Option<u32> {
+    /// The lowest priority among the entries that would start if all workers came free at once. One that cannot be handed
+    /// back does not count, since it may wait for long.
+    pub(crate) fn lowest_next_priority(&self) -> Option<u32> {
         let state = self.lock();
-        let first =
-            state.batches.iter().find(|shared| shared.is_startable() && shared.can_return_to(shared.queue));
-        first.map(|shared| shared.priority)
+        let (mut lowest, mut entries) = (None, 0);
+        for shared in state.batches.iter().filter(|it| it.is_startable() && it.can_return_to(it.queue)) {
+            lowest = Some(shared.priority);
+            entries += shared.left();
+            if entries >= state.target as usize {
+                break;
+            }
+        }
+        lowest
     }
 
     /// Whether an entry of this queue has waited this long while no worker is free, or while its cap is reached.

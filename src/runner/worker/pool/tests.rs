@@ -82,3 +82,14 @@ fn another_worker_takes_over_a_batch_whose_only_worker_has_to_end() {
     assert!(pool.next_batch().is_none());
     assert_eq!(waiting.recv_timeout(CAP), Ok(Some(0)));
 }
+
+#[test]
+fn more_urgent_entries_are_wanted_until_there_is_one_for_each_worker() {
+    let pool = Pool::default();
+    pool.lock().target = 3;
+    let lowest = [(1, 100), (9, 1), (5, 1), (9, 1), (9, 1)].map(|(priority, count)| {
+        add(&pool, priority, count);
+        pool.lowest_next_priority()
+    });
+    assert_eq!(lowest, [1, 1, 1, 5, 9].map(Some));
+}
