@@ -25,8 +25,9 @@
 //! - **debug:** each individual error, reconnects, leader changes and changes in the number of workers.
 //! - **trace:** each operation.
 //!
-//! A blocking logger delays the election, but never extends a term past its deadline. A panicking logger loses only its
-//! message.
+//! A logger that blocks or panics does not affect an election, because the library's threads leave their messages to
+//! a separate one. Up to 4 MiB of messages can wait; further ones are dropped and counted. `stop()` gives the logger up
+//! to 250 ms to catch up.
 //!
 //! ## Versioning
 //!
@@ -53,6 +54,7 @@
 
 mod causes;
 mod clock;
+mod deferred;
 pub mod election;
 #[cfg(doc)]
 pub mod guide;

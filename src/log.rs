@@ -1,24 +1,34 @@
-//! The macros of the `log` crate, made safe for loggers that panic.
+//! The macros of the `log` crate, made safe for loggers that panic or block.
 //!
 //! A logger that uses `println!` panics when standard output is closed. That would end one of our threads, or abort the
-//! process if it happened in a `drop` during another panic. So use these macros instead of the crate's: a file that logs
-//! has `use crate::log;`.
+//! process if it happened in a `drop` during another panic. And any logger blocks when its pipe is full. So use these
+//! macros instead of the crate's: a file that logs has `use crate::log;`.
 
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::hash::Hash;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::clock::Instant;
+use crate::deferred::{DeferredCalls, must_defer};
+
+/// A process has one logger, so it has one queue for it.
+static MESSAGES: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-log"));
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+/// The dropped messages that the log has not mentioned yet.
+static UNMENTIONED: AtomicU64 = AtomicU64::new(0);
 
 /// Logs a message. If the logger panics, only the message is lost.
 macro_rules! log_at {
     ($level:ident, $($message:tt)+) => {{
-        // The program's panic hook has shown the panic.
-        $crate::panics::caught(|| {
-            ::log::log!(::log::Level::$level, "{}", $crate::log::escape_controls(&format!($($message)+)));
-        })
-        .ok();
+        if ::log::Level::$level <= ::log::STATIC_MAX_LEVEL.min(::log::max_level()) {
+            // Expanded here, so that the record has the caller's module and line.
+            let write = |text: &str| ::log::log!(::log::Level::$level, "{text}");
+            // The program's panic hook has shown the panic.
+            $crate::panics::caught(|| $crate::log::deliver(&format!($($message)+), write)).ok();
+        }
     }};
 }
 
@@ -45,6 +55,36 @@ macro_rules! log_trace {
 pub(crate) use {
     log_at, log_debug as debug, log_error as error, log_info as info, log_trace as trace, log_warn as warn,
 };
+
+/// Passes a message to the logger, or queues it if this thread must not wait.
+pub(crate) fn deliver(message: &str, write: fn(&str)) {
+    let text = escape_controls(message);
+    if !must_defer() {
+        return write(&text);
+    }
+    let is_queued = MESSAGES.push(text.len(), move || {
+        write(&text);
+        if MESSAGES.is_empty()
+            && let count @ 1.. = UNMENTIONED.swap(0, Ordering::Relaxed)
+        {
+            warn!("dropped {count} log messages, because the logger was blocked or too slow");
+        }
+    });
+    if !is_queued {
+        DROPPED.fetch_add(1, Ordering::Relaxed);
+        UNMENTIONED.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits briefly for the queued messages, because the program may be about to exit.
+pub(crate) fn flush() {
+    MESSAGES.flush();
+}
+
+/// How many messages this process has dropped.
+pub(crate) fn dropped() -> u64 {
+    DROPPED.load(Ordering::Relaxed)
+}
 
 /// Escapes control characters, so that text from a user or a server cannot forge a log line or control a terminal.
 pub(crate) fn escape_controls(text: &str) -> String {

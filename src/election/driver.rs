@@ -1,8 +1,8 @@
 //! The threads of an elector.
 //!
-//! One thread owns the elections, keeps time and decides. It does no I/O and runs no user code but the program's logger, so
-//! that nothing else that hangs can delay a demotion. An I/O thread talks to the store, and another one listens for
-//! release notifications. Callbacks and leader work have threads of their own.
+//! One thread owns the elections, keeps time and decides. It does no I/O and runs no user code, so that nothing that hangs
+//! can delay a demotion. An I/O thread talks to the store, and another one listens for release notifications. Callbacks,
+//! leader work, wakers and the logger run on other threads.
 //!
 //! A renewal travels like this:
 //!

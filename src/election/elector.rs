@@ -212,13 +212,11 @@ impl Elector {
     /// # Errors
     ///
     /// - [`Crashed`](ErrorKind::Crashed) if a thread that decides or talks to the store has panicked.
-    /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides hangs, as when the program's logger blocks.
+    /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
     /// - [`Overrun`](ErrorKind::Overrun) if leader work still runs after its grace period, or did so at the end of
     ///   [`stop`](Self::stop).
     pub fn health(&self) -> Result<(), Error> {
-        // Only a logger can call this on the elector's own thread, which therefore runs.
-        let responds = self.owner.role_of_caller() == Some(ThreadRole::Engine) || self.ping();
-        if !responds && self.shared.outcome().is_none() {
+        if !self.ping() && self.shared.outcome().is_none() {
             return Err(Error::hangs(self.group.name()));
         }
         self.shared.check_health()
@@ -240,14 +238,9 @@ impl Elector {
     ///
     /// Why the store did not answer, or:
     ///
-    /// - [`Timeout`](ErrorKind::Timeout), also at once if a logger calls this on a thread of this elector.
+    /// - [`Timeout`](ErrorKind::Timeout) if the elector's own threads do not answer in time.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn current_leader(&self) -> Result<Inspection, Error> {
-        if self.owner.role_of_caller() == Some(ThreadRole::Engine) {
-            let message =
-                "this thread is the one that asks the store, so it cannot wait for the answer; use status()";
-            return Err(Error::new(ErrorKind::Timeout, message));
-        }
         let (done, answer) = bounded(1);
         self.commands.send(Command::Look { done });
         match answer.recv_timeout(self.timing.call_limit * 2 + SLACK) {
@@ -349,6 +342,7 @@ impl Elector {
             if has_waited { Duration::ZERO } else { self.grace_period() + self.timing.release_limit() };
         let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
         let mut running = self.join(Instant::now() + limit, is_callback);
+        log::flush();
         if !running.is_empty() {
             self.has_waited_in_vain.store(true, Ordering::Relaxed);
         }

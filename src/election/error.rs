@@ -152,7 +152,7 @@ impl Error {
 
     pub(crate) fn hangs(group: &str) -> Self {
         let message = format!(
-            "the thread that decides for group {group:?} hangs, so this instance cannot lead; does the program's logger block?"
+            "the thread that decides for group {group:?} hangs, so this instance cannot lead; is the machine overloaded?"
         );
         Self::new(ErrorKind::Timeout, message)
     }

@@ -165,8 +165,8 @@ impl Fence {
             }
         };
         if self.leadership.is_valid() {
-            log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
             self.leadership.step_down();
+            log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
         }
         Error::fence_rejected(token, &cause)
     }

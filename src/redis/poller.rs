@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::deadline::{Deadline, Waker};
 use crate::clock::Instant;
+use crate::deferred::defer_on_this_thread;
 use crate::log;
 
 /// A thread that polls. Dropping this interrupts the thread and joins it.
@@ -27,6 +28,7 @@ impl Poller {
         let end = Deadline::new(Instant::NEVER, &Waker::new()?);
         let deadline = end.clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            defer_on_this_thread();
             while deadline.pause(pause).is_ok() {
                 pause = poll(&deadline);
             }

@@ -4,10 +4,13 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
 
+use crossbeam_channel::unbounded;
 use log::{Level, LevelFilter, Log, Metadata, Record};
-use taskrunner::election::{Elector, ErrorKind, MemoryStore};
+use taskrunner::election::{Elector, MemoryStore};
 
-use crate::support::electors::{MS, SAFE_TTL, demotion, leads, next, renews, renews_when_due, steady};
+use crate::support::electors::{
+    MS, SAFE_TTL, demotion, leads, next, patient, renews, renews_when_due, steady,
+};
 use crate::support::{CAP, eventually, in_own_process};
 
 /// Records what the library logs.
@@ -156,30 +159,39 @@ impl Log for Blocking {
         true
     }
 
-    fn log(&self, _: &Record<'_>) {
+    fn log(&self, record: &Record<'_>) {
         drop(self.0.lock());
+        KEPT.log(record);
     }
 
     fn flush(&self) {}
 }
 
+static BLOCKING: Blocking = Blocking(Mutex::new(()));
+
 #[test]
-fn an_elector_whose_logger_blocks_is_not_healthy() {
-    static BLOCKING: Blocking = Blocking(Mutex::new(()));
+fn a_blocked_logger_delays_no_renewal_demotion_error_or_stop() {
     in_own_process(|| {
         log::set_logger(&BLOCKING).expect("the process has no other logger");
-        log::set_max_level(LevelFilter::Info);
-        let elector = steady(&MemoryStore::new()).ttl(200 * MS).start().expect("it starts");
-        leads(&elector);
-        eventually(CAP, || elector.health());
+        log::set_max_level(LevelFilter::Trace);
         let blocked = BLOCKING.0.lock().expect("no panic");
-        thread::scope(|scope| {
-            scope.spawn(|| elector.step_down(Duration::ZERO));
-            let error = eventually(CAP, || elector.health().err().ok_or("healthy"));
-            assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
-            assert!(!elector.is_leader());
-            drop(blocked);
-        });
+        let (store, switch) = MemoryStore::new().with_switch();
+        let ((demoted, demotions), (failed, errors)) = (unbounded(), unbounded());
+        let elector = patient(steady(&store))
+            .ttl(200 * MS)
+            .on_demote(move |demotion| _ = demoted.send(demotion))
+            .on_error(move |error| _ = failed.send(error))
+            .start()
+            .expect("it starts");
+        renews(&elector, 2);
         eventually(CAP, || elector.health());
+        switch.cut();
+        demotions.recv_timeout(CAP).expect("on_demote is called");
+        errors.recv_timeout(CAP).expect("on_error is called");
+        switch.mend();
+        leads(&elector);
+        elector.stop().expect("it does not wait for the logger");
+        drop(blocked);
+        assert_eq!(level_of("promoted, token"), Level::Info, "the messages have waited");
     });
 }

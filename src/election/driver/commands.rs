@@ -11,7 +11,7 @@ use crate::election::key::Group;
 use crate::election::leadership::SharedState;
 use crate::election::status::Inspection;
 
-/// The longest wait to send a command. The driver takes one in microseconds, unless the program's logger blocks.
+/// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
 
 /// An election's number within its driver.

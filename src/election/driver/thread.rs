@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, bounded};
 
+use crate::deferred::defer_on_this_thread;
 use crate::election::error::Error;
 
 thread_local! {
@@ -74,6 +75,7 @@ impl Thread {
         let (end, ended) = bounded(0);
         let spawned = thread::Builder::new().name(name.into()).spawn(move || {
             let _end = end;
+            defer_on_this_thread();
             owner.run_as(role, body);
         });
         let handle = spawned.map_err(|error| {

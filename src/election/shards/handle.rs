@@ -135,9 +135,7 @@ impl Shards {
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn wait_until_ready(&self, timeout: impl Into<Option<Duration>>) -> Result<(), Error> {
         let (from, (done, answer)) = (Instant::now(), bounded(1));
-        // Only a logger can call this on the thread that would have to answer.
-        let is_engine = self.owner.role_of_caller() == Some(ThreadRole::Engine);
-        let timeout = if is_engine { Duration::ZERO } else { timeout.into().unwrap_or(Duration::MAX) };
+        let timeout = timeout.into().unwrap_or(Duration::MAX);
         self.send(ShardsCommand::WaitUntilReady(from + timeout, done))?;
         select! {
             recv(answer) -> outcome => if let Ok(outcome) = outcome {
@@ -250,8 +248,7 @@ impl Shards {
     ///
     /// [`Failed`](ErrorKind::Failed) while the work keeps failing here on shards that run on other instances.
     pub fn health(&self) -> Result<(), Error> {
-        let responds =
-            self.owner.role_of_caller() == Some(ThreadRole::Engine) || self.driver.ping(PING_LIMIT);
+        let responds = self.driver.ping(PING_LIMIT);
         let state = self.state.lock();
         for (name, election) in &state.elections {
             election
@@ -295,6 +292,7 @@ impl Shards {
             return Ok(());
         }
         let running = self.join(until);
+        log::flush();
         self.is_outcome_reported.store(true, Ordering::Relaxed);
         let state = self.state.lock();
         match state.outcome.clone() {

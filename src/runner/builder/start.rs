@@ -7,6 +7,7 @@ use crossbeam_channel::bounded;
 use serde_json::value::RawValue;
 
 use super::Builder;
+use crate::deferred::defer_on_this_thread;
 use crate::election::{self, Elector, RedisStore};
 use crate::runner::client::{Client, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
@@ -358,6 +359,7 @@ fn spawn(
     let guard = PanicReport { instance: Arc::clone(instance), name: name.to_owned(), is_vital };
     threads.spawn(name, move || {
         let guard = guard;
+        defer_on_this_thread();
         body(&guard.instance);
     })
 }

@@ -14,6 +14,7 @@ use super::pruner::Pruner;
 use super::sweeper::Sweeper;
 use super::term::{Chores, LeaderTerm};
 use crate::clock::Instant;
+use crate::deferred::defer_on_this_thread;
 use crate::election::Leadership;
 use crate::panics::caught;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
@@ -216,6 +217,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
         let store = chores.store.sibling(queue)?;
         let (ended, alive) = (self.ended.0.clone(), self.alive.1.clone());
         let body = move || {
+            defer_on_this_thread();
             if let Err(panic) = caught(|| run(chores, &store, leadership, schedule_times, &alive)) {
                 let what = format!(
                     "the chores of queue {:?} panicked, so this instance steps down: {panic}",

@@ -94,6 +94,7 @@ impl TaskRunner {
         };
         let Some((periods, _is_running)) = begun else { return self.wait_for_stop() };
         let result = self.stop_once(&periods);
+        log::flush();
         self.stop_state().result = Some(result.clone());
         result
     }

@@ -1,0 +1,145 @@
+//! Runs user code on behalf of threads that must never wait for it.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{process, thread};
+
+use crate::panics::{caught, locked};
+
+/// How many bytes the waiting calls of one queue may hold.
+const CAPACITY: usize = 4 << 20;
+/// What a call counts for, apart from its data.
+const CALL_BYTES: usize = 64;
+/// How long the thread waits for another call, so that a burst needs only one thread.
+const IDLE_LIMIT: Duration = Duration::from_millis(50);
+/// The longest wait of a flush.
+const FLUSH_LIMIT: Duration = Duration::from_millis(250);
+
+thread_local! {
+    static MUST_DEFER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Marks the calling thread as one that the logger and the destructors of users' errors must not hold up.
+pub(crate) fn defer_on_this_thread() {
+    MUST_DEFER.set(true);
+}
+
+pub(crate) fn must_defer() -> bool {
+    MUST_DEFER.get()
+}
+
+/// A bounded queue of calls, which run in order on a thread that exists only while there are any.
+pub(crate) struct DeferredCalls {
+    thread_name: &'static str,
+    state: Mutex<DeferredState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct DeferredState {
+    /// Each call with its size.
+    waiting: VecDeque<(usize, Box<dyn FnOnce() + Send>)>,
+    bytes: usize,
+    pushed: u64,
+    finished: u64,
+    /// The process in which the thread runs. A fork copies this state, but not the thread.
+    running_in: Option<u32>,
+    /// When the call in progress began.
+    busy_since: Option<Instant>,
+    is_flushing: bool,
+}
+
+impl DeferredCalls {
+    pub(crate) fn new(thread_name: &'static str) -> Arc<Self> {
+        Arc::new(Self { thread_name, state: Mutex::default(), changed: Condvar::new() })
+    }
+
+    /// Queues a call that holds this many bytes. Returns false if the queue is full.
+    ///
+    /// If the system refuses a thread, the caller runs the call itself: that is when its message matters most.
+    pub(crate) fn push(self: &Arc<Self>, bytes: usize, call: impl FnOnce() + Send + 'static) -> bool {
+        let mut state = locked(&self.state);
+        if state.bytes >= CAPACITY {
+            return false;
+        }
+        if state.running_in != Some(process::id()) {
+            let queue = Arc::clone(self);
+            if thread::Builder::new().name(self.thread_name.to_owned()).spawn(move || queue.run()).is_err() {
+                drop(state);
+                caught(call).ok();
+                return true;
+            }
+            (state.running_in, state.is_flushing) = (Some(process::id()), false);
+        }
+        state.waiting.push_back((CALL_BYTES + bytes, Box::new(call)));
+        state.bytes += CALL_BYTES + bytes;
+        state.pushed += 1;
+        self.changed.notify_all();
+        true
+    }
+
+    /// Whether no call waits behind the one in progress.
+    pub(crate) fn is_empty(&self) -> bool {
+        locked(&self.state).waiting.is_empty()
+    }
+
+    /// Waits briefly for the calls so far, and for the thread's end unless more follow. A call that has been blocked for
+    /// a while is not waited for.
+    pub(crate) fn flush(&self) {
+        let mut state = locked(&self.state);
+        state.is_flushing = true;
+        self.changed.notify_all();
+        let limit = FLUSH_LIMIT.saturating_sub(state.busy_since.map_or(Duration::ZERO, |it| it.elapsed()));
+        let last = state.pushed;
+        let is_pending =
+            |it: &mut DeferredState| it.running_in.is_some() && (it.finished < last || it.pushed == last);
+        drop(self.changed.wait_timeout_while(state, limit, is_pending));
+    }
+
+    fn run(&self) {
+        let mut state = locked(&self.state);
+        loop {
+            let is_idle = |it: &mut DeferredState| it.waiting.is_empty() && !it.is_flushing;
+            let woken = self.changed.wait_timeout_while(state, IDLE_LIMIT, is_idle);
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            let Some((bytes, call)) = state.waiting.pop_front() else { break };
+            (state.bytes, state.busy_since) = (state.bytes - bytes, Some(Instant::now()));
+            drop(state);
+            // The program's panic hook has shown a panic.
+            caught(call).ok();
+            state = locked(&self.state);
+            (state.finished, state.busy_since) = (state.finished + 1, None);
+            self.changed.notify_all();
+        }
+        state.running_in = None;
+        self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::{bounded, unbounded};
+
+    use super::*;
+    use crate::server::wait::{CAP, wait_until};
+
+    #[test]
+    fn calls_behind_a_blocked_one_are_bounded_and_run_in_order() {
+        let (calls, (unblock, blocked), (done, order)) =
+            (DeferredCalls::new("test"), bounded::<()>(0), unbounded());
+        calls.push(0, move || panic!("as planned: {:?}", blocked.recv()));
+        let accepted = (0..10).filter(|&number| {
+            let done = done.clone();
+            calls.push(CAPACITY / 4, move || done.send(number).expect("it is read"))
+        });
+        assert_eq!(accepted.count(), 4);
+        calls.flush();
+        drop(unblock);
+        assert_eq!([(); 4].map(|()| order.recv_timeout(CAP).expect("it runs")), [0, 1, 2, 3]);
+        wait_until(|| Arc::strong_count(&calls) == 1);
+        assert!(calls.push(0, move || done.send(4).expect("it is read")));
+        assert_eq!(order.recv_timeout(CAP), Ok(4), "a new thread takes over");
+    }
+}
