@@ -8,8 +8,9 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 
 use super::driver::{
-    CallbackGuard, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork, PromotionSignal,
-    SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction, WorkResult,
+    CallbackGuard, Command, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork,
+    PromotionSignal, ReportCallbacks, Reports, SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction,
+    WorkResult,
 };
 use super::elector::{Elector, ElectorThreads};
 use super::error::Error;
@@ -17,7 +18,7 @@ use super::event::Demotion;
 use super::identity::Identity;
 use super::key::Group;
 use super::kind::GroupKind;
-use super::leadership::Leadership;
+use super::leadership::{CommonState, Leadership};
 use super::options::{Options, RenewErrorPolicy, Strict};
 use super::status::Leader;
 use super::store::LeaseStore;
@@ -37,6 +38,7 @@ pub struct Builder {
     is_candidate: bool,
     options: Options,
     callbacks: ElectionCallbacks,
+    report_callbacks: ReportCallbacks,
     leader_work: Option<WorkFunction>,
 }
 
@@ -51,6 +53,7 @@ impl Builder {
             is_candidate: true,
             options,
             callbacks,
+            report_callbacks: ReportCallbacks::default(),
             leader_work: None,
         }
     }
@@ -185,16 +188,18 @@ impl Builder {
         self
     }
 
-    /// Takes the lease from leader work that hangs: an instance leads only while its work calls
-    /// [`Leadership::alive`] at least this often. At least 10 ms.
+    /// Takes the lease from a job that hangs: an instance leads only while its job calls [`Leadership::alive`] at least
+    /// this often. Time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
     ///
-    /// If the work is silent for longer, the term ends, and the lease is no longer renewed. So another instance leads within
-    /// one ttl more, or at once if the work returns. This instance contends again after one `wait`, once the work has returned.
+    /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
+    /// leads as soon as the leader work, guards and awaited callbacks have ended, and otherwise within one ttl. This instance
+    /// contends again one `wait` after they have ended.
     ///
-    /// This is for work that is given to [`lead`](Self::lead) or [`run`](Elector::run), while it runs. Time in
-    /// [`Leadership::sleep`] does not count as silence.
+    /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
+    /// from its first call of `alive()`, and in this instance's later terms from the promotion. Until that call the option
+    /// does nothing, which is logged once as a warning.
     ///
-    /// Defaults to none: work that hangs keeps the lease as long as its process lives.
+    /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
     ///
     /// # Examples
     ///
@@ -221,9 +226,12 @@ impl Builder {
 
     /// Sets a callback for promotions.
     ///
-    /// One thread calls all callbacks, one after the other, in the order of the events. A callback may be slow, block or
-    /// panic (which is reported as an error). That has no effect on the election, unless
-    /// [`wait_for_callbacks`](Self::wait_for_callbacks) is set. It may call [`Elector::step_down`] and [`Elector::stop`].
+    /// If it panics, the term fails and another instance takes over. A job that it starts should hold a
+    /// [guard](Leadership::hold_release), so that a panic there does the same, and pass its errors to [`Leadership::fail`].
+    ///
+    /// One thread calls this and [`on_demote`](Self::on_demote), in the order of the events. A slow callback has no effect on
+    /// the election, unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Any callback may call
+    /// [`Elector::step_down`] and [`Elector::stop`].
     ///
     /// Each reported promotion is followed by its demotion. If the callbacks fall more than 256 events behind, they go on
     /// with the present state. Terms that began and ended in between are not reported. If only the end of a term was
@@ -274,8 +282,8 @@ impl Builder {
     /// comes after it.
     ///
     /// The callbacks get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at once,
-    /// and the lease is renewed while `on_demote` and any callbacks ahead of it run. One
-    /// [`grace_period`](Self::grace_period) covers them all. After that, an [`Overrun`](super::ErrorKind::Overrun) is
+    /// and the lease is renewed while `on_promote` and `on_demote` run. One
+    /// [`grace_period`](Self::grace_period) covers both. After that, an [`Overrun`](super::ErrorKind::Overrun) is
     /// reported and the lease is left to expire. If that happens before `on_promote` was called, neither callback is
     /// called for that term.
     ///
@@ -290,21 +298,25 @@ impl Builder {
     }
 
     /// Sets a callback that is called once for each term that this instance learns of, including its own and the one in
-    /// progress at the start. It runs on the same thread as [`on_promote`](Self::on_promote).
+    /// progress at the start. It runs on the thread of [`on_error`](Self::on_error), after the `on_promote` and
+    /// `on_demote` of earlier events have returned.
     ///
     /// A short term can go unnoticed. To learn when there is no leader, use [`Elector::events`] or [`Elector::status`].
     ///
     /// Defaults to no callback.
     pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
-        self.callbacks.on_new_leader = Some(Box::new(callback));
+        self.report_callbacks.on_new_leader = Some(Box::new(callback));
         self
     }
 
-    /// Sets a callback for errors; see [`on_promote`](Self::on_promote).
+    /// Sets a callback for errors.
+    ///
+    /// It has its own thread, so that no demotion waits for it, and can run at the same time as `on_promote` or `on_demote`.
+    /// While 256 errors wait for it, further ones are only logged and counted.
     ///
     /// Defaults to no callback.
-    pub fn on_error(mut self, callback: impl FnMut(Error) + Send + 'static) -> Self {
-        self.callbacks.on_error = Some(Box::new(callback));
+    pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
+        self.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
         self
     }
 
@@ -349,22 +361,30 @@ impl Builder {
         let commands = driver.commands(ELECTION);
         let guard = self.callbacks.guard.clone().filter(|_| !self.callbacks.is_empty());
         let waits_for_callbacks = guard.is_some();
-        let (mut senders, receivers) = EventSenders::new(guard);
-        let (mut callbacks_thread, mut promotion) = (None, None);
-        if !self.callbacks.is_empty() {
+        let (reports, common) = (Reports::default(), Arc::<CommonState>::default());
+        let (mut senders, receivers) = EventSenders::new(guard, reports.clone());
+        // Closed without an election, the threads end.
+        let close = |_: &Error| {
+            driver.close();
+            reports.close();
+        };
+        let panics = commands.clone();
+        let on_panic = move |error| panics.send(Command::Report(error));
+        let mut callback_threads =
+            Vec::from_iter(self.report_callbacks.start(owner, &reports, on_panic).inspect_err(close)?);
+        let mut promotion = None;
+        if !self.callbacks.is_empty() || !callback_threads.is_empty() {
             let (sender, events) = bounded(SUBSCRIPTION_CAPACITY);
             senders.subscribe(sender);
-            let (callbacks, commands) = (self.callbacks, commands.clone());
+            let (callbacks, commands, reports) = (self.callbacks, commands.clone(), reports.clone());
             let signal = PromotionSignal::new();
             promotion = callbacks.on_promote.is_some().then(|| signal.clone());
-            let body = move || callbacks.run(&events, &commands, &signal);
-            let spawned = Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body)
-                // Closed without an election, the driver ends.
-                .inspect_err(|_| driver.close());
-            callbacks_thread = Some(spawned?);
+            let body = move || callbacks.run(&events, &commands, &signal, &reports);
+            callback_threads
+                .push(Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body).inspect_err(close)?);
         }
         let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
-        let shared = commands.shared_state(group.clone());
+        let shared = commands.shared_state(group.clone(), Arc::clone(&common));
         let election = Election::new(
             ELECTION,
             group.clone(),
@@ -376,11 +396,13 @@ impl Builder {
         );
         driver.add(election.candidate(self.is_candidate))?;
         driver.close();
-        let threads = ElectorThreads { driver: Some(driver), callbacks: callbacks_thread };
+        let threads = ElectorThreads { driver: Some(driver), callbacks: callback_threads };
         Ok(Elector {
             shared,
             commands,
             receivers,
+            reports,
+            common,
             group,
             id,
             timing,

@@ -26,6 +26,7 @@ mod events;
 mod inbox;
 mod leader_work;
 mod listener;
+mod reports;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -38,12 +39,13 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-pub(crate) use callbacks::{CallbackGuard, ElectionCallbacks, ON_ERROR, PromotionSignal};
+pub(crate) use callbacks::{CallbackGuard, ElectionCallbacks, PromotionSignal, promote};
 pub(crate) use commands::{Command, Commands, ElectionId, Subscriber};
 pub(crate) use election::Election;
 pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
 pub use leader_work::WorkResult;
 pub(crate) use leader_work::{LeaderWork, WorkFunction};
+pub(crate) use reports::{ReportCallbacks, Reports};
 use thread::CountGuard;
 pub(crate) use thread::{ElectorId, Thread, ThreadRole};
 pub(crate) use warnings::Warnings;
@@ -54,6 +56,7 @@ use super::machine::{Input, Moment};
 use super::status::Inspection;
 use super::store::{Action, Answer, LeaseOperation, LeaseStore, ListenerEvent, Session};
 use crate::clock::Instant;
+use crate::log;
 use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
 use election::StoreOrder;
 use inbox::{Inbox, Messages, inbox};
@@ -287,6 +290,8 @@ struct QueuedOperation {
 enum Purpose {
     /// The election's rules.
     Machine { op: u64 },
+    /// Nobody: it records a failed term.
+    Record,
     /// A user who asked who leads.
     Look { done: Sender<Result<Inspection, Error>> },
 }
@@ -445,6 +450,15 @@ impl Loop {
     fn answer(&mut self, operation: QueuedOperation, result: Result<Answer, CallError>) {
         match operation.purpose {
             Purpose::Machine { op } => self.call(operation.election, Input::Answer { op, result }),
+            Purpose::Record => {
+                // The release or the next attempt reports what is wrong with the store.
+                if let Err(error) = result {
+                    log::debug!(
+                        "group {:?}: could not record the failure: {error}",
+                        operation.operation.group.name()
+                    );
+                }
+            }
             Purpose::Look { done } => {
                 if let Some(election) = self.elections.get(&operation.election) {
                     // Who has stopped waiting needs no answer.
@@ -502,6 +516,14 @@ impl Loop {
                     operation,
                     until,
                 }),
+                StoreOrder::Record { until, operation } => {
+                    self.waiting.push(QueuedOperation {
+                        election: number,
+                        purpose: Purpose::Record,
+                        operation,
+                        until,
+                    });
+                }
                 StoreOrder::Shorten { op, until } => self.shorten(number, op, until),
                 StoreOrder::Resubscribe => self.listener.reconnect(),
             }

@@ -9,13 +9,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::builder::Builder;
 use super::driver::{
-    Command, Commands, Driver, ElectorId, EventReceivers, LeaderWork, SUBSCRIPTION_CAPACITY, Subscriber,
-    Thread, ThreadRole, WorkResult,
+    Command, Commands, Driver, ElectorId, EventReceivers, LeaderWork, Reports, SUBSCRIPTION_CAPACITY,
+    Subscriber, Thread, ThreadRole, WorkResult,
 };
 use super::error::{Error, ErrorKind};
 use super::event::{Demotion, Event};
 use super::key::{Group, InstanceId};
-use super::leadership::{Leadership, SharedState};
+use super::leadership::{CommonState, Leadership, SharedState};
 use super::options::Timing;
 use super::status::{Inspection, Status};
 use super::store::{IntoLeaseStore, Lookups};
@@ -53,6 +53,8 @@ pub struct Elector {
     pub(super) shared: Arc<SharedState>,
     pub(super) commands: Commands,
     pub(super) receivers: EventReceivers,
+    pub(super) reports: Reports,
+    pub(super) common: Arc<CommonState>,
     pub(super) group: Group,
     pub(super) id: InstanceId,
     pub(super) timing: Timing,
@@ -70,7 +72,7 @@ pub struct Elector {
 /// The threads that are still to be joined.
 pub(super) struct ElectorThreads {
     pub(super) driver: Option<Driver>,
-    pub(super) callbacks: Option<Thread>,
+    pub(super) callbacks: Vec<Thread>,
 }
 
 impl Elector {
@@ -172,8 +174,8 @@ impl Elector {
     /// The work must return when its term ends: use [`Leadership::lost`] or [`Leadership::check`]. The elector waits for
     /// it as described at [`Builder::lead`]. If it returns `Ok(())` earlier, it runs again in the next term. If it returns an
     /// error, that is reported, and this instance steps down and does not contend for one `wait`. If it panics, the same
-    /// happens, and the panic goes on to the caller. This instance then contends again without work, so stop the elector or
-    /// call `run` again.
+    /// happens, and the panic goes on to the caller. Until `run` is called again, each term of this instance then fails at
+    /// once, so that it keeps no lease without working.
     ///
     /// # Errors
     ///
@@ -227,7 +229,7 @@ impl Elector {
     /// All of them exist from the start, on followers, too. `leader_election_master_status` is the gauge that client-go has.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.shared.metrics(self.group.name())
+        self.shared.metrics(self.group.name(), self.reports.dropped_errors())
     }
 
     /// Asks the store who leads. Blocks for about one round trip, and for at most two call limits (4 s or less).
@@ -322,7 +324,7 @@ impl Elector {
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
-    /// returns at once, before anything has ended. From a callback it waits for everything except that callback; if the
+    /// returns at once, before anything has ended. From a callback it waits for everything except the callbacks; if the
     /// elector uses guards or waits for its callbacks, it only ends the term.
     ///
     /// # Errors
@@ -342,6 +344,7 @@ impl Elector {
             if has_waited { Duration::ZERO } else { self.grace_period() + self.timing.release_limit() };
         let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
         let mut running = self.join(Instant::now() + limit, is_callback);
+        self.common.wakers.flush();
         log::flush();
         if !running.is_empty() {
             self.has_waited_in_vain.store(true, Ordering::Relaxed);
@@ -374,26 +377,17 @@ impl Elector {
         if !is_driver_left && let Some(driver) = self.threads().driver.take() {
             driver.join();
         }
-        // The callbacks' thread ends after the driver. It gets time for that even if the driver has used up all of it, so
-        // that it counts only if it is inside a callback.
+        // The callbacks' threads end after the driver. They get time for that even if the driver has used up all of it.
         let until = until.max(Instant::now() + THREAD_END_LIMIT);
-        let callbacks =
-            self.threads().callbacks.as_ref().filter(|_| !is_called_by_callback).map(Thread::ended);
-        let is_callback_left = callbacks.is_some_and(|callbacks| !has_ended(callbacks, until));
-        if !is_called_by_callback
-            && !is_callback_left
-            && let Some(callbacks) = self.threads().callbacks.take()
-        {
-            callbacks.join();
-        }
+        let callbacks: Vec<_> =
+            self.threads().callbacks.iter().filter(|_| !is_called_by_callback).map(Thread::ended).collect();
+        let callbacks_left = callbacks.into_iter().filter(|ended| !has_ended(ended.clone(), until)).count();
+        self.threads().callbacks.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
         let works = self.leader_work.ended();
         let works_left = works.into_iter().filter(|work| !has_ended(work.clone(), until)).count();
         self.leader_work.join_ended();
-        let left = [
-            ("the election", driver_left),
-            ("a callback", usize::from(is_callback_left)),
-            ("the leader work", works_left),
-        ];
+        let left =
+            [("the election", driver_left), ("a callback", callbacks_left), ("the leader work", works_left)];
         left.into_iter().flat_map(|(what, threads)| vec![what; threads]).collect()
     }
 

@@ -1,5 +1,7 @@
 //! The error of every fallible call, and of [`Event::Error`](super::Event::Error).
 
+mod cause;
+
 use std::convert::Infallible;
 use std::error::Error as StdError;
 use std::fmt;
@@ -8,6 +10,7 @@ use std::time::Duration;
 
 use super::store::{CallError, ErrorClass};
 use crate::causes::with_causes;
+use cause::Cause;
 
 /// What went wrong, where, and (in its message) what to do about it.
 ///
@@ -18,9 +21,10 @@ pub struct Error {
     operation: Option<Operation>,
     /// The callback that panicked, if this reports a panic.
     panicked: Option<&'static str>,
+    /// Includes the causes, so that showing an error runs no user code.
     message: Arc<str>,
     /// Shared, because every subscription gets a clone of the error.
-    source: Option<Arc<dyn StdError + Send + Sync>>,
+    source: Option<Arc<Cause>>,
 }
 
 /// What a caller can do about an [`Error`].
@@ -39,9 +43,10 @@ pub enum ErrorKind {
     Timeout,
     /// The elector has been stopped.
     Stopped,
-    /// A callback or the leader work has panicked.
+    /// A callback, the leader work or a job that held a guard has panicked.
     Panicked,
-    /// The leader work has returned an error.
+    /// The leader's job has returned an error, has called [`fail`](super::Leadership::fail), or has missed its
+    /// [`heartbeat`](super::Builder::heartbeat).
     Failed,
     /// This instance does not lead, or its term has ended.
     NotLeading,
@@ -121,7 +126,15 @@ impl Error {
     }
 
     fn with_source(self, source: impl StdError + Send + Sync + 'static) -> Self {
-        Self { source: Some(Arc::new(source)), ..self }
+        self.with_cause(Cause::Ours(Box::new(source)))
+    }
+
+    fn with_cause(self, cause: Cause) -> Self {
+        Self {
+            message: with_causes(&self.message, cause.error()).into(),
+            source: Some(Arc::new(cause)),
+            ..self
+        }
     }
 
     pub(crate) fn options(message: impl Into<Arc<str>>) -> Self {
@@ -233,7 +246,23 @@ impl Error {
 
     /// The leader work has returned this error.
     pub(crate) fn work_failed(error: Box<dyn StdError + Send + Sync>) -> Self {
-        Self { source: Some(error.into()), ..Self::new(ErrorKind::Failed, "the leader work failed") }
+        Self::new(ErrorKind::Failed, "the leader work failed").with_cause(Cause::Users(Some(error)))
+    }
+
+    pub(crate) fn silent(max_silence: Duration) -> Self {
+        let message = format!(
+            "the leader work hangs: it has not called alive() within its heartbeat of {max_silence:?}"
+        );
+        Self::new(ErrorKind::Failed, message)
+    }
+
+    pub(crate) fn guard_panicked() -> Self {
+        Self::new(ErrorKind::Panicked, "the leader work panicked while it held a release guard")
+    }
+
+    pub(crate) fn run_abandoned() -> Self {
+        let message = "this instance has no leader work, because run() has panicked; call it again, or stop the elector";
+        Self::new(ErrorKind::Panicked, message)
     }
 
     /// An instance's work has repeatedly failed on shards that run well elsewhere.
@@ -356,10 +385,9 @@ impl Error {
 
     /// Reading something other than the leader failed. `action` is followed by the group.
     pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
-        Self {
-            message: format!("could not {action} group {group:?}").into(),
-            ..Self::store(Operation::Look, group, error)
-        }
+        Self::new(error.class().into(), format!("could not {action} group {group:?}"))
+            .with_operation(Operation::Look)
+            .with_source(error)
     }
 
     pub(crate) fn listing(error: CallError) -> Self {
@@ -407,7 +435,7 @@ impl From<ErrorClass> for ErrorKind {
 /// The message and its causes in one line.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&with_causes(&self.message, self.source()))
+        f.write_str(&self.message)
     }
 }
 
@@ -420,7 +448,7 @@ impl fmt::Debug for Error {
 
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.source.as_ref().map(|source| &**source as &(dyn StdError + 'static))
+        self.source.as_ref()?.error()
     }
 }
 

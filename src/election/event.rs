@@ -19,7 +19,7 @@ pub enum Event {
     Demoted(Demotion),
     /// Another instance is known to hold the lease, or this one leads, or nobody is known to.
     LeaderChanged(Option<Leader>),
-    /// A store operation failed and will be tried again, a callback or the leader work panicked, or the leader work
+    /// A store operation failed and will be tried again, a callback panicked, or the leader's job failed, hung or
     /// outlived its grace period.
     Error(Error),
     /// This subscription fell behind, and events were dropped here. The present state follows.
@@ -61,10 +61,11 @@ pub enum Reason {
     SteppedDown,
     /// Somebody has asked this group's leader to step down: see [`resign`](super::resign).
     Resigned,
-    /// The leader work has not called [`alive`](Leadership::alive) for longer than
+    /// The leader's job has not called [`alive`](Leadership::alive) for longer than
     /// [`heartbeat`](super::Builder::heartbeat) permits.
     Silent,
-    /// The leader work returned an error, or panicked.
+    /// The leader's job failed: leader work returned an error, the job called [`fail`](Leadership::fail), or there was a
+    /// panic in leader work, in `on_promote` or under a guard.
     WorkFailed,
     /// The elector was stopped.
     Stopped,
@@ -84,6 +85,11 @@ impl Reason {
             Self::WorkFailed => "lead_ended",
             Self::Stopped => "stopped",
         }
+    }
+
+    /// Whether the job has ended the term by failing or hanging.
+    pub(super) fn is_failure(self) -> bool {
+        matches!(self, Self::WorkFailed | Self::Silent)
     }
 }
 

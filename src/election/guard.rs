@@ -1,25 +1,31 @@
 //! Holds the release of a lease back while the user's code cleans up.
 
+use std::thread;
+
 use super::error::Error;
 use super::leadership::Leadership;
 
 /// Holds the release of a term's lease back until it is dropped. Made by [`Leadership::hold_release`].
 ///
-/// It can move to another thread.
+/// It can move to another thread. If a panic drops it, the term [fails](Leadership::fail).
 #[derive(Debug)]
 #[must_use = "dropping the guard lets the release go ahead"]
-pub struct ReleaseGuard(Leadership);
+pub struct ReleaseGuard {
+    leadership: Leadership,
+    /// False for the elector's own guards, and for one that a destructor takes during an earlier panic.
+    fails_on_panic: bool,
+}
 
 impl Leadership {
     /// Protects work that does not run in [`lead`](super::Builder::lead): the lease is not released until the guard is
-    /// dropped. Does no I/O.
+    /// dropped. Does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
     ///
     /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
     /// until all guards are dropped, as it does for leader work. After the
     /// [`grace_period`](super::Builder::grace_period) it reports an [`Overrun`](super::ErrorKind::Overrun) and lets the
     /// lease expire. This instance does not contend while a guard of an earlier term exists.
     ///
-    /// The lease still expires if the store is unreachable, or if leader work under a
+    /// The lease still expires if the store is unreachable, or if a job under a
     /// [`heartbeat`](super::Builder::heartbeat) hangs. [`lease_remaining`](Self::lease_remaining) says how long is left.
     ///
     /// `stop()`, `step_down()` and `set_candidate(false)` wait for the guard, so a thread must drop its guard before it
@@ -45,7 +51,7 @@ impl Leadership {
     /// ```
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
         match self.shared().try_add_guard(self.token()) {
-            true => Ok(ReleaseGuard(self.clone())),
+            true => Ok(ReleaseGuard { leadership: self.clone(), fails_on_panic: !thread::panicking() }),
             false => Err(Error::not_leading(self.token())),
         }
     }
@@ -55,12 +61,15 @@ impl ReleaseGuard {
     /// A guard for a term that is just beginning. Only the driver may call this, before the machine's next input.
     pub(super) fn on_promotion(leadership: &Leadership) -> Self {
         leadership.shared().add_guard();
-        Self(leadership.clone())
+        Self { leadership: leadership.clone(), fails_on_panic: false }
     }
 }
 
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
-        self.0.shared().remove_guard(self.0.token());
+        if self.fails_on_panic && thread::panicking() && self.leadership.is_valid() {
+            self.leadership.report_failure(Error::guard_panicked());
+        }
+        self.leadership.shared().remove_guard(self.leadership.token());
     }
 }

@@ -1,5 +1,6 @@
 //! The proof of leadership: a token, and a deadline that every call compares with the clock.
 
+mod common;
 mod state;
 
 use std::fmt;
@@ -8,11 +9,12 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::error::Error;
+use super::error::{Error, ErrorKind};
 use super::key::Group;
 use crate::clock::Instant;
+pub(crate) use common::CommonState;
 use state::ProvenTerm;
-pub(crate) use state::SharedState;
+pub(crate) use state::{DriverLink, SharedState};
 
 /// The longest wait for the driver's answer to a look: two call limits, and some slack.
 const LOOK_LIMIT: Duration = Duration::from_millis(4500);
@@ -78,13 +80,13 @@ impl Leadership {
         if self.is_valid() { Ok(()) } else { Err(Error::not_leading(self.token)) }
     }
 
-    /// Says that your work goes on, if [`heartbeat`](super::Builder::heartbeat) asks for that. Costs next to nothing.
+    /// Tells the [`heartbeat`](super::Builder::heartbeat) that your job is making progress. Costs next to nothing.
     pub fn alive(&self) {
-        self.shared.set_alive(self.token, Instant::now());
+        self.shared.set_alive(self.token);
     }
 
-    /// Waits between two steps of your work. Returns earlier if the term ends. The wait counts as work that goes on, as
-    /// by [`alive`](Self::alive).
+    /// Waits between two steps of your work. Returns earlier if the term ends. A
+    /// [`heartbeat`](super::Builder::heartbeat) does not count the wait as silence.
     ///
     /// # Errors
     ///
@@ -106,7 +108,9 @@ impl Leadership {
     /// ```
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        self.shared.set_alive(self.token, end);
+        if let Some(term) = self.shared.lock().term_with(self.token) {
+            term.alive_at = term.alive_at.max(end);
+        }
         loop {
             self.check()?;
             let left = end.saturating_duration_since(Instant::now());
@@ -165,8 +169,35 @@ impl Leadership {
         (self.shared.step_down)(self.token);
     }
 
+    /// Reports that your job has failed, so that another instance takes it over. Call it from any thread.
+    ///
+    /// This does what an error from [leader work](super::Builder::lead) does: the error is reported, the term ends with
+    /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
+    /// one `wait`. The start of the error's text is [stored](super::GroupStatus::last_failure), so keep secrets out of it.
+    ///
+    /// Returns at once; [`lost`](Self::lost) disconnects when the term has ended. If it has ended already, this does
+    /// nothing, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore, Reason};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// elector.wait_for_leadership(None)?.fail("the database is read-only");
+    /// assert_eq!(elector.on_demote().recv()?.reason, Reason::WorkFailed);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn fail(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) {
+        if self.is_valid()
+            && let Some(error) = self.as_failure(error.into())
+        {
+            self.report_failure(error);
+        }
+    }
+
     /// A term for unit tests of leader work. It needs no elector, store or thread, and lasts until
-    /// [`step_down`](Self::step_down), which ends it before returning.
+    /// [`step_down`](Self::step_down) or [`fail`](Self::fail), which end it before returning.
     ///
     /// # Examples
     ///
@@ -192,13 +223,7 @@ impl Leadership {
                 }
             })
         });
-        let term = ProvenTerm {
-            token,
-            since: Instant::now(),
-            deadline: Instant::NEVER,
-            alive_at: None,
-            lost: bounded(0),
-        };
+        let term = ProvenTerm::new(token, Instant::NEVER);
         let leadership = shared.leadership_of(&term);
         shared.lock().begin(term);
         leadership
@@ -211,13 +236,30 @@ impl Leadership {
     }
 
     pub(crate) fn group(&self) -> Option<&Group> {
-        self.shared.group.as_ref()
+        self.shared.link.as_ref().map(|link| &link.group)
+    }
+
+    /// The failure that a job's error stands for. The end of its term is none.
+    pub(crate) fn as_failure(&self, error: Box<dyn std::error::Error + Send + Sync>) -> Option<Error> {
+        let is_not_leading =
+            error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);
+        // A job that passes on the end of another term would otherwise leave this one without a job.
+        let has_ended = Error::is_end_of_term(&*error, self.token) || is_not_leading && !self.is_valid();
+        (!has_ended).then(|| Error::work_failed(error))
+    }
+
+    /// Reports the error, and ends the term because of it unless it has ended.
+    pub(crate) fn report_failure(&self, error: Error) {
+        match &self.shared.link {
+            Some(link) => (link.fail)(self.token, error),
+            None => self.step_down(),
+        }
     }
 
     /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
     pub(crate) fn holds_lease(&self) -> Option<bool> {
         let (done, answer) = bounded(1);
-        self.shared.look.as_ref()?(done);
+        (self.shared.link.as_ref()?.look)(done);
         let leader = answer.recv_timeout(LOOK_LIMIT).ok()?.ok()?.leader;
         Some(leader.is_some_and(|leader| leader.token == Some(self.token)))
     }
@@ -226,8 +268,8 @@ impl Leadership {
     pub(crate) fn set_working(&self, works: bool) {
         let mut state = self.shared.lock();
         state.is_working = works;
-        if let Some(term) = state.term.as_mut().filter(|term| term.token == self.token) {
-            term.alive_at = works.then(Instant::now);
+        if let Some(term) = state.term_with(self.token) {
+            (term.is_watched, term.alive_at) = (works, Instant::now());
         }
     }
 
@@ -263,7 +305,6 @@ mod loom_models;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::error::ErrorKind;
     use crate::election::status::{Counters, Role};
 
     const HOUR: Duration = Duration::from_secs(3600);

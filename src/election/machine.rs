@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!             won in time              step down, stop, lost, expired,
-//!        ┌──────────────────┐          renewal error, leader work returned
+//!        ┌──────────────────┐          renewal error, the job failed or hangs
 //!        │                  ▼              │
 //!  ┌───────────┐       ┌─────────┐         │   ┌───────────┐  stopping   ┌─────────┐
 //! ─▶ Following │       │ Leading │─────────┴──▶│ Releasing │────────────▶│ Stopped │
@@ -76,6 +76,8 @@ pub(crate) enum Input {
     WorkStarted { token: u64 },
     /// The leader work of this term has returned. If it has failed, this instance steps down.
     WorkReturned { token: u64, has_failed: bool },
+    /// The job of this term has failed. Its leader work and guards may still have to end.
+    JobFailed { token: u64 },
     /// The driver has carried out [`Effect::Renewed`] too late: the deadline before it had passed.
     RenewedTooLate,
     /// The user gives up leadership and does not contend for `pause`.
@@ -222,7 +224,7 @@ struct Leading {
     /// When the last request was sent that may have set the lease's expiry.
     last_sent_at: Instant,
     has_work: bool,
-    /// When the leader work counts as hanging, unless it shows before that it goes on. Never if none runs.
+    /// When the job counts as hanging, unless it gives a sign of life first. Never without a heartbeat.
     silent_at: Instant,
     /// Why renewals fail under [`RenewErrorPolicy::Retry`]. It is reported only if the term expires because of it.
     error: Option<CallError>,
@@ -250,8 +252,7 @@ struct Releasing {
     /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
     /// of the grace period.
     overrun_at: Option<Instant>,
-    /// How long not to contend once the leader work and the guards have ended. Set by a step-down, and by work that
-    /// fails while a guard exists.
+    /// How long not to contend once the leader work and the guards have ended. Set by a step-down or a failure.
     pause: Duration,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,
@@ -334,8 +335,9 @@ impl Machine {
             Input::ReleaseNotified { token } => self.release_notified(now, token),
             Input::NotificationsLost => self.notifications_lost(now),
             Input::NotificationsRestored => self.notifications_restored(now),
-            Input::WorkStarted { token } => self.work_started(now, token),
+            Input::WorkStarted { token } => self.work_started(token),
             Input::WorkReturned { token, has_failed } => self.work_returned(now, token, has_failed, out),
+            Input::JobFailed { token } => self.job_failed(now, token, out),
             Input::RenewedTooLate => self.end_term(now, Reason::Expired, out),
             Input::StepDown { pause } => self.step_down(now, pause, out),
             Input::SetCandidate(is_candidate) => self.set_candidate(now, is_candidate, out),
@@ -404,11 +406,10 @@ impl Machine {
 
 /// What the user asks for, and what the leader work does.
 impl Machine {
-    /// The leader work last showed at this time that it goes on. Call this before [`handle`](Self::handle).
+    /// Notes the job's last sign of life, or the present time if the job is not watched. Call this before
+    /// [`handle`](Self::handle).
     pub(crate) fn work_was_alive(&mut self, at: Instant) {
-        if let (Phase::Leading(term), Some(max_silence)) = (&mut self.phase, self.timing.max_silence)
-            && term.has_work
-        {
+        if let (Phase::Leading(term), Some(max_silence)) = (&mut self.phase, self.timing.max_silence) {
             term.silent_at = at + max_silence;
         }
     }
@@ -418,12 +419,9 @@ impl Machine {
         self.is_guarded = is_guarded;
     }
 
-    fn work_started(&mut self, now: Moment, token: u64) {
+    fn work_started(&mut self, token: u64) {
         match &mut self.phase {
-            Phase::Leading(term) if term.token == token => {
-                term.has_work = true;
-                self.work_was_alive(now.at);
-            }
+            Phase::Leading(term) if term.token == token => term.has_work = true,
             // The term ended just as the work was started.
             Phase::Releasing(term) if term.token == token => {
                 term.has_work = true;
@@ -433,15 +431,20 @@ impl Machine {
         }
     }
 
+    fn job_failed(&mut self, now: Moment, token: u64, out: &mut Vec<Effect>) {
+        if matches!(&self.phase, Phase::Leading(term) if term.token == token) {
+            self.end_term(now, Reason::WorkFailed, out);
+        }
+    }
+
     fn work_returned(&mut self, now: Moment, token: u64, has_failed: bool, out: &mut Vec<Effect>) {
+        if has_failed {
+            self.job_failed(now, token, out);
+        }
         if let Phase::Leading(term) = &mut self.phase
             && term.token == token
         {
-            if !has_failed {
-                (term.has_work, term.silent_at) = (false, Instant::NEVER);
-                return;
-            }
-            self.end_term(now, Reason::WorkFailed, out);
+            term.has_work = false;
         }
         if let Phase::Releasing(term) = &mut self.phase
             && term.token == token
@@ -506,7 +509,7 @@ impl Machine {
             needs_verifying: term.verify_at != Instant::NEVER,
             lets_expire: reason == Reason::Silent,
             has_work: term.has_work,
-            pause: if is_failure(reason) && self.is_guarded { self.timing.wait } else { Duration::ZERO },
+            pause: if reason.is_failure() { self.timing.wait } else { Duration::ZERO },
             overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
@@ -536,7 +539,7 @@ impl Machine {
             term.next = now.at;
             // A pause that passed during the clean-up would give no other instance a chance.
             self.pause_until = self.pause_until.max(now.at + term.pause);
-            if term.reason.is_some_and(is_failure) {
+            if term.reason.is_some_and(Reason::is_failure) {
                 self.failed_until = self.pause_until;
             }
         }
@@ -729,8 +732,8 @@ impl Machine {
             Action::Renew { .. } => self.renew_answered(now, in_flight.sent_at, result, out),
             Action::Release { .. } => self.release_answered(now, result, out),
             Action::Look => self.look_answered(now, in_flight.sent_at, result, out),
-            // An election never does these.
-            Action::Resign | Action::LastRun | Action::RecordRun { .. } => {}
+            // The machine never sends these.
+            Action::Resign | Action::LastRun | Action::RecordRun { .. } | Action::RecordFailure { .. } => {}
         }
     }
 
@@ -801,7 +804,7 @@ impl Machine {
             early_sent_at: None,
             last_sent_at: sent_at,
             has_work: false,
-            silent_at: Instant::NEVER,
+            silent_at: self.timing.max_silence.map_or(Instant::NEVER, |max_silence| now.at + max_silence),
             error: None,
         });
         out.push(Effect::Promoted { token, sent_at, deadline });
@@ -1146,10 +1149,6 @@ impl Releasing {
             error: None,
         }
     }
-}
-
-fn is_failure(reason: Reason) -> bool {
-    matches!(reason, Reason::WorkFailed | Reason::Silent)
 }
 
 /// An operation that was not sent has failed at connecting.

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::time::Duration;
 
+use super::event::Reason;
 use super::status::Status;
 use super::store::ErrorClass;
+use crate::log;
 
 /// The upper bounds of the round trips, in seconds.
 const ROUND_TRIPS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];
@@ -17,6 +19,8 @@ const LEASE_LEFT: [f64; 10] = [0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45,
 pub(crate) struct Measurements {
     transient_failures: u64,
     permanent_failures: u64,
+    failed_terms: u64,
+    silent_terms: u64,
     round_trips: Histogram<12>,
     lease_left: Histogram<10>,
 }
@@ -24,7 +28,14 @@ pub(crate) struct Measurements {
 impl Default for Measurements {
     fn default() -> Self {
         let (round_trips, lease_left) = (Histogram::new(ROUND_TRIPS), Histogram::new(LEASE_LEFT));
-        Self { transient_failures: 0, permanent_failures: 0, round_trips, lease_left }
+        Self {
+            transient_failures: 0,
+            permanent_failures: 0,
+            failed_terms: 0,
+            silent_terms: 0,
+            round_trips,
+            lease_left,
+        }
     }
 }
 
@@ -42,6 +53,14 @@ impl Measurements {
         }
     }
 
+    /// A term has ended because its job failed or hung.
+    pub(crate) fn term_failed(&mut self, reason: Reason) {
+        match reason {
+            Reason::Silent => self.silent_terms += 1,
+            _ => self.failed_terms += 1,
+        }
+    }
+
     /// A renewal came when this much of the lease was left.
     pub(crate) fn renewed(&mut self, left: Duration, ttl: Duration) {
         self.lease_left.observe(left.as_secs_f64() / ttl.as_secs_f64());
@@ -51,23 +70,32 @@ impl Measurements {
     pub(crate) fn add(&mut self, other: &Self) {
         self.transient_failures += other.transient_failures;
         self.permanent_failures += other.permanent_failures;
+        self.failed_terms += other.failed_terms;
+        self.silent_terms += other.silent_terms;
         self.round_trips.add(&other.round_trips);
         self.lease_left.add(&other.lease_left);
     }
 
     /// In the text format of Prometheus.
-    pub(crate) fn render(&self, group: &str, status: &Status) -> String {
+    pub(crate) fn render(&self, group: &str, status: &Status, dropped_errors: u64) -> String {
         // The name, the label and the values are those of client-go.
         let leads = usize::from(status.token.is_some());
         self.render_with(
             group,
             status,
+            dropped_errors,
             &[("leader_election_master_status", "Whether this instance leads: 1 or 0.", leads)],
         )
     }
 
     /// Renders these gauges (name, help, value), and then the metrics that electors and shards have in common.
-    pub(crate) fn render_with(&self, group: &str, status: &Status, gauges: &[(&str, &str, usize)]) -> String {
+    pub(crate) fn render_with(
+        &self,
+        group: &str,
+        status: &Status,
+        dropped_errors: u64,
+        gauges: &[(&str, &str, usize)],
+    ) -> String {
         let mut text = MetricsText { text: String::new(), group: escaped(group) };
         for (name, help, value) in gauges {
             text.family(name, "gauge", help);
@@ -75,6 +103,18 @@ impl Measurements {
         }
         text.family("leader_election_terms_total", "counter", "Terms in which this instance has led.");
         text.sample("leader_election_terms_total", "", status.counters.promotions);
+        let name = "leader_election_failed_terms_total";
+        text.family(name, "counter", "Terms that ended because their job failed or hung.");
+        text.sample(name, ",reason=\"failed\"", self.failed_terms);
+        text.sample(name, ",reason=\"hung\"", self.silent_terms);
+        let name = "leader_election_dropped_messages_total";
+        text.family(
+            name,
+            "counter",
+            "Messages that a slow on_error, or the process's slow logger, has missed.",
+        );
+        text.sample(name, ",to=\"on_error\"", dropped_errors);
+        text.sample(name, ",to=\"log\"", log::dropped());
         text.family("leader_election_renewals_total", "counter", "Successful renewals of the lease.");
         text.sample("leader_election_renewals_total", "", status.counters.renewals);
         text.family(
@@ -198,7 +238,7 @@ mod tests {
     #[test]
     fn every_metric_is_there_from_the_start_and_counts() {
         let (mut measured, mut status) = (Measurements::default(), Status::default());
-        let text = measured.render("a \"b\"", &status);
+        let text = measured.render("a \"b\"", &status, 0);
         assert!(text.contains("\nleader_election_master_status{name=\"a \\\"b\\\"\"} 0\n"), "{text}");
         assert!(
             text.contains("\nleader_election_failures_total{name=\"a \\\"b\\\"\",kind=\"permanent\"} 0\n")
@@ -208,7 +248,7 @@ mod tests {
         measured.renewed(Duration::from_millis(480), Duration::from_secs(1));
         measured.failed(ErrorClass::Transient);
         status.token = Some(7);
-        let text = measured.render("g", &status);
+        let text = measured.render("g", &status, 0);
         for line in [
             "leader_election_master_status{name=\"g\"} 1",
             "leader_election_failures_total{name=\"g\",kind=\"transient\"} 1",

@@ -17,6 +17,7 @@ mod builder;
 mod deprecated;
 mod driver;
 mod elector;
+mod ended;
 mod error;
 mod event;
 mod fence;
@@ -66,8 +67,8 @@ pub use record::{EndedRun, JobChange, JobState};
 #[cfg(feature = "runner")]
 pub(crate) use record::{GroupKeyList, has_shards};
 pub use record::{
-    GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermRecord,
-    control_job, group_status, groups, history,
+    GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermFailure,
+    TermRecord, control_job, group_status, groups, history,
 };
 pub use shards::{
     ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,

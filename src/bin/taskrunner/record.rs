@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby};
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 use crate::json::JsonObject;
 use crate::lines::{UtcTime, one_line, unix_us};
@@ -30,7 +30,15 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("disagreement", status.disagreement.as_ref().map(|(_, text)| text.as_str()))
         .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
         .field("standbys", Vec::from_iter(status.standbys.iter().map(standby_json)))
+        .field("last_failure", status.last_failure.as_ref().map(failure_json))
         .end()
+}
+
+fn failure_json(failure: &TermFailure) -> JsonObject {
+    JsonObject::new("instance", failure.instance.as_str())
+        .field("token", failure.token)
+        .field("at_us", unix_us(failure.at))
+        .field("error", failure.error.as_str())
 }
 
 fn standby_json(standby: &Standby) -> JsonObject {

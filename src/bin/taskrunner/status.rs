@@ -72,6 +72,10 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     }
     fields.extend(status.leader_since.map(|since| ("since", past(since))));
     fields.extend(lease.leader.as_ref().and_then(|leader| Some(("metadata", leader.metadata.clone()?))));
+    if let Some(failure) = &status.last_failure {
+        fields.push(("failed", format!("{} on {}", past(failure.at), instance_name(&failure.instance))));
+        fields.push(("error", failure.error.clone()));
+    }
     if let Some(run) = &status.last_run {
         let took = match run.ended_at {
             Some(end) => format!(" after {}", span(run.started_at, end)),

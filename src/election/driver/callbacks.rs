@@ -1,20 +1,17 @@
-//! The user's callbacks, which a thread of their own calls.
+//! The callbacks for promotions and demotions, which a thread of their own calls.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 
-use super::{Command, Commands};
+use super::{Command, Commands, Reports};
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event, Reason};
 use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::election::status::Leader;
 use crate::panics::{caught, locked};
-
-/// The error callback's name in errors.
-pub(crate) const ON_ERROR: &str = "on_error";
 
 /// When to report that leader work waits for a callback.
 const LONG_CALLBACK: Duration = Duration::from_secs(5);
@@ -32,7 +29,7 @@ impl PromotionSignal {
         Self { sender, receiver }
     }
 
-    pub(crate) fn set(&self, token: u64) {
+    fn set(&self, token: u64) {
         self.receiver.try_recv().ok();
         self.sender.try_send(token).ok();
     }
@@ -54,6 +51,14 @@ impl PromotionSignal {
                 }
             }
         }
+    }
+}
+
+/// Calls `on_promote`. If it returns, the leader work may begin. If it panics, the term fails.
+pub(crate) fn promote(leadership: &Leadership, signal: Option<&PromotionSignal>, on_promote: impl FnOnce()) {
+    match caught(on_promote) {
+        Ok(()) => signal.into_iter().for_each(|signal| signal.set(leadership.token())),
+        Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
     }
 }
 
@@ -82,25 +87,26 @@ impl CallbackGuard {
 pub(crate) struct ElectionCallbacks {
     pub(crate) on_promote: Option<Box<dyn FnMut(Leadership) + Send>>,
     pub(crate) on_demote: Option<Box<dyn FnMut(Demotion) + Send>>,
-    pub(crate) on_error: Option<Box<dyn FnMut(Error) + Send>>,
-    pub(crate) on_new_leader: Option<Box<dyn FnMut(Leader) + Send>>,
     /// Set if the release waits for the callbacks.
     pub(crate) guard: Option<CallbackGuard>,
 }
 
 impl ElectionCallbacks {
     pub(crate) fn is_empty(&self) -> bool {
-        self.on_promote.is_none()
-            && self.on_demote.is_none()
-            && self.on_error.is_none()
-            && self.on_new_leader.is_none()
+        self.on_promote.is_none() && self.on_demote.is_none()
     }
 
     /// Calls the callbacks in the order of the events, until the elector has ended.
     ///
     /// `events` is a subscription like any other. If the callbacks fall behind, they go on with the present state: each
     /// promotion that was reported is followed by a demotion.
-    pub(crate) fn run(mut self, events: &Receiver<Event>, commands: &Commands, promotion: &PromotionSignal) {
+    pub(crate) fn run(
+        mut self,
+        events: &Receiver<Event>,
+        commands: &Commands,
+        promotion: &PromotionSignal,
+        reports: &Reports,
+    ) {
         let mut promoted: Option<u64> = None;
         let mut announced: Option<Leader> = None;
         for event in events {
@@ -113,42 +119,33 @@ impl ElectionCallbacks {
                         // The event of the earlier term's end was missed, and with it the reason.
                         let at = leadership.since();
                         let missed = Demotion { token, reason: Reason::Lost, at, deadline: at };
-                        call("on_demote", self.on_demote.as_mut(), missed, commands);
+                        self.demote(missed, commands);
                     }
-                    let token = leadership.token();
-                    call("on_promote", self.on_promote.as_mut(), leadership, commands);
-                    promotion.set(token);
+                    if let Some(on_promote) = &mut self.on_promote {
+                        promote(&leadership, Some(promotion), || on_promote(leadership.clone()));
+                    }
                 }
                 Event::Demoted(demotion) => {
                     let _guard = self.guard.as_ref().and_then(|guard| guard.take(demotion.token));
                     // Without a reported promotion, the whole term was missed.
                     if let Some(token) = promoted.take() {
-                        call("on_demote", self.on_demote.as_mut(), Demotion { token, ..demotion }, commands);
+                        self.demote(Demotion { token, ..demotion }, commands);
                     }
                 }
+                // Passed on from here, so that `on_new_leader` follows the promotion or demotion that led to it.
                 Event::LeaderChanged(Some(leader)) if announced.as_ref() != Some(&leader) => {
                     announced = Some(leader.clone());
-                    call("on_new_leader", self.on_new_leader.as_mut(), leader, commands);
-                }
-                // A panic of the error callback is not reported to itself, or that would never end.
-                Event::Error(error) if !error.is_panic_of(ON_ERROR) => {
-                    call(ON_ERROR, self.on_error.as_mut(), error, commands);
+                    reports.new_leader(leader);
                 }
                 _ => {}
             }
         }
+        reports.close();
     }
-}
 
-/// Calls a callback, if there is one. After a panic it is called again for later events.
-fn call<T>(
-    name: &'static str,
-    callback: Option<&mut Box<dyn FnMut(T) + Send>>,
-    argument: T,
-    commands: &Commands,
-) {
-    let Some(callback) = callback else { return };
-    if let Err(panic) = caught(|| callback(argument)) {
-        commands.send(Command::Report(Error::panicked(name, &panic)));
+    fn demote(&mut self, demotion: Demotion, commands: &Commands) {
+        if let Err(panic) = caught(|| self.on_demote.as_mut().map(|it| it(demotion))) {
+            commands.send(Command::Report(Error::panicked("on_demote", &panic)));
+        }
     }
 }

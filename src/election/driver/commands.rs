@@ -8,7 +8,7 @@ use crossbeam_channel::Sender;
 use crate::election::error::Error;
 use crate::election::event::Event;
 use crate::election::key::Group;
-use crate::election::leadership::SharedState;
+use crate::election::leadership::{CommonState, DriverLink, SharedState};
 use crate::election::status::Inspection;
 
 /// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
@@ -27,6 +27,8 @@ pub(crate) enum Command {
     SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
     /// Give this term up, or release its lease if it has ended and no guard is left.
     EndTerm { token: u64 },
+    /// The job of this term has failed.
+    Fail { token: u64, error: Error },
     /// Ask for permission to run leader work for this term on the caller's thread.
     StartWork { token: u64, reply: Sender<Result<(), Error>> },
     /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.
@@ -96,9 +98,11 @@ impl Commands {
     }
 
     /// The shared state of this election, through which its terms reach the driver.
-    pub(crate) fn shared_state(&self, group: Group) -> Arc<SharedState> {
-        let (terms, looks) = (self.clone(), self.clone());
-        let shared = SharedState::new(move |token| terms.send(Command::EndTerm { token })).in_group(group);
-        Arc::new(shared.with_look(move |done| looks.send(Command::Look { done })))
+    pub(crate) fn shared_state(&self, group: Group, common: Arc<CommonState>) -> Arc<SharedState> {
+        let (terms, looks, failures) = (self.clone(), self.clone(), self.clone());
+        let look = Box::new(move |done| looks.send(Command::Look { done }));
+        let fail = Box::new(move |token, error| failures.send_surely(Command::Fail { token, error }));
+        let shared = SharedState::new(move |token| terms.send(Command::EndTerm { token }));
+        Arc::new(shared.with_link(DriverLink { group, look, fail, common }))
     }
 }

@@ -18,8 +18,9 @@ use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment,
 use crate::election::options::{RenewErrorPolicy, Timing};
 use crate::election::status::{Inspection, Role, inspection, look};
 use crate::election::store::strict::Strictness;
-use crate::election::store::{Action, Answer, CallError, LeaseOperation};
+use crate::election::store::{Action, Answer, CallError, EndReason, LeaseOperation};
 use crate::log;
+use crate::redis::shortened;
 
 /// One election of one instance.
 pub(crate) struct Election {
@@ -33,6 +34,8 @@ pub(crate) struct Election {
     leader_work: LeaderWork,
     /// The token of the present term.
     term: Option<u64>,
+    /// The error that is about to end that term.
+    failure: Option<Error>,
     /// The last term that ended, and why. Its release records the reason.
     ended: Option<(u64, Reason)>,
     /// Callers of `step_down()`, who wait until the lease is released.
@@ -65,6 +68,11 @@ pub(super) enum StoreOrder {
         op: u64,
         until: Instant,
     },
+    /// Record why a term has failed. The machine does not wait for the answer.
+    Record {
+        until: Instant,
+        operation: LeaseOperation,
+    },
     /// Open a new connection for release notifications.
     Resubscribe,
 }
@@ -91,6 +99,7 @@ impl Election {
             events,
             leader_work,
             term: None,
+            failure: None,
             ended: None,
             waiting: Vec::new(),
             sent_at: now.at,
@@ -187,6 +196,16 @@ impl Election {
             }
             // Its last guard may be gone.
             Command::EndTerm { .. } => Some(Input::Tick),
+            // `fail()` does nothing once the term has ended, but no panic goes unreported.
+            Command::Fail { token, error }
+                if self.term != Some(token) && error.kind() == ErrorKind::Failed =>
+            {
+                None
+            }
+            Command::Fail { token, error } => {
+                self.job_failed(token, error);
+                Some(Input::JobFailed { token })
+            }
             Command::StartWork { token, reply } => self.start_work(token, &reply),
             Command::WorkReturned { token, failure, noted } => {
                 self.work_runs = false;
@@ -194,7 +213,7 @@ impl Election {
                 drop(noted);
                 let has_failed = failure.is_some();
                 if let Some(error) = failure {
-                    self.warn(error);
+                    self.job_failed(token, error);
                 }
                 Some(Input::WorkReturned { token, has_failed })
             }
@@ -209,6 +228,27 @@ impl Election {
             Command::Stop => Some(Input::Stop),
             // The driver takes it.
             Command::Look { .. } => None,
+        }
+    }
+
+    /// Reports the failure of a job, however it was started. The end of its term must follow.
+    fn job_failed(&mut self, token: u64, error: Error) {
+        if self.term == Some(token) {
+            self.failure = Some(error.clone());
+        }
+        self.warn(error);
+    }
+
+    /// Tells the machine when the job last gave a sign of life.
+    fn watch_job(&mut self, now: Instant, max_silence: Duration) {
+        // A job that is not watched counts as alive, so that the machine checks again.
+        self.machine.work_was_alive(self.shared.alive_at().unwrap_or(now));
+        if !self.leader_work.is_used() && self.shared.take_heartbeat_warning(max_silence) {
+            log::warn!(
+                "group {:?}: heartbeat does nothing yet, because no job has called alive(); call it at least every \
+                 {max_silence:?}, so that a job that hangs is taken over",
+                self.group.name(),
+            );
         }
     }
 
@@ -242,9 +282,8 @@ impl Election {
         if let Input::Answer { result, .. } = &input {
             self.note_answer(result);
         }
-        if self.timing.max_silence.is_some() {
-            // Work that has not begun yet counts as alive, so that the machine checks again.
-            self.machine.work_was_alive(self.shared.alive_at().unwrap_or(now.at));
+        if let Some(max_silence) = self.timing.max_silence {
+            self.watch_job(now.at, max_silence);
         }
         let is_guarded = self.shared.decide(|is_guarded| {
             self.machine.set_guarded(is_guarded);
@@ -326,11 +365,10 @@ impl Election {
                     Action::Release { .. } => self.shared.set_lease_until(None),
                     _ => {}
                 }
-                let (group, id, ttl) = (self.group.clone(), self.id.clone(), self.timing.ttl);
                 let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
-                let reason = ended.map(|(_, reason)| reason.as_str());
-                let operation = LeaseOperation { group, id, ttl, action, strict: self.timing.strict, reason };
-                orders.push(StoreOrder::Send { op, until, operation });
+                let reason =
+                    ended.map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() });
+                orders.push(StoreOrder::Send { op, until, operation: self.operation(action, reason) });
             }
             Effect::Shorten { op, until } => orders.push(StoreOrder::Shorten { op, until }),
             Effect::Promoted { token, sent_at, deadline } => {
@@ -352,7 +390,10 @@ impl Election {
                     return Some(Input::RenewedTooLate);
                 }
             }
-            Effect::Demoted { token, reason } => self.demoted(token, reason),
+            Effect::Demoted { token, reason } => {
+                orders.extend(self.record_failure(token, reason));
+                self.demoted(token, reason);
+            }
             Effect::LeaderChanged(leader) => {
                 self.shared.update_status(|status| status.leader.clone_from(&leader));
                 let event = Event::LeaderChanged(leader);
@@ -405,6 +446,24 @@ impl Election {
         None
     }
 
+    fn operation(&self, action: Action, reason: Option<EndReason>) -> LeaseOperation {
+        let (group, id) = (self.group.clone(), self.id.clone());
+        LeaseOperation { group, id, ttl: self.timing.ttl, action, strict: self.timing.strict, reason }
+    }
+
+    /// If the job has ended this term, counts that and returns the order that records it. The release cannot do so,
+    /// because none is sent while a job hangs.
+    fn record_failure(&mut self, token: u64, reason: Reason) -> Option<StoreOrder> {
+        if let (Reason::Silent, Some(max_silence)) = (reason, self.timing.max_silence) {
+            self.job_failed(token, Error::silent(max_silence));
+        }
+        let error = self.failure.take().filter(|_| reason.is_failure())?;
+        self.shared.measure(|it| it.term_failed(reason));
+        let reason = EndReason { name: reason.as_str(), error: shortened(&error.to_string()).into_owned() };
+        let operation = self.operation(Action::RecordFailure { token }, Some(reason));
+        Some(StoreOrder::Record { until: Instant::now() + self.timing.look_limit(), operation })
+    }
+
     /// Starts the leader work of a new term. If that fails, the term ends.
     fn start_leader_work(&mut self, token: u64, leadership: Leadership) -> Option<Input> {
         match self.leader_work.start(leadership) {
@@ -413,8 +472,8 @@ impl Election {
                 has_started.then_some(Input::WorkStarted { token })
             }
             Err(error) => {
-                self.warn(error);
-                Some(Input::WorkReturned { token, has_failed: true })
+                self.job_failed(token, error);
+                Some(Input::JobFailed { token })
             }
         }
     }

@@ -3,6 +3,7 @@
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use super::callbacks::CallbackGuard;
+use super::reports::Reports;
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event};
 use crate::election::leadership::Leadership;
@@ -46,7 +47,7 @@ pub(crate) struct EventSenders {
 
 impl EventSenders {
     /// With a `guard`, each term holds its release back for the callbacks.
-    pub(crate) fn new(guard: Option<CallbackGuard>) -> (Self, EventReceivers) {
+    pub(crate) fn new(guard: Option<CallbackGuard>, reports: Reports) -> (Self, EventReceivers) {
         let (promote, demote, error) =
             (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
         let receivers = EventReceivers {
@@ -65,7 +66,10 @@ impl EventSenders {
                 promote.clear();
                 demote.push(demotion.clone());
             }
-            Event::Error(reported) => error.push(reported.clone()),
+            Event::Error(reported) => {
+                error.push(reported.clone());
+                reports.error(None, reported.clone());
+            }
             _ => {}
         });
         (senders, receivers)
@@ -247,7 +251,7 @@ mod tests {
     }
 
     fn subscribed() -> (EventSenders, Receiver<Event>) {
-        let (mut senders, _) = EventSenders::new(None);
+        let (mut senders, _) = EventSenders::new(None, Reports::default());
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         senders.subscribe(sender);
         assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");

@@ -1,5 +1,6 @@
 //! Leader work: the user's code that runs only while its instance leads.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -8,10 +9,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::callbacks::PromotionSignal;
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::election::error::{Error, ErrorKind};
-use crate::election::key::Group;
+use crate::election::error::Error;
 use crate::election::leadership::Leadership;
-use crate::panics::{caught, locked};
+use crate::panics::{caught, locked, message_of};
 
 /// What leader work returns. The `?` operator makes one of any error.
 ///
@@ -34,6 +34,8 @@ pub(crate) struct LeaderWork {
     promotion: Option<PromotionSignal>,
     /// Whether any work can run or have run. If not, nobody waits for it.
     is_used: Arc<AtomicBool>,
+    /// Whether a panic has ended the last call of `run()`, so that nobody would do the work.
+    is_abandoned: Arc<AtomicBool>,
     /// The threads that run `work`, or have run it and are not joined yet.
     threads: Arc<Mutex<Vec<Thread>>>,
 }
@@ -46,21 +48,36 @@ impl LeaderWork {
         promotion: Option<PromotionSignal>,
     ) -> Self {
         let is_used = Arc::new(AtomicBool::new(work.is_some()));
-        Self { owner, commands, work, promotion, is_used, threads: Arc::default() }
+        Self {
+            owner,
+            commands,
+            work,
+            promotion,
+            is_used,
+            is_abandoned: Arc::default(),
+            threads: Arc::default(),
+        }
     }
 
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// Makes [`is_used`](Self::is_used) true, before the first call of [`run_here`](Self::run_here).
+    /// Notes that the caller is going to call [`run_here`](Self::run_here) in each term.
     pub(crate) fn set_used(&self) {
         self.is_used.store(true, Ordering::Release);
+        self.is_abandoned.store(false, Ordering::Release);
     }
 
     /// Starts the builder's work for a term, on a new thread. Returns false if the builder was given none.
     pub(super) fn start(&self, leadership: Leadership) -> Result<bool, Error> {
-        let Some(work) = self.work.clone() else { return Ok(false) };
+        let Some(work) = self.work.clone() else {
+            return if self.is_abandoned.load(Ordering::Acquire) {
+                Err(Error::run_abandoned())
+            } else {
+                Ok(false)
+            };
+        };
         let (commands, promotion) = (self.commands.clone(), self.promotion.clone());
         let thread = Thread::spawn(self.owner, ThreadRole::LeaderWork, "tr-lead", move || {
             // Created on this thread: if the thread cannot be spawned, the driver drops this closure, and the driver must
@@ -70,10 +87,8 @@ impl LeaderWork {
                 return;
             }
             leadership.set_working(true);
-            guard.failure = match caught(|| work(leadership)) {
-                Ok(result) => failure(result, &guard.leadership),
-                Err(panic) => Some(Error::panicked("the leader work", &panic)),
-            };
+            guard.failure = caught(|| guard.leadership.as_failure(work(leadership).err()?))
+                .unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)));
         })?;
         let mut threads = self.threads();
         // At most one of them is running: no term begins while the work of an earlier one runs.
@@ -102,10 +117,15 @@ impl LeaderWork {
             return Ok(());
         }
         leadership.set_working(true);
-        let panic = "its message went on to the caller of run()";
-        guard.failure = Some(Error::panicked("the leader work", panic));
-        guard.failure =
-            failure(self.owner.run_as(ThreadRole::LeaderWork, || work(leadership)), &guard.leadership);
+        let work = AssertUnwindSafe(|| guard.leadership.as_failure(work(leadership).err()?));
+        match self.owner.run_as(ThreadRole::LeaderWork, || catch_unwind(work)) {
+            Ok(failure) => guard.failure = failure,
+            Err(panic) => {
+                self.is_abandoned.store(true, Ordering::Release);
+                guard.failure = Some(Error::panicked("the leader work", &message_of(&*panic)));
+                resume_unwind(panic);
+            }
+        }
         guard.wait();
         Ok(())
     }
@@ -123,16 +143,6 @@ impl LeaderWork {
     fn threads(&self) -> MutexGuard<'_, Vec<Thread>> {
         locked(&self.threads)
     }
-}
-
-/// Why the work has failed, if it has. That its term has ended is no failure.
-fn failure(result: WorkResult, leadership: &Leadership) -> Option<Error> {
-    let error = result.err()?;
-    let is_not_leading = error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);
-    // A shard whose work passes on the end of another term would otherwise stay held with no work.
-    let is_held_shard = leadership.group().is_some_and(Group::is_shard) && leadership.is_valid();
-    let has_ended = Error::is_end_of_term(&*error, leadership.token()) || is_not_leading && !is_held_shard;
-    (!has_ended).then(|| Error::work_failed(error))
 }
 
 /// Reports to the driver that leader work has returned or panicked, when it is dropped.

@@ -12,7 +12,6 @@ use loom::thread::{self, JoinHandle};
 
 use super::*;
 use crate::clock::modelled::pass_time_to;
-use crate::election::error::ErrorKind;
 use crate::election::status::Role;
 
 const fn at(seconds: u64) -> Instant {

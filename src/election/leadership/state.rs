@@ -1,26 +1,40 @@
 //! The state of one election that its driver writes and the user's threads read.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::RefUnwindSafe;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 #[cfg(not(loom))]
 use std::sync::{Condvar, Mutex, MutexGuard};
+use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
-use super::Leadership;
+use super::{CommonState, Leadership};
 use crate::clock::Instant;
 use crate::election::error::{Error, ErrorKind};
-
 use crate::election::key::Group;
 use crate::election::measurements::Measurements;
 use crate::election::status::{Inspection, Role, Status};
+use crate::log;
+use crate::panics::caught;
 
 /// Asks the driver who holds the lease. The answer goes to the sender.
 type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
+
+/// How the terms of an election reach its driver.
+pub(crate) struct DriverLink {
+    /// The keys that fenced writes check.
+    pub(crate) group: Group,
+    pub(crate) look: Box<LookFunction>,
+    /// Reports that the job of the term with this token has failed.
+    pub(crate) fail: Box<dyn Fn(u64, Error) + Send + Sync>,
+    pub(crate) common: Arc<CommonState>,
+}
 
 /// What the driver's thread and the user's threads share: the present term and its deadline, the status, and the outcome
 /// of the elector.
@@ -30,9 +44,8 @@ type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
 pub(crate) struct SharedState {
     state: Mutex<ElectorState>,
     changed: Condvar,
-    /// The keys that fenced writes check. A term made for a test has none.
-    pub(super) group: Option<Group>,
-    pub(super) look: Option<Box<LookFunction>>,
+    /// A term made for a test has none.
+    pub(super) link: Option<DriverLink>,
     /// Tells the driver that the user is done with the term with this token: it steps down, or its last guard is gone.
     pub(super) step_down: Box<dyn Fn(u64) + Send + Sync>,
 }
@@ -65,8 +78,12 @@ pub(super) struct ProvenTerm {
     pub(super) token: u64,
     pub(super) since: Instant,
     pub(super) deadline: Instant,
-    /// When the leader work has last shown that it goes on, if it runs. In the future while it sleeps.
-    pub(super) alive_at: Option<Instant>,
+    /// The job's last sign of life. In the future while it sleeps.
+    pub(super) alive_at: Instant,
+    /// Whether silence counts as a hang, if there is a heartbeat.
+    pub(super) is_watched: bool,
+    /// The wakers of [`Leadership::ended`], by future. They are user code, so none is cloned, called or dropped under the lock.
+    wakers: BTreeMap<u64, Waker>,
     /// Dropping the sender notifies [`Leadership::lost`]. That must happen after `term` was set to `None`.
     pub(super) lost: (Sender<()>, Receiver<()>),
 }
@@ -90,6 +107,11 @@ impl Guards {
 }
 
 impl ProvenTerm {
+    pub(super) fn new(token: u64, deadline: Instant) -> Self {
+        let (since, wakers) = (Instant::now(), BTreeMap::new());
+        Self { token, since, deadline, alive_at: since, is_watched: false, wakers, lost: bounded(0) }
+    }
+
     fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -118,6 +140,10 @@ impl ElectorState {
         term.map_or(Duration::ZERO, ProvenTerm::remaining)
     }
 
+    pub(super) fn term_with(&mut self, token: u64) -> Option<&mut ProvenTerm> {
+        self.term.as_mut().filter(|term| term.token == token)
+    }
+
     fn valid_term(&self) -> Option<&ProvenTerm> {
         self.term.as_ref().filter(|term| Instant::now() < term.deadline)
     }
@@ -128,21 +154,17 @@ impl SharedState {
         Self {
             state: Mutex::new(ElectorState::default()),
             changed: Condvar::new(),
-            group: None,
-            look: None,
+            link: None,
             step_down: Box::new(step_down),
         }
     }
 
-    pub(crate) fn in_group(self, group: Group) -> Self {
-        Self { group: Some(group), ..self }
+    pub(crate) fn with_link(self, link: DriverLink) -> Self {
+        Self { link: Some(link), ..self }
     }
 
-    pub(crate) fn with_look(
-        self,
-        look: impl Fn(Sender<Result<Inspection, Error>>) + Send + Sync + 'static,
-    ) -> Self {
-        Self { look: Some(Box::new(look)), ..self }
+    fn common(&self) -> Option<&CommonState> {
+        self.link.as_ref().map(|link| &*link.common)
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -206,8 +228,8 @@ impl SharedState {
         }
         state.status.counters.promotions += 1;
         state.status.renewed_at = Some(sent_at);
-        let since = Instant::now();
-        let term = ProvenTerm { token, since, deadline, alive_at: None, lost: bounded(0) };
+        let is_watched = self.common().is_some_and(|it| it.sends_heartbeats.load(Ordering::Relaxed));
+        let term = ProvenTerm { is_watched, ..ProvenTerm::new(token, deadline) };
         let leadership = self.leadership_of(&term);
         state.begin(term);
         self.changed.notify_all();
@@ -231,19 +253,6 @@ impl SharedState {
         self.lock().lease_until = until;
     }
 
-    pub(super) fn set_alive(&self, token: u64, at: Instant) {
-        let mut state = self.lock();
-        let term = state.term.as_mut().filter(|term| term.token == token);
-        if let Some(alive_at) = term.and_then(|term| term.alive_at.as_mut()) {
-            *alive_at = at.max(*alive_at);
-        }
-    }
-
-    /// When the leader work has last shown that it goes on, if this instance leads and the work runs.
-    pub(crate) fn alive_at(&self) -> Option<Instant> {
-        self.lock().term.as_ref().and_then(|term| term.alive_at)
-    }
-
     /// When the present term ends if it is not renewed.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.lock().term.as_ref().map(|term| term.deadline)
@@ -258,7 +267,9 @@ impl SharedState {
         state.status.role = Role::Releasing;
         let term = state.term.take();
         drop(state);
-        term.map_or(now, |term| term.deadline.min(now))
+        let ended_at = term.as_ref().map_or(now, |term| term.deadline.min(now));
+        self.announce_end(term);
+        ended_at
     }
 
     /// Sets why this instance cannot lead until somebody changes something, if that is so.
@@ -288,10 +299,10 @@ impl SharedState {
     }
 
     /// The metrics of this group, as text.
-    pub(crate) fn metrics(&self, group: &str) -> String {
+    pub(crate) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
         let status = self.status();
         let measurements = self.lock().measurements.clone();
-        measurements.render(group, &status)
+        measurements.render(group, &status, dropped_errors)
     }
 
     /// Fails if this instance cannot lead until its process is started again, or until its leader work returns.
@@ -334,8 +345,7 @@ impl SharedState {
         state.outcome.get_or_insert(outcome);
         self.changed.notify_all();
         drop(state);
-        // Notifies `lost`.
-        drop(term);
+        self.announce_end(term);
     }
 
     /// Whether the elector has ended without a crash.
@@ -357,6 +367,61 @@ impl SharedState {
     pub(super) fn lock(&self) -> MutexGuard<'_, ElectorState> {
         // Nothing panics under this lock, so a poisoned one holds consistent data.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The heartbeat.
+impl SharedState {
+    /// Notes a sign of life, and watches the job from now on.
+    pub(super) fn set_alive(&self, token: u64) {
+        let mut state = self.lock();
+        let Some(term) = state.term_with(token) else { return };
+        term.alive_at = term.alive_at.max(Instant::now());
+        if !std::mem::replace(&mut term.is_watched, true) {
+            self.common().inspect(|it| it.sends_heartbeats.store(true, Ordering::Relaxed));
+        }
+    }
+
+    /// The job's last sign of life, if this instance leads and the job is watched.
+    pub(crate) fn alive_at(&self) -> Option<Instant> {
+        self.lock().term.as_ref().filter(|term| term.is_watched).map(|term| term.alive_at)
+    }
+
+    /// Whether a term has been silent for this long, and no job has ever called `alive()`. True only once for an instance.
+    pub(crate) fn take_heartbeat_warning(&self, max_silence: Duration) -> bool {
+        self.lock().term.as_ref().is_some_and(|term| term.since.elapsed() >= max_silence)
+            && self.common().is_some_and(|it| {
+                !it.sends_heartbeats.load(Ordering::Relaxed)
+                    && !it.has_warned_of_heartbeat.swap(true, Ordering::Relaxed)
+            })
+    }
+}
+
+/// Those who wait for the end of a term.
+impl SharedState {
+    /// Sets or removes the waker of a future, unless its term has ended.
+    pub(crate) fn set_waker(&self, token: u64, future: u64, waker: Option<Waker>) {
+        let mut state = self.lock();
+        let unused = match (state.term_with(token), waker) {
+            (Some(term), Some(waker)) => term.wakers.insert(future, waker),
+            (Some(term), None) => term.wakers.remove(&future),
+            (None, waker) => waker,
+        };
+        drop(state);
+        drop(unused);
+    }
+
+    /// Notifies [`Leadership::lost`] and [`Leadership::ended`]. The lock must not be held.
+    fn announce_end(&self, term: Option<ProvenTerm>) {
+        let Some(wakers) = term.map(|term| term.wakers).filter(|wakers| !wakers.is_empty()) else { return };
+        // The program's panic hook shows a panic, which must not keep the other futures waiting.
+        let wake = move || wakers.into_values().for_each(|waker| _ = caught(|| waker.wake()));
+        let Some(common) = self.common() else { return wake() };
+        if !common.wakers.push(0, wake) {
+            log::error!(
+                "could not wake the futures of a term that has ended, because an earlier waker blocks"
+            );
+        }
     }
 }
 

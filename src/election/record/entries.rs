@@ -22,11 +22,25 @@ pub struct TermRecord {
     pub end: Option<TermEnd>,
 }
 
+/// A term whose job failed or hung.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TermFailure {
+    /// The leader's instance id.
+    pub instance: String,
+    /// The term's fencing token.
+    pub token: u64,
+    /// When it failed, by the store's clock.
+    pub at: SystemTime,
+    /// The start of the error's text.
+    pub error: String,
+}
+
 /// How a term ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TermEnd {
-    /// The leader released the lease for this reason.
+    /// The leader gave the lease up for this reason. If its job kept running, it let the lease expire.
     Released(Reason),
     /// The lease expired or was deleted. The leader crashed, hung or could not reach the store.
     Abandoned,
@@ -158,6 +172,19 @@ impl TermRecord {
             started_at: parse_time(since)?,
             ended_at: parse_time(ended),
             end: (current != Some(token)).then_some(end),
+        })
+    }
+}
+
+impl TermFailure {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (head, error) = text.split_once('\n')?;
+        let [token, at, instance] = words(head)?;
+        Some(Self {
+            instance: instance.to_owned(),
+            token: token.parse().ok()?,
+            at: parse_time(at)?,
+            error: error.to_owned(),
         })
     }
 }

@@ -10,7 +10,7 @@ mod run_log;
 mod snapshot;
 mod standby;
 
-pub use entries::{RunOutcome, RunRecord, TermEnd, TermRecord};
+pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 #[cfg(feature = "runner")]
 pub(crate) use groups::{GroupKeyList, has_shards};
 pub use groups::{group_status, groups, history};

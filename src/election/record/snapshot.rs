@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::entries::{RunRecord, TermEnd, TermRecord, parse_time};
+use super::entries::{RunRecord, TermEnd, TermFailure, TermRecord, parse_time};
 use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use crate::election::kind::GroupKind;
@@ -32,6 +32,8 @@ pub struct GroupStatus {
     pub lease: Inspection,
     /// When the current term began. `None` if nobody leads, or a Go instance does.
     pub leader_since: Option<SystemTime>,
+    /// The latest term whose job failed or hung. It stays after another instance has taken over.
+    pub last_failure: Option<TermFailure>,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -120,7 +122,7 @@ pub struct History {
 
 /// The fields that [`RawRecord::status`] and updates need.
 pub(super) fn status_fields() -> Vec<String> {
-    let names = "name kind token holder since metadata metadata_by \
+    let names = "name kind token holder since metadata metadata_by failure \
         run run_by run_seen runs last_run last_success last_due next_due revision \
         last_output schedule command declared_by announced paused resumed run_request abort disagreement";
     names.split(' ').map(str::to_owned).chain(slot_fields()).collect()
@@ -156,6 +158,7 @@ impl RawRecord {
             now: self.now(),
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since: token.and(self.time_in("since")),
+            last_failure: self.field("failure").and_then(TermFailure::parse),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.
             last_success: self.last_success().filter(|at| *at < self.now() + MAX_CLOCK_ERROR),

@@ -14,7 +14,9 @@ use super::coordinator::{Coordinator, ShardWork};
 use super::handle::{Shards, check_name};
 use super::state::SharedShards;
 use crate::clock::Instant;
-use crate::election::driver::{Driver, ElectorId, Thread, ThreadRole, Warnings, WorkResult};
+use crate::election::driver::{
+    Driver, ElectorId, ReportCallbacks, Reports, Thread, ThreadRole, Warnings, WorkResult,
+};
 use crate::election::error::Error;
 use crate::election::event::Demotion;
 use crate::election::identity::Identity;
@@ -22,6 +24,7 @@ use crate::election::key::Group;
 use crate::election::leadership::Leadership;
 use crate::election::options::{Options, RenewErrorPolicy, Strict};
 use crate::election::store::LeaseStore;
+use crate::log;
 
 /// Configures [`Shards`]; made by [`Shards::builder`].
 #[must_use = "a builder does nothing before start()"]
@@ -34,6 +37,7 @@ pub struct ShardsBuilder {
     max: Option<usize>,
     is_candidate: bool,
     callbacks: ShardCallbacks,
+    report_callbacks: ReportCallbacks,
     work: Option<ShardWork>,
 }
 
@@ -43,8 +47,19 @@ impl ShardsBuilder {
         group: String,
         names: BTreeSet<Arc<str>>,
     ) -> Self {
-        let (identity, options, callbacks) = Default::default();
-        Self { store, group, names, identity, options, max: None, is_candidate: true, callbacks, work: None }
+        let (identity, options, callbacks, report_callbacks) = Default::default();
+        Self {
+            store,
+            group,
+            names,
+            identity,
+            options,
+            max: None,
+            is_candidate: true,
+            callbacks,
+            report_callbacks,
+            work: None,
+        }
     }
 
     /// Sets the leader work, which runs on one thread for each held shard and gets the shard's name.
@@ -68,9 +83,12 @@ impl ShardsBuilder {
 
     /// Sets a callback for promotions. A shard's leader work starts when it has returned.
     ///
-    /// One thread calls the callbacks of all shards in order. A slow or panicking callback does not affect the leases,
-    /// unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Each reported promotion is followed by its
-    /// demotion. If the callbacks fall more than 256 calls behind, terms that have already ended are skipped.
+    /// If it panics, that shard's term [fails](Leadership::fail), and the shard moves to another instance.
+    ///
+    /// One thread calls this and [`on_demote`](Self::on_demote) for all shards, so keep both short. A slow callback does not
+    /// affect the leases, unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Each reported promotion is followed
+    /// by its demotion, which goes ahead of any promotions that are waiting. If the callbacks fall more than 256 calls
+    /// behind, terms that have already ended are skipped.
     ///
     /// Defaults to no callback.
     pub fn on_promote(mut self, callback: impl FnMut(&str, Leadership) + Send + 'static) -> Self {
@@ -99,12 +117,12 @@ impl ShardsBuilder {
         self
     }
 
-    /// Sets a callback for errors. The name is `None` if the error concerns the whole group. While 256 errors wait for
-    /// the callback, further ones are only logged.
+    /// Sets a callback for errors. The name is `None` if the error concerns the whole group. It has its own thread; see
+    /// [`Builder::on_error`](crate::election::Builder::on_error).
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, callback: impl FnMut(Option<&str>, Error) + Send + 'static) -> Self {
-        self.callbacks.on_error = Some(Box::new(callback));
+        self.report_callbacks.on_error = Some(Box::new(callback));
         self
     }
 
@@ -164,7 +182,7 @@ impl ShardsBuilder {
         self
     }
 
-    /// Takes a shard from work that hangs; see [`Builder::heartbeat`](crate::election::Builder::heartbeat).
+    /// Takes a shard from a job that hangs; see [`Builder::heartbeat`](crate::election::Builder::heartbeat).
     ///
     /// Defaults to none.
     pub fn heartbeat(mut self, max_silence: Duration) -> Self {
@@ -231,6 +249,8 @@ impl ShardsBuilder {
             driver: Driver::start(owner, store)?,
             state: state.clone(),
             calls: Arc::clone(&calls),
+            errors: Reports::default(),
+            common: Arc::default(),
             warnings: Warnings::new(timing.wait),
             work_waits: has_work && self.callbacks.on_promote.is_some(),
             waits_for_callbacks,
@@ -241,13 +261,17 @@ impl ShardsBuilder {
             waiting: Vec::new(),
             stop_by: Instant::NEVER,
         };
-        let callbacks = if self.callbacks.is_empty() {
+        let (reports, common, name) =
+            (coordinator.errors.clone(), Arc::clone(&coordinator.common), self.group.clone());
+        let on_panic = move |error: Error| log::warn!("group {name:?}: {error}");
+        let mut callbacks = Vec::from_iter(self.report_callbacks.start(owner, &reports, on_panic)?);
+        if self.callbacks.is_empty() {
             calls.close();
-            None
         } else {
-            let body = move || self.callbacks.run(&self.group, &calls);
-            Some(Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body)?)
-        };
+            let reports = reports.clone();
+            let body = move || self.callbacks.run(&self.group, &calls, &reports);
+            callbacks.push(Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body)?);
+        }
         let lookups = [coordinator.driver.lookups().clone(), coordinator.session.lookups()];
         let (driver, (commands, received)) = (coordinator.driver.handle(), unbounded());
         let coordinator =
@@ -264,7 +288,9 @@ impl ShardsBuilder {
             commands,
             driver,
             coordinator_ended: coordinator.ended(),
-            callbacks_ended: callbacks.as_ref().map(Thread::ended),
+            callbacks_ended: callbacks.iter().map(Thread::ended).collect(),
+            reports,
+            common,
             threads: Mutex::new(callbacks.into_iter().chain([coordinator]).collect()),
             lookups,
             stop_by: OnceLock::new(),

@@ -12,13 +12,13 @@ use super::callbacks::CallQueue;
 use super::state::{ShardElection, SharedShards};
 use crate::clock::Instant;
 use crate::election::driver::{
-    Command, Driver, Election, ElectionId, ElectorId, EventSenders, LeaderWork, PromotionSignal, Warnings,
-    WorkFunction, WorkResult,
+    Command, Driver, Election, ElectionId, ElectorId, EventSenders, LeaderWork, PromotionSignal, Reports,
+    Warnings, WorkFunction, WorkResult,
 };
 use crate::election::error::{Error, ErrorKind, Operation};
 use crate::election::event::Event;
 use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::Leadership;
+use crate::election::leadership::{CommonState, Leadership};
 use crate::election::machine::ElectionActivity;
 use crate::election::options::Timing;
 use crate::election::store::CallError;
@@ -59,6 +59,8 @@ pub(super) struct Coordinator {
     pub(super) session: Box<dyn MembershipSession>,
     pub(super) state: SharedShards,
     pub(super) calls: Arc<CallQueue>,
+    pub(super) errors: Reports,
+    pub(super) common: Arc<CommonState>,
     pub(super) warnings: Warnings,
     pub(super) work: Option<ShardWork>,
     /// Whether the work has to wait for `on_promote`.
@@ -257,10 +259,12 @@ impl Coordinator {
         let signal = self.work_waits.then(PromotionSignal::new);
         let mut forwarder =
             Arc::clone(&self.calls).forwarder(Arc::clone(&name), signal.clone(), self.waits_for_callbacks);
-        let refusals = self.reports.0.clone();
+        let (refusals, errors, shard) = (self.reports.0.clone(), self.errors.clone(), Arc::clone(&name));
         let events = EventSenders::forwarding(move |event| {
             forwarder(event);
-            if matches!(event, Event::Error(error) if error.kind() == ErrorKind::Permanent) {
+            let Event::Error(error) = event else { return };
+            errors.error(Some(Arc::clone(&shard)), error.clone());
+            if error.kind() == ErrorKind::Permanent {
                 _ = refusals.send(ShardReport::Refused);
             }
         });
@@ -269,7 +273,7 @@ impl Coordinator {
             Arc::new(move |leadership| work(&name, leadership))
         });
         let leader_work = LeaderWork::new(self.owner, commands.clone(), work, signal);
-        let shared = commands.shared_state(group.clone());
+        let shared = commands.shared_state(group.clone(), Arc::clone(&self.common));
         let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
         let report = Box::new(move |activity| {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
@@ -294,7 +298,7 @@ impl Coordinator {
     fn report(&self, error: Error) {
         self.state.lock().totals.status.last_error = Some((error.clone(), Instant::now()));
         self.warnings.log(&error);
-        self.calls.report(None, error);
+        self.errors.error(None, error);
     }
 }
 
@@ -306,5 +310,6 @@ impl Drop for Coordinator {
         // The callbacks still get the demotions.
         self.driver.ended().recv_timeout(self.timing.release_limit()).ok();
         self.calls.close();
+        self.errors.close();
     }
 }

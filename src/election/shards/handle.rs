@@ -12,11 +12,11 @@ use super::builder::ShardsBuilder;
 use super::coordinator::ShardsCommand;
 use super::state::{ShardsStatus, SharedShards};
 use crate::clock::Instant;
-use crate::election::driver::{DriverHandle, ElectorId, Thread, ThreadRole};
+use crate::election::driver::{DriverHandle, ElectorId, Reports, Thread, ThreadRole};
 use crate::election::elector::{PING_LIMIT, SLACK, THREAD_END_LIMIT};
 use crate::election::error::{Error, ErrorKind};
 use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::Leadership;
+use crate::election::leadership::{CommonState, Leadership};
 use crate::election::names::warn_if_odd;
 use crate::election::options::Timing;
 use crate::election::status::Leader;
@@ -64,7 +64,9 @@ pub struct Shards {
     pub(super) driver: DriverHandle,
     /// Disconnect when these threads have ended. The coordinator outlives the driver.
     pub(super) coordinator_ended: Receiver<()>,
-    pub(super) callbacks_ended: Option<Receiver<()>>,
+    pub(super) callbacks_ended: Vec<Receiver<()>>,
+    pub(super) reports: Reports,
+    pub(super) common: Arc<CommonState>,
     pub(super) threads: Mutex<Vec<Thread>>,
     pub(super) lookups: [Lookups; 2],
     /// Set by the first call of `stop()`.
@@ -268,7 +270,7 @@ impl Shards {
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.state.lock().metrics(self.group.name())
+        self.state.lock().metrics(self.group.name(), self.reports.dropped_errors())
     }
 
     /// Hands over all shards, leaves the group and ends the threads.
@@ -292,6 +294,7 @@ impl Shards {
             return Ok(());
         }
         let running = self.join(until);
+        self.common.wakers.flush();
         log::flush();
         self.is_outcome_reported.store(true, Ordering::Relaxed);
         let state = self.state.lock();
@@ -337,10 +340,8 @@ impl Shards {
         };
         wait("the election", &self.coordinator_ended, until + SLACK);
         let until = until.max(Instant::now() + THREAD_END_LIMIT);
-        if let Some(ended) = &self.callbacks_ended
-            && self.owner.role_of_caller() != Some(ThreadRole::Callback)
-        {
-            wait("a callback", ended, until);
+        if self.owner.role_of_caller() != Some(ThreadRole::Callback) {
+            self.callbacks_ended.iter().for_each(|ended| wait("a callback", ended, until));
         }
         let works: Vec<_> = self.state.lock().elections.values().map(|it| it.leader_work.clone()).collect();
         for work in works {

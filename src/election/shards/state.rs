@@ -83,7 +83,7 @@ impl ShardsState {
         ShardsStatus { known, held, unheld: self.unheld, members: self.members, last_error, failing_since }
     }
 
-    pub(super) fn metrics(&self, group: &str) -> String {
+    pub(super) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
         let (totals, held) = (self.sum(), self.held());
         let gauges = [
             ("leader_election_shards_known", "Shards that this instance knows.", self.elections.len()),
@@ -100,7 +100,7 @@ impl ShardsState {
                 usize::from(self.is_failing),
             ),
         ];
-        totals.measurements.render_with(group, &totals.status, &gauges)
+        totals.measurements.render_with(group, &totals.status, dropped_errors, &gauges)
     }
 
     fn held(&self) -> usize {

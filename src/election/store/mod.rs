@@ -162,9 +162,24 @@ pub struct LeaseOperation {
     /// to the ttl that it was won with.
     pub(crate) ttl: Duration,
     pub(crate) action: Action,
-    /// For a release: why the term ended.
-    pub(crate) reason: Option<&'static str>,
+    /// For a release or a failure: why the term ended.
+    pub(crate) reason: Option<EndReason>,
     pub(crate) strict: Option<Strictness>,
+}
+
+/// Why a term ended, as the record has it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct EndReason {
+    pub(crate) name: &'static str,
+    /// Empty for a release.
+    pub(crate) error: String,
+}
+
+impl LeaseOperation {
+    /// The name of the reason, and the error.
+    fn end_reason(&self) -> (&str, &str) {
+        self.reason.as_ref().map_or((record::UNUSED, ""), |reason| (reason.name, &reason.error))
+    }
 }
 
 /// What a [`LeaseOperation`] does.
@@ -191,6 +206,8 @@ pub(crate) enum Action {
     LastRun,
     /// Record a run that was requested at this time, in µs by the server's clock, if this token's holder has the lease.
     RecordRun { token: u64, requested: u64 },
+    /// Record why the term with this token has failed, unless a later one has begun.
+    RecordFailure { token: u64 },
 }
 
 /// The answer of a store to a [`LeaseOperation`].
@@ -217,7 +234,8 @@ pub enum Answer {
     Held(HeldLease),
     /// To every action but an acquire: it had no effect, because nobody holds the lease.
     Vacant,
-    /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance.
+    /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
+    /// failure: a later term has begun.
     Outdated,
     /// To a look for the last run.
     LastRun {
@@ -226,7 +244,7 @@ pub enum Answer {
         /// When the last run was requested, in µs, and who did it.
         run: Option<(u64, String)>,
     },
-    /// To a run: it was recorded.
+    /// To a run or a failure: it was recorded.
     Recorded,
 }
 

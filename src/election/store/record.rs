@@ -3,6 +3,9 @@
 //! The record is a set of fields in the term key, so it needs no further key or permission. Terms and runs are rings:
 //! `terms` counts the terms, and term number N is in the field `term:(N mod 50)` as `TOKEN SINCE ENDED REASON HOLDER`.
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
+//!
+//! A term that fails gets its reason at once. The latest such term is also in the field `failure`, as `TOKEN TIME HOLDER`, a
+//! newline and the error. Shards have only that field.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;

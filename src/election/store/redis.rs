@@ -25,7 +25,7 @@ use redis::{Cmd, Value};
 
 use super::kept::IdleSessions;
 use super::membership::MembershipSession;
-use super::record::{RecordSession, UNUSED};
+use super::record::RecordSession;
 use super::strict::{
     DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
     Strictness, after_follow_up,
@@ -462,6 +462,7 @@ const LOOK: &str = script!("look.lua");
 const RESIGN: &str = script!("resign.lua");
 const LAST_RUN: &str = script!("last_run.lua");
 const RECORD_RUN: &str = script!("record_run.lua");
+const RECORD_FAILURE: &str = script!("record_failure.lua");
 const CONFIRM_PARKED: &str = script!("confirm_parked.lua");
 const CHECK: &str = script!("check.lua");
 
@@ -484,6 +485,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::Resign => RESIGN,
         ScriptCall::LastRun => LAST_RUN,
         ScriptCall::RecordRun { .. } => RECORD_RUN,
+        ScriptCall::RecordFailure { .. } => RECORD_FAILURE,
         ScriptCall::ConfirmParked { .. } => CONFIRM_PARKED,
     };
     #[cfg(test)]
@@ -510,7 +512,10 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
             }
         }
         ScriptCall::Release { token, notify } => {
-            command.arg(id).arg(token).arg(u8::from(*notify)).arg(operation.reason.unwrap_or(UNUSED));
+            command.arg(id).arg(token).arg(u8::from(*notify)).arg(operation.end_reason().0);
+        }
+        ScriptCall::RecordFailure { token } => {
+            command.arg(id).arg(token).arg(operation.end_reason());
         }
         ScriptCall::Look | ScriptCall::Resign | ScriptCall::LastRun => {}
         ScriptCall::RecordRun { token, requested } => {
@@ -575,7 +580,9 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             let data_set = parse_data_set(data_set, !data_set.is_empty())?;
             Some(ScriptReply { answer: Answer::Held(held), data_set })
         }
-        (ScriptCall::Acquire { .. }, "ghost", []) => Some(Answer::Outdated.into()),
+        (ScriptCall::Acquire { .. } | ScriptCall::RecordFailure { .. }, "ghost", []) => {
+            Some(Answer::Outdated.into())
+        }
         (ScriptCall::Renew { strict, .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
             // If somebody removed the expiry, the lease has got one again.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
@@ -598,7 +605,9 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             };
             Some(Answer::LastRun { time: parse_token(text(time)?)?, run }.into())
         }
-        (ScriptCall::RecordRun { .. }, "recorded", []) => Some(Answer::Recorded.into()),
+        (ScriptCall::RecordRun { .. } | ScriptCall::RecordFailure { .. }, "recorded", []) => {
+            Some(Answer::Recorded.into())
+        }
         (ScriptCall::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
         (_, "held", [holder, left, token, rest @ ..]) => {

@@ -91,6 +91,8 @@ pub(crate) enum ScriptCall {
     LastRun,
     /// Record a run.
     RecordRun { token: u64, requested: u64 },
+    /// Record a failed term.
+    RecordFailure { token: u64 },
     /// Record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
     ConfirmParked { data_set: DataSetId, strict: Strictness },
 }
@@ -198,6 +200,7 @@ impl StrictState {
             Action::Release { token } => ScriptCall::Release { token, notify: !operation.group.is_shard() },
             Action::Look => ScriptCall::Look,
             Action::Resign => ScriptCall::Resign,
+            Action::RecordFailure { token } => ScriptCall::RecordFailure { token },
             Action::LastRun => ScriptCall::LastRun,
             Action::RecordRun { token, requested } => ScriptCall::RecordRun { token, requested },
         }

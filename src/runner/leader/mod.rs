@@ -69,8 +69,9 @@ impl Chores {
              of open files",
             self.store.keys.group,
         );
-        self.callbacks.report(Error::new(ErrorKind::System, what));
-        leadership.step_down();
+        let error = Error::new(ErrorKind::System, what);
+        self.callbacks.report(error.clone());
+        leadership.fail(error);
     }
 
     /// Does the chores until the term ends, or the system has refused a connection for too long.

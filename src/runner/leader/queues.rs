@@ -223,8 +223,9 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
                     "the chores of queue {:?} panicked, so this instance steps down: {panic}",
                     store.name
                 );
-                chores.callbacks.report(Error::new(ErrorKind::System, what));
-                return leadership.step_down();
+                let error = Error::new(ErrorKind::System, what);
+                chores.callbacks.report(error.clone());
+                return leadership.fail(error);
             }
             // The queue may have been registered again just now.
             if ended.send(store.name.to_string()).is_ok() {

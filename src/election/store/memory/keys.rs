@@ -114,6 +114,11 @@ impl GroupKeys {
                 }
                 return Ok(answer.into());
             }
+            ScriptCall::RecordFailure { token } => {
+                let is_latest =
+                    self.term.as_ref().is_some_and(|term| term.token == *token && term.holder == *id);
+                return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
+            }
             ScriptCall::LastRun => {
                 return Ok(Answer::LastRun { time: server.time_us, run: self.run.clone() }.into());
             }

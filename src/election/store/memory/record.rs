@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::{MemoryConnection, MemoryState, MemoryStore};
 use crate::election::key::Group;
-use crate::election::store::record::{LeaseScan, RawRecord, RecordSession, UNUSED, ring_field};
+use crate::election::store::record::{LeaseScan, RawRecord, RecordSession, ring_field};
 use crate::election::store::standbys::{new_entry, update_slots};
 use crate::election::store::{Action, Answer, LeaseOperation};
 use crate::redis::CallError;
@@ -14,12 +14,14 @@ use crate::redis::CallError;
 pub(super) struct MemoryRecords(HashMap<String, HashMap<String, String>>);
 
 impl MemoryRecords {
-    /// Does what `term_began.lua` and `term_ended.lua` do.
+    /// Does what `term_began.lua`, `term_ended.lua` and `record_failure.lua` do, except for shards.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
-        if operation.group.is_shard() || !matches!(answer, Answer::Won { .. } | Answer::Released) {
+        if operation.group.is_shard()
+            || !matches!(answer, Answer::Won { .. } | Answer::Released | Answer::Recorded)
+        {
             return;
         }
-        let LeaseOperation { group, id, reason, .. } = operation;
+        let LeaseOperation { group, id, .. } = operation;
         let fields = self.0.entry(group.lease().to_owned()).or_default();
         let count: u64 = fields.get("terms").and_then(|count| count.parse().ok()).unwrap_or(0);
         if let Answer::Won { token, .. } = answer {
@@ -33,9 +35,18 @@ impl MemoryRecords {
                 set("metadata", metadata.to_owned());
                 set("metadata_by", id.to_string());
             }
-        } else if let Some(term) = fields.get_mut(&ring_field("term", count)) {
-            *term = term.replacen("- open", &format!("{time_us} {}", reason.unwrap_or(UNUSED)), 1);
         }
+        let (reason, error) = operation.end_reason();
+        let (token, ended) = match operation.action {
+            Action::Release { token } => (token, time_us.to_string()),
+            Action::RecordFailure { token } => {
+                fields.insert("failure".to_owned(), format!("{token} {time_us} {id}\n{error}"));
+                (token, "-".to_owned())
+            }
+            _ => return,
+        };
+        let since = fields.get("since").cloned().unwrap_or_default();
+        fields.insert(ring_field("term", count), format!("{token} {since} {ended} {reason} {id}"));
     }
 
     /// Does what `standbys.lua` does.

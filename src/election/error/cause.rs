@@ -1,0 +1,33 @@
+//! The source of an error.
+
+use std::error::Error;
+use std::sync::{Arc, LazyLock};
+
+use crate::deferred::{DeferredCalls, must_defer};
+
+static DROPS: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-drop"));
+
+pub(super) enum Cause {
+    Ours(Box<dyn Error + Send + Sync>),
+    /// Its destructor is user code, and the driver often holds the last reference. `None` only during the drop.
+    Users(Option<Box<dyn Error + Send + Sync>>),
+}
+
+impl Cause {
+    pub(super) fn error(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Ours(error) | Self::Users(Some(error)) => Some(&**error),
+            Self::Users(None) => None,
+        }
+    }
+}
+
+impl Drop for Cause {
+    fn drop(&mut self) {
+        if let Self::Users(error) = self
+            && let Some(error) = error.take_if(|_| must_defer())
+        {
+            DROPS.push(0, move || drop(error));
+        }
+    }
+}

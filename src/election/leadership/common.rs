@@ -1,0 +1,26 @@
+//! What all elections of one instance have in common.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use crate::deferred::DeferredCalls;
+
+pub(crate) struct CommonState {
+    /// Wakes the futures of terms that have ended.
+    pub(crate) wakers: Arc<DeferredCalls>,
+    /// Whether a job other than leader work has called `alive()`. Every later term is then watched from its start, so that
+    /// a job that never starts is noticed, too.
+    pub(crate) sends_heartbeats: AtomicBool,
+    /// Whether the log has said that the heartbeat watches nothing.
+    pub(crate) has_warned_of_heartbeat: AtomicBool,
+}
+
+impl Default for CommonState {
+    fn default() -> Self {
+        Self {
+            wakers: DeferredCalls::new("tr-wake"),
+            sends_heartbeats: AtomicBool::new(false),
+            has_warned_of_heartbeat: AtomicBool::new(false),
+        }
+    }
+}

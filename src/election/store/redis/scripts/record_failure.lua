@@ -1,0 +1,17 @@
+-- Records why the latest term has failed, if it has this id and token. store/record.rs has the format.
+-- KEYS: lease, term. ARGV: id, token, reason, error.
+--#include "prelude.lua"
+
+local id, token, reason, message = unpack(ARGV)
+local refused = check_write()
+if refused then return refused end
+
+local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')
+if term[1] ~= token or term[2] ~= id then return {'ghost'} end
+redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(server_micros()) .. ' ' .. id .. '\n' .. message)
+
+-- The history gets the reason now, because a job that hangs prevents the release.
+local field = 'term:' .. (tonumber(term[3]) or 0) % 50
+local start = (redis.call('HMGET', term_key, field)[1] or ''):match('^(' .. token .. ' %d+ %- )open ')
+if start then redis.call('HSET', term_key, field, start .. reason .. ' ' .. id) end
+return {'recorded'}
