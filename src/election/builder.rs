@@ -68,7 +68,7 @@ impl Builder {
     }
 
     /// The longest time between two attempts of a follower to win the lease. An instance that was demoted because of an
-    /// error does not contend for this long. At least 10 ms.
+    /// error does not contend for this long, unless its term expired under [`RenewErrorPolicy::Retry`]. At least 10 ms.
     ///
     /// Defaults to 6 s.
     pub fn wait(mut self, wait: Duration) -> Self {

@@ -516,6 +516,8 @@ impl Machine {
         let after_wait = now.at + self.timing.wait;
         match reason {
             Reason::Lost | Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {}
+            // Its shorter cooldown counts from the release.
+            Reason::Expired if self.timing.renew_error == RenewErrorPolicy::Retry => {}
             Reason::Expired | Reason::RenewError => self.cooldown_until = after_wait,
             Reason::WorkFailed | Reason::Silent => {
                 (self.pause_until, self.failed_until) = (self.pause_until.max(after_wait), after_wait);
@@ -633,6 +635,10 @@ impl Machine {
         // The pause counts from here, however long the work took to end: another instance must get the lease.
         if term.reason == Some(Reason::Resigned) {
             self.pause_until = self.pause_until.max(now.at + self.timing.wait);
+        }
+        // The others get the first try, since their connections may be better.
+        if term.reason == Some(Reason::Expired) && self.timing.renew_error == RenewErrorPolicy::Retry {
+            self.cooldown_until = now.at + self.timing.wait.min(self.timing.jitter + FIRST_BACKOFF);
         }
         let is_ahead = contend_at > now.at;
         let next = if is_ahead { contend_at + self.jitter(now) } else { self.soon_after_release(now) };

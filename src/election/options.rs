@@ -12,7 +12,8 @@ pub enum RenewErrorPolicy {
     /// Step down at once, and contend again after `wait`. This is the conservative choice.
     #[default]
     Demote,
-    /// Stay the leader, and try again until the deadline of the last successful renewal.
+    /// Stay the leader, and try again until the deadline of the last successful renewal. If the term expires, contend
+    /// again as soon as the store answers and the other instances have had the first try.
     Retry,
 }
 
