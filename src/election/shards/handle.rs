@@ -270,7 +270,8 @@ impl Shards {
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.state.lock().metrics(self.group.name(), self.reports.dropped_errors())
+        let known = self.lock_names().len();
+        self.state.lock().metrics(self.group.name(), known, self.reports.dropped_errors())
     }
 
     /// Hands over all shards, leaves the group and ends the threads.

@@ -20,9 +20,10 @@ pub struct ShardsStatus {
     pub known: usize,
     /// How many of them it leads.
     pub held: usize,
-    /// How many of them no instance held at its last successful heartbeat.
+    /// How many of them are not known to be held. Until it has joined, and while its heartbeats fail, that is all but its own.
     pub unheld: usize,
-    /// How many instances were in the group then, including this one. Zero until it has joined.
+    /// How many instances were in the group at its last successful heartbeat, including this one.
+    /// Zero until it has joined.
     pub members: usize,
     /// The last error of any shard or of the group, and when it occurred.
     pub last_error: Option<(Error, Instant)>,
@@ -80,15 +81,22 @@ impl ShardsState {
     pub(super) fn status(&self, known: usize) -> ShardsStatus {
         let Status { last_error, failing_since, .. } = self.sum().status;
         let held = self.held();
-        ShardsStatus { known, held, unheld: self.unheld, members: self.members, last_error, failing_since }
+        ShardsStatus {
+            known,
+            held,
+            unheld: self.unheld(known),
+            members: self.members,
+            last_error,
+            failing_since,
+        }
     }
 
-    pub(super) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
+    pub(super) fn metrics(&self, group: &str, known: usize, dropped_errors: u64) -> String {
         let (totals, held) = (self.sum(), self.held());
         let gauges = [
-            ("leader_election_shards_known", "Shards that this instance knows.", self.elections.len()),
+            ("leader_election_shards_known", "Shards that this instance knows.", known),
             ("leader_election_shards_held", "Shards that this instance leads.", held),
-            ("leader_election_shards_unheld", "Known shards that no instance holds.", self.unheld),
+            ("leader_election_shards_unheld", "Shards that are not known to be held.", self.unheld(known)),
             (
                 "leader_election_shard_members",
                 "Instances in the group, including drained ones.",
@@ -105,6 +113,12 @@ impl ShardsState {
 
     fn held(&self) -> usize {
         self.elections.values().filter(|election| election.shared.is_leader()).count()
+    }
+
+    /// Without the store's answer, only this instance's own shards are known to be held.
+    fn unheld(&self, known: usize) -> usize {
+        let is_current = self.members > 0 && self.totals.status.failing_since.is_none();
+        if is_current { self.unheld } else { known.saturating_sub(self.held()) }
     }
 
     fn sum(&self) -> Totals {
