@@ -127,6 +127,7 @@ impl Elector {
     /// - [`Permanent`](ErrorKind::Permanent), only without a timeout: the store refuses this instance, for example because the
     ///   password is wrong. The elector goes on trying, in case somebody repairs it.
     pub fn wait_for_leadership(&self, timeout: impl Into<Option<Duration>>) -> Result<Leadership, Error> {
+        self.owner.check_process()?;
         match timeout.into() {
             Some(timeout) => self.shared.wait(Some(timeout)),
             None => self.shared.wait_until_obstacle(),
@@ -185,6 +186,7 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) and [`Crashed`](ErrorKind::Crashed) as from
     ///   [`wait_for_leadership`](Self::wait_for_leadership).
     pub fn run(&self, mut work: impl FnMut(Leadership) -> WorkResult) -> Result<(), Error> {
+        self.owner.check_process()?;
         self.leader_work.set_used();
         loop {
             let leadership = match self.shared.wait(None) {
@@ -213,11 +215,13 @@ impl Elector {
     ///
     /// # Errors
     ///
-    /// - [`Crashed`](ErrorKind::Crashed) if a thread that decides or talks to the store has panicked.
+    /// - [`Crashed`](ErrorKind::Crashed) if a thread that decides or talks to the store has panicked, or the process has
+    ///   forked since the start.
     /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
     /// - [`Overrun`](ErrorKind::Overrun) if leader work still runs after its grace period, or did so at the end of
     ///   [`stop`](Self::stop).
     pub fn health(&self) -> Result<(), Error> {
+        self.owner.check_process()?;
         if !self.ping() && self.shared.outcome().is_none() {
             return Err(Error::hangs(self.group.name()));
         }
@@ -243,6 +247,7 @@ impl Elector {
     /// - [`Timeout`](ErrorKind::Timeout) if the elector's own threads do not answer in time.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn current_leader(&self) -> Result<Inspection, Error> {
+        self.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.commands.send(Command::Look { done });
         match answer.recv_timeout(self.timing.call_limit * 2 + SLACK) {
@@ -274,6 +279,7 @@ impl Elector {
     /// - Why the lease could not be released. It expires within ttl.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
+        self.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.commands.send(Command::StepDown { pause, done });
         self.wait_for_release(&answer)
@@ -289,6 +295,7 @@ impl Elector {
     ///
     /// As [`step_down`](Self::step_down). The instance is drained even if its lease could not be released.
     pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        self.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.commands.send(Command::SetCandidate { is_candidate, done: Some(done) });
         self.wait_for_release(&answer)
@@ -333,6 +340,7 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
     pub fn stop(&self) -> Result<(), Error> {
+        self.owner.check_process()?;
         self.shared.refuse_guards();
         self.commands.send(Command::Stop);
         if self.would_wait_for_itself() {
@@ -471,5 +479,31 @@ impl fmt::Debug for Elector {
             .field("id", &self.id)
             .field("shared", &self.shared)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::MemoryStore;
+
+    #[test]
+    fn after_a_fork_every_call_that_would_wait_names_the_fork() {
+        let mut elector = Elector::builder(MemoryStore::new(), "group").start().expect("it starts");
+        elector.owner.process += 1;
+        let errors = [
+            elector.health().err(),
+            elector.wait_for_leadership(None).err(),
+            elector.current_leader().err(),
+            elector.step_down(Duration::ZERO).err(),
+            elector.set_candidate(true).err(),
+            elector.stop().err(),
+            elector.run(|_| Ok(())).err(),
+        ];
+        elector.owner.process -= 1;
+        assert!(
+            errors.iter().all(|it| it.as_ref().is_some_and(|it| it.to_string().contains("forked"))),
+            "{errors:?}"
+        );
     }
 }

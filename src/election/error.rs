@@ -52,7 +52,7 @@ pub enum ErrorKind {
     NotLeading,
     /// The system refused a thread, a file descriptor or random bytes.
     System,
-    /// A thread of the elector has panicked. The elector never leads again; drop it.
+    /// A thread of the elector has panicked, or a fork has left its threads behind. It never leads again; drop it.
     Crashed,
 }
 
@@ -160,6 +160,12 @@ impl Error {
     pub(crate) fn crashed() -> Self {
         let message =
             "a thread of the elector has panicked, so this instance never leads again; build a new elector";
+        Self::new(ErrorKind::Crashed, message)
+    }
+
+    pub(crate) fn forked() -> Self {
+        let message = "this process has forked since start(), and a fork copies no threads, so this instance never leads; \
+             call start() after forking or daemonizing";
         Self::new(ErrorKind::Crashed, message)
     }
 

@@ -2,6 +2,7 @@
 //! time limit.
 
 use std::cell::Cell;
+use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
@@ -17,7 +18,11 @@ thread_local! {
 
 /// Which elector a thread belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ElectorId(u64);
+pub(crate) struct ElectorId {
+    number: u64,
+    /// The process that has its threads.
+    pub(crate) process: u32,
+}
 
 /// What a thread does for its elector. It says which calls of the elector would wait for the thread itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +39,12 @@ impl ElectorId {
     /// A new id.
     pub(crate) fn new() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Self(LAST.fetch_add(1, Ordering::Relaxed))
+        Self { number: LAST.fetch_add(1, Ordering::Relaxed), process: process::id() }
+    }
+
+    /// Fails in the child of a fork, where any wait for the elector's threads would be in vain.
+    pub(crate) fn check_process(self) -> Result<(), Error> {
+        if self.process == process::id() { Ok(()) } else { Err(Error::forked()) }
     }
 
     /// The calling thread's role, if the thread belongs to this elector.

@@ -250,6 +250,7 @@ impl Shards {
     ///
     /// [`Failed`](ErrorKind::Failed) while the work keeps failing here on shards that run on other instances.
     pub fn health(&self) -> Result<(), Error> {
+        self.owner.check_process()?;
         let responds = self.driver.ping(PING_LIMIT);
         let state = self.state.lock();
         for (name, election) in &state.elections {
@@ -283,6 +284,7 @@ impl Shards {
     ///
     /// As [`Elector::stop`](crate::election::Elector::stop). If several leases were not released, it names the first.
     pub fn stop(&self) -> Result<(), Error> {
+        self.owner.check_process()?;
         let until = *self.stop_by.get_or_init(|| {
             self.state.lock().elections.values().for_each(|it| it.shared.refuse_guards());
             Instant::now() + self.grace_period() + self.timing.release_limit()
@@ -379,6 +381,7 @@ impl Shards {
     }
 
     fn check_running(&self) -> Result<(), Error> {
+        self.owner.check_process()?;
         match self.stop_by.get() {
             Some(_) => Err(Error::stopped()),
             None => self.state.lock().outcome.clone().unwrap_or(Ok(())),
