@@ -49,7 +49,7 @@ fn hooks_are_called_in_the_order_of_events() {
 type Behaviour = fn(&AtomicBool);
 
 #[test]
-fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing() {
+fn a_callback_or_leader_work_that_blocks_or_spins_costs_the_lease_nothing() {
     // Ends after a while even if the test fails.
     fn until_over(is_over: &AtomicBool, wait: fn()) {
         let from = Instant::now();
@@ -57,11 +57,9 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
             wait();
         }
     }
-    let panics: Behaviour = |_| panic!("as planned");
     let blocks: Behaviour = |is_over| until_over(is_over, || thread::park_timeout(10 * MS));
     let spins: Behaviour = |is_over| until_over(is_over, std::hint::spin_loop);
     let cases = [
-        ("a callback that panics", panics, false),
         ("a callback that blocks", blocks, false),
         ("leader work that blocks", blocks, true),
         ("a callback that spins", spins, false),
@@ -85,17 +83,6 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
             renews_when_due(&elector, SAFE_TTL);
         }
         assert!(leadership.is_valid(), "{what}");
-        if what.ends_with("panics") {
-            // It is reported, and the callback is called again in the next term.
-            for _ in 0..2 {
-                let error = elector.on_error().recv_timeout(CAP).expect("the panic is reported");
-                assert_eq!(error.kind(), ErrorKind::Panicked);
-                assert_eq!(error.to_string(), "on_promote panicked: as planned");
-                elector.step_down(Duration::ZERO).expect("released");
-                leads(&elector);
-            }
-            return elector.stop().expect("the callback has returned");
-        }
         let error = elector.stop().expect_err("the user's code still runs");
         assert_eq!(error.kind(), ErrorKind::Overrun, "{what}");
         assert!(error.to_string().contains("1 of its threads"), "{what}: {error}");
@@ -106,7 +93,7 @@ fn a_callback_or_leader_work_that_panics_blocks_or_spins_costs_the_lease_nothing
         }
     };
     // Spinning takes the cores from all other tests.
-    let cases = &cases[..rounds(5, 3)];
+    let cases = &cases[..rounds(4, 2)];
     side_by_side(cases, |&(what, behaviour, is_work)| case(what, behaviour, is_work));
 }
 
@@ -523,24 +510,22 @@ fn after_a_panic_in_every_callback_every_method_answers() {
             panic!("as planned in {what}");
         }
     };
-    let (promote, demote, error, work) = (touch("promote"), touch("demote"), touch("error"), touch("work"));
+    let (promote, demote, error, leader) =
+        (touch("promote"), touch("demote"), touch("error"), touch("leader"));
     let elector = steady(&MemoryStore::new())
         .on_promote(move |_| promote())
         .on_demote(move |_| demote())
         .on_error(move |_| error())
-        .lead(move |_| {
-            work();
-            Ok(())
-        })
+        .on_new_leader(move |_| leader())
         .start()
         .expect("good options");
     let elector = cell.get_or_init(|| elector);
     // `on_error` is called with the panics of the others.
     let mut seen = Vec::new();
-    while !["promote", "demote", "error", "work"].iter().all(|what| seen.contains(what)) {
+    while !["promote", "demote", "error", "leader"].iter().all(|what| seen.contains(what)) {
         seen.push(panics.recv_timeout(CAP).unwrap_or_else(|_| panic!("only {seen:?} have panicked")));
     }
-    // The work ends each term at once, so the test cannot rely on seeing one.
+    // The panic in `on_promote` ends each term at once, so the test cannot rely on seeing one.
     let status = eventually(CAP, || match elector.status() {
         status if status.counters.promotions >= 3 => Ok(status),
         status => Err(format!("{status:?}")),

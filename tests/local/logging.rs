@@ -11,7 +11,7 @@ use taskrunner::election::{Elector, MemoryStore};
 use crate::support::electors::{
     MS, SAFE_TTL, demotion, leads, next, patient, renews, renews_when_due, steady,
 };
-use crate::support::{CAP, eventually, in_own_process};
+use crate::support::{CAP, eventually, in_own_process, wait_until};
 
 /// Records what the library logs.
 struct Kept(Mutex<Vec<(Level, String)>>);
@@ -50,11 +50,11 @@ fn every_change_is_logged_at_its_level_and_nothing_while_nothing_changes() {
         log::set_max_level(LevelFilter::Debug);
         let elector = steady(&MemoryStore::new())
             .ttl(SAFE_TTL)
-            .on_promote(|_| panic!("as planned"))
+            .on_new_leader(|_| panic!("as planned"))
             .start()
             .expect("good options");
         assert_eq!(level_of("promoted, token"), Level::Info);
-        assert_eq!(level_of("on_promote panicked"), Level::Warn);
+        assert_eq!(level_of("on_new_leader panicked"), Level::Warn);
         KEPT.0.lock().expect("no panic").clear();
         renews_when_due(&elector, SAFE_TTL);
         let kept = std::mem::take(&mut *KEPT.0.lock().expect("no panic"));
@@ -193,5 +193,21 @@ fn a_blocked_logger_delays_no_renewal_demotion_error_or_stop() {
         elector.stop().expect("it does not wait for the logger");
         drop(blocked);
         assert_eq!(level_of("promoted, token"), Level::Info, "the messages have waited");
+    });
+}
+
+#[test]
+fn messages_that_a_blocked_logger_has_no_room_for_are_counted() {
+    in_own_process(|| {
+        log::set_logger(&BLOCKING).expect("the process has no other logger");
+        log::set_max_level(LevelFilter::Warn);
+        let blocked = BLOCKING.0.lock().expect("no panic");
+        let builder =
+            steady(&MemoryStore::new()).on_promote(|leadership| leadership.fail("x".repeat(1 << 20)));
+        let elector = builder.start().expect("it starts");
+        wait_until(|| !elector.metrics().contains("to=\"log\"} 0\n"));
+        elector.stop().expect("a clean stop");
+        drop(blocked);
+        assert_eq!(level_of("log messages, because the logger was blocked"), Level::Warn);
     });
 }

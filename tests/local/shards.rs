@@ -391,3 +391,17 @@ fn waiting_for_an_unreachable_store_ends_with_the_cause_or_with_a_stop() {
         assert_eq!(waiter.join().expect("no panic").expect_err("stopped").kind(), ErrorKind::Stopped);
     });
 }
+
+#[test]
+fn shards_count_as_unheld_while_the_store_does_not_answer() {
+    let (store, switch) = MemoryStore::new().with_switch();
+    switch.cut();
+    let shards = start(feeds(&store, 3).ttl(300 * MS).wait(100 * MS));
+    for _ in 0..2 {
+        reports(&shards, "shards_unheld", 3);
+        assert_eq!(shards.status().unheld, 3);
+        switch.mend();
+        reports(&shards, "shards_unheld", 0);
+        switch.cut();
+    }
+}

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use taskrunner::election::{Event, MemoryStore};
+use taskrunner::election::{Event, MemoryStore, RenewErrorPolicy};
 
-use crate::support::electors::{follows, leads, next, slow};
+use crate::support::electors::{MS, follows, leads, next, slow};
 use crate::support::{CAP, eventually};
 
 #[test]
@@ -63,4 +63,16 @@ fn a_change_of_the_leader_is_told_to_followers() {
         _ => None,
     });
     assert!(found.is_some());
+}
+
+#[test]
+fn under_retry_a_lone_instance_leads_again_without_waiting_once_the_store_is_back() {
+    let (store, switch) = MemoryStore::new().with_switch();
+    let elector =
+        slow(&store).ttl(200 * MS).renew_error(RenewErrorPolicy::Retry).start().expect("good options");
+    let first = leads(&elector);
+    switch.cut();
+    first.sleep(CAP).expect_err("the term expires");
+    switch.mend();
+    assert!(leads(&elector).token() > first.token());
 }

@@ -11,6 +11,7 @@ mod dashboard;
 mod deadlines;
 mod demo;
 mod examples;
+mod failing_jobs;
 mod fencing;
 mod following;
 mod formats;

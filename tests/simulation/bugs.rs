@@ -39,6 +39,10 @@ pub(super) enum Bug {
     NoRenewalBesideWork,
     /// The lease is released while a guard exists.
     GuardNotAwaited,
+    /// The lease is kept after a job has reported its failure.
+    FailureIgnored,
+    /// The heartbeat watches only leader work.
+    CallbackJobNotWatched,
     /// A stop does not end the election.
     StopIgnored,
     /// A stop returns before the lease is released.
@@ -117,6 +121,7 @@ impl Bug {
             (Self::LapseIgnored, Input::RenewedTooLate)
             | (Self::NotificationsIgnored, Input::ReleaseNotified { .. })
             | (Self::ReconnectIgnored, Input::NotificationsLost | Input::NotificationsRestored)
+            | (Self::FailureIgnored, Input::JobFailed { .. })
             | (Self::StopIgnored, Input::Stop) => Input::Tick,
             (Self::ClockReadBeforeWaiting, input @ Input::Answer { .. }) => {
                 now.at = sent_at;
@@ -126,6 +131,9 @@ impl Bug {
         };
         if self == Self::GuardNotAwaited {
             machine.set_guarded(false);
+        }
+        if self == Self::CallbackJobNotWatched && it.settings.is_guarded {
+            machine.work_was_alive(now.at);
         }
         machine.handle(now, input, out);
         for output in &mut *out {
@@ -325,6 +333,9 @@ fn every_planted_bug_breaks_its_promise() {
         (WorkForgottenAfterGrace, Within, "releases the lease while its work runs"),
         (GuardNotAwaited, Within, "releases the lease while its work runs"),
         (NoRenewalBesideWork, Calm, "lets its lease expire"),
+        // Somebody does the job.
+        (FailureIgnored, Within, "its job is Failed"),
+        (CallbackJobNotWatched, Within, "its job is Hung"),
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),
         (NotificationsIgnored, Calm, "the takeover came"),

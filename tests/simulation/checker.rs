@@ -36,6 +36,8 @@ pub(super) struct Figures {
     pub(super) promotions: u64,
     pub(super) commands: u64,
     pub(super) faults: u64,
+    /// How many jobs failed or hung.
+    pub(super) broken_jobs: u64,
     /// How often a primary was replaced.
     pub(super) failovers: u64,
     /// How often a lease was parked.
@@ -184,6 +186,7 @@ impl Figures {
         self.promotions += other.promotions;
         self.commands += other.commands;
         self.faults += other.faults;
+        self.broken_jobs += other.broken_jobs;
         self.failovers += other.failovers;
         self.holds += other.holds;
         self.worst_overlap = self.worst_overlap.max(other.worst_overlap);
@@ -201,6 +204,9 @@ impl fmt::Display for Figures {
         )?;
         write!(f, "longest overlap {} ‰ of ttl, ", self.worst_overlap)?;
         write!(f, "longest proof without a lease {} ‰ of ttl", self.worst_leftover)?;
+        if self.broken_jobs > 0 {
+            write!(f, "; {} jobs failed or hung", self.broken_jobs)?;
+        }
         if self.failovers > 0 {
             write!(f, "; {} failovers, {} holds", self.failovers, self.holds)?;
         }

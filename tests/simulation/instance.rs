@@ -49,6 +49,9 @@ pub(super) struct Instance {
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
+    /// Until then, each of its jobs fails, or hangs.
+    pub(super) jobs_broken_until: Nanos,
+    pub(super) jobs_hang: bool,
     pub(super) packet_faults: PacketFaults,
     pub(super) hole_out: Nanos,
     pub(super) hole_in: Nanos,
@@ -94,6 +97,21 @@ pub(super) struct Work {
     pub(super) is_leaving: bool,
     /// It has outlived its grace period.
     pub(super) overran: bool,
+    pub(super) condition: JobCondition,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JobCondition {
+    Healthy,
+    /// It has reported a failure, and only cleans up.
+    Failed,
+    HungSince(Instant),
+}
+
+impl Work {
+    pub(super) fn hung_since(&self) -> Option<Instant> {
+        if let JobCondition::HungSince(at) = self.condition { Some(at) } else { None }
+    }
 }
 
 impl Instance {
@@ -121,6 +139,8 @@ impl Instance {
             seen: 0,
             sends: (0, 0),
             work: None,
+            jobs_broken_until: 0,
+            jobs_hang: false,
             packet_faults: PacketFaults::default(),
             hole_out: 0,
             hole_in: 0,

@@ -84,6 +84,8 @@ pub(super) enum FaultKind {
     StepDown(usize),
     /// Its leader work returns before the term ends.
     WorkEnds(usize),
+    /// Its jobs fail, or hang under a heartbeat. A permanent fault outlasts all others.
+    BrokenJobs { who: usize, hangs: bool, is_permanent: bool },
     /// Requests and replies are lost, late or doubled.
     PacketFaults(usize, PacketFaults),
     /// What it sends arrives after the end, if at all.
@@ -276,7 +278,7 @@ impl Plan {
     }
 
     /// How long after the last fault somebody must lead: ttl + wait, one call and the delays of the threads. In strict mode
-    /// there is also one hold, which can follow a failed one.
+    /// there is also one hold, which can follow a failed one. An instance whose jobs stay broken adds its heartbeat and a ttl.
     pub(super) fn patience(&self) -> Nanos {
         let longest = |of: fn(&Timing) -> Duration| self.instances.iter().map(|it| of(&it.timing)).max();
         let (ttl, wait) = (longest(|timing| timing.ttl), longest(|timing| timing.wait));
@@ -284,8 +286,14 @@ impl Plan {
         let hold = longest(|timing| timing.strict.map_or(Duration::ZERO, |strict| strict.longest));
         let (ttl, hold) = (ttl.unwrap_or_default(), hold.unwrap_or_default());
         let sum = ttl.max(hold) + hold + wait.unwrap_or_default() + 3 * jitter.unwrap_or_default();
+        let failed_term = self.faults.iter().find_map(|fault| match fault.kind {
+            FaultKind::BrokenJobs { who, is_permanent: true, .. } => {
+                Some(self.instances[who].timing.max_silence.unwrap_or_default() + ttl)
+            }
+            _ => None,
+        });
         // Clocks that are slow by a hundredth wait that much longer.
-        nanos(sum) / 100 * 101 + 50 * MS
+        nanos(sum + failed_term.unwrap_or_default()) / 100 * 101 + 50 * MS
     }
 }
 
@@ -339,7 +347,7 @@ fn draw_timing(dice: &mut Seed, ttl_ms: u64, strict: Option<Strict>) -> Timing {
         safety_margin,
         renew_error: *dice.pick(&[RenewErrorPolicy::Demote, RenewErrorPolicy::Retry]),
         grace_period: *dice.pick(&[None, Some(ttl / 3), Some(Duration::ZERO)]),
-        max_silence: None,
+        max_silence: *dice.pick(&[None, Some(ttl / 2), Some(ttl * 2)]),
     };
     options.check().expect("the draw keeps to the rules")
 }
@@ -414,7 +422,7 @@ fn draw_fault(
             _ => (FaultKind::Jump(dice.below(4 * ttl) as i64 - 2 * ttl as i64), 0),
         };
     }
-    match dice.below(if go { 20 } else { 18 }) {
+    match dice.below(if go { 22 } else { 20 }) {
         0 | 1 => (FaultKind::Pause(who), lasts),
         2 => (FaultKind::Stall(who), lasts),
         3 | 4 => (FaultKind::Crash(who), lasts),
@@ -441,7 +449,13 @@ fn draw_fault(
             ])),
             lasts,
         ),
-        18 => (FaultKind::GoCrash, lasts),
+        18 | 19 => {
+            let hangs = timing.max_silence.is_some() && dice.below(2) == 0;
+            // A healthy candidate must remain, and get its attempt in during this one's pause.
+            let has_substitute = who == 1 && !go && timing.wait > timing.ttl;
+            (FaultKind::BrokenJobs { who, hangs, is_permanent: has_substitute && dice.below(2) == 0 }, lasts)
+        }
+        20 => (FaultKind::GoCrash, lasts),
         _ => (FaultKind::GoStop, lasts),
     }
 }

@@ -128,6 +128,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Input::NotificationsLost),
         1 => Just(Input::NotificationsRestored),
         2 => token().prop_map(|token| Input::WorkStarted { token }),
+        1 => token().prop_map(|token| Input::JobFailed { token }),
         2 => token().prop_map(|token| Input::WorkReturned { token, has_failed: true }),
         1 => Just(Input::RenewedTooLate),
         1 => duration().prop_map(|pause| Input::StepDown { pause }),

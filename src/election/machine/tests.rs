@@ -271,12 +271,9 @@ mod heartbeat {
         // No renewal in the grace period, unlike after any other end.
         scene.wakes(1010, &["overrun 7 since 710"]);
         scene.wakes(1500, &[]).wakes(2210, &["overrun 7 since 710"]);
-        // It contends again once the work has returned.
-        scene.at(
-            3000,
-            Input::WorkReturned { token: 7, has_failed: false },
-            &["done", "acquire attempt 2 floor 7 by 3500"],
-        );
+        // It contends again one `wait` after the work has returned.
+        scene.at(3000, Input::WorkReturned { token: 7, has_failed: false }, &["done"]);
+        scene.looks(3025).wakes(4200, &["acquire attempt 2 floor 7 by 4700"]);
     }
 
     #[test]
@@ -286,18 +283,16 @@ mod heartbeat {
         scene.wakes(710, &["demoted 7 silent", "leader none"]);
         scene.at(720, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 1220"]);
         scene.answer(730, Ok(Answer::Released), &["done"]);
-        scene.looks(755).wakes(1910, &["acquire attempt 2 floor 7 by 2410"]);
+        scene.looks(755).wakes(1920, &["acquire attempt 2 floor 7 by 2420"]);
     }
 
     #[test]
-    fn each_sign_of_life_moves_the_end_and_work_that_has_returned_needs_none() {
-        let mut scene = leading_with_work(WATCHED);
+    fn each_sign_of_life_moves_the_end_also_without_leader_work() {
+        let mut scene = leading(WATCHED);
         scene.wakes(500, &["renew 7 by 950"]).answer(510, renewed(), &["renewed until 1450"]);
         scene.machine.work_was_alive(Instant::from_millis(600));
         scene.wakes(1000, &["renew 7 by 1450"]).answer(1010, renewed(), &["renewed until 1950"]);
-        scene.at(1020, Input::WorkReturned { token: 7, has_failed: false }, &[]);
-        scene.machine.work_was_alive(Instant::from_millis(600));
-        scene.wakes(1500, &["renew 7 by 1950"]);
+        scene.wakes(1300, &["demoted 7 silent", "leader none", "release 7 by 1800"]);
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::chance::Chance;
 use super::super::checker::Cause;
-use super::super::plan::{FaultKind, PacketFaults, Sides, millis};
+use super::super::plan::{FaultKind, Nanos, PacketFaults, Sides, millis};
 use super::{Event, SOON, World};
 use crate::election::machine::Input;
 use crate::election::store::GroupKeys;
@@ -41,6 +41,9 @@ impl<C: Chance> World<'_, C> {
                 if let Some(work) = it.work.filter(|work| !work.is_leaving) {
                     self.returned(who, it.life, work.token);
                 }
+            }
+            FaultKind::BrokenJobs { who, hangs, is_permanent } => {
+                self.break_jobs(who, hangs, if is_permanent { Nanos::MAX } else { fault_ends });
             }
             FaultKind::PacketFaults(who, packet_faults) => self.instances[who].packet_faults = packet_faults,
             FaultKind::HoleOut(who) => {
@@ -137,6 +140,7 @@ impl<C: Chance> World<'_, C> {
                 self.check_stop(who);
                 self.start_process(who);
             }
+            FaultKind::BrokenJobs { who, .. } => self.repair_jobs(who),
             FaultKind::PacketFaults(who, _) => self.instances[who].packet_faults = PacketFaults::default(),
             FaultKind::Deaf(who) => self.tell(who, Input::NotificationsRestored),
             FaultKind::Restart | FaultKind::LoseData | FaultKind::Rewind(_) => {

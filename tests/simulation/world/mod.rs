@@ -2,6 +2,7 @@
 
 mod faults;
 mod go;
+mod jobs;
 mod lease;
 mod network;
 mod replication;
@@ -270,6 +271,7 @@ impl<C: Chance> World<'_, C> {
         let leads = self.instances.iter().any(|it| it.is_leader(now));
         let go_leads = self.go.as_ref().is_some_and(|go| go.alive && go.leads);
         self.checker.holds(now, leads || go_leads, || "nobody leads, long after the last fault".to_owned());
+        self.check_job_runs();
     }
 
     /// In a group with a Go instance, each instance must get its turn: kills the leader, so that another one has to follow.

@@ -2,7 +2,7 @@
 
 use super::super::chance::{Chance, ExtraFault};
 use super::super::checker::Cause;
-use super::super::instance::{LastEvent, Proof, Request, Work};
+use super::super::instance::{JobCondition, LastEvent, Proof, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::clock::Instant;
@@ -79,6 +79,7 @@ impl<C: Chance> World<'_, C> {
         let (it, mut out) = (&mut self.instances[who], Vec::new());
         let machine = it.machine.as_mut()?;
         machine.set_guarded(it.settings.is_guarded && it.work.is_some());
+        machine.work_was_alive(it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at));
         match self.plan.bug {
             Some(bug) => bug.handle(it, moment, input, &mut out),
             None => machine.handle(moment, input, &mut out),
@@ -266,7 +267,9 @@ impl<C: Chance> World<'_, C> {
         self.checker
             .holds(now, it.work.is_none(), || format!("instance {who} begins a term beside its old work"));
         if begins {
-            it.work = Some(Work { token, is_leaving: false, overran: false });
+            it.work =
+                Some(Work { token, is_leaving: false, overran: false, condition: JobCondition::Healthy });
+            self.strike_job(who);
             self.check_works(who);
         }
         self.check_proof(who);
@@ -382,7 +385,7 @@ impl<C: Chance> World<'_, C> {
     /// Leader work has returned.
     pub(super) fn returned(&mut self, who: usize, life: u64, token: u64) {
         let it = &mut self.instances[who];
-        if it.life != life || it.work.is_none_or(|work| work.token != token) {
+        if it.life != life || it.work.is_none_or(|work| work.token != token || work.hung_since().is_some()) {
             return;
         }
         if self.now < it.awake_at {

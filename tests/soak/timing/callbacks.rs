@@ -80,15 +80,15 @@ fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
 }
 
 #[derive(Debug)]
-struct Job {
-    token: u64,
-    pid: u32,
-    started: u64,
-    stopped: Option<u64>,
+pub(super) struct Job {
+    pub(super) token: u64,
+    pub(super) pid: u32,
+    pub(super) started: u64,
+    pub(super) stopped: Option<u64>,
 }
 
 /// The jobs in the order of their starts. Each writes one line when it starts, and another when it stops.
-fn jobs(ledger: &Path) -> Vec<Job> {
+pub(super) fn jobs(ledger: &Path) -> Vec<Job> {
     let mut jobs: Vec<Job> = Vec::new();
     let text = fs::read_to_string(ledger).expect("readable");
     for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {

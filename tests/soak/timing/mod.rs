@@ -3,6 +3,7 @@
 mod busy;
 mod callbacks;
 mod commands;
+mod failing_jobs;
 mod faults;
 mod handover;
 mod hostile;

@@ -44,14 +44,15 @@ fn the_pause_of_a_step_down_starts_after_the_clean_up() {
 fn the_lease_is_renewed_for_a_guard_as_soon_as_silent_work_has_returned() {
     let mut scene = leading(Timing { max_silence: Some(100 * MS), ..TIMING });
     scene.machine.set_guarded(true);
-    scene.at(20, Input::WorkStarted { token: 7 }, &[]).wakes(120, &["demoted 7 silent", "leader none"]);
+    scene.at(20, Input::WorkStarted { token: 7 }, &[]).wakes(110, &["demoted 7 silent", "leader none"]);
     scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["renew 7 by 366"]);
 }
 
 #[test]
 fn the_pause_after_failed_work_starts_after_the_clean_up() {
     let mut scene = guarded();
-    let failed = Input::WorkReturned { token: 7, has_failed: true };
+    scene.at(50, Input::JobFailed { token: 6 }, &[]);
+    let failed = Input::JobFailed { token: 7 };
     scene.at(100, failed, &["demoted 7 lead_ended", "leader none", "renew 7 by 266"]);
     scene.answer(110, renewed(), &[]).machine.set_guarded(false);
     scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
