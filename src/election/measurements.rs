@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-use super::event::Reason;
 use super::status::Status;
 use super::store::ErrorClass;
 use crate::log;
@@ -54,11 +53,8 @@ impl Measurements {
     }
 
     /// A term has ended because its job failed or hung.
-    pub(crate) fn term_failed(&mut self, reason: Reason) {
-        match reason {
-            Reason::Silent => self.silent_terms += 1,
-            _ => self.failed_terms += 1,
-        }
+    pub(crate) fn term_failed(&mut self, has_hung: bool) {
+        if has_hung { self.silent_terms += 1 } else { self.failed_terms += 1 }
     }
 
     /// A renewal came when this much of the lease was left.

@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
-use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::election::{
-    Builder, Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role, inspect, resign,
+    Builder, Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role, Shards, inspect, resign,
 };
 
 use crate::support::electors::{LONG, MS, SAFE_TTL, follows, leads, next, side_by_side};
@@ -140,23 +139,10 @@ fn a_panic_in_on_demote_releases_the_lease() {
 fn callbacks_that_have_missed_events_still_release_the_lease() {
     let (store, gate) = (MemoryStore::new(), Gate::new());
     let blocked = gate.clone();
-    let other = start(job(&store));
-    leads(&other);
-    let mut is_first = true;
-    let builder = job(&store).candidate(false).wait(10 * MS).wait_for_callbacks(true);
-    let one = start(builder.on_new_leader(move |_| {
-        if std::mem::take(&mut is_first) {
-            blocked.pass().expect("the test lets it go on");
-        }
-    }));
+    let one = start(job(&store).wait_for_callbacks(true).on_promote(move |_| _ = blocked.pass()));
     gate.hold(|| {
-        for _ in 0..300 {
-            other.step_down(Duration::ZERO).expect("released");
-            let token = leads(&other).token();
-            wait_until(|| one.status().leader.is_some_and(|it| it.token == Some(token)));
-        }
-        other.stop().expect("a clean stop");
-        one.set_candidate(true).expect("it runs");
+        // Every sixteenth subscription causes an event for all others.
+        (0..16 * 300).for_each(|_| drop(one.events()));
         leads(&one).step_down();
         keeps_lease(&one, &store);
     });
@@ -186,47 +172,34 @@ fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_re
 }
 
 #[test]
-fn on_promote_is_not_called_for_a_term_whose_grace_period_is_over() {
-    let (store, gate, (sender, calls)) = (MemoryStore::new(), Gate::new(), unbounded());
-    let (other, blocked, demoted) = (start(job(&store)), gate.clone(), sender.clone());
-    leads(&other);
-    let id = other.id().to_owned();
-    let one = start(
-        job(&store)
-            .grace_period(10 * MS)
+fn on_promote_is_not_called_once_the_grace_period_is_over_or_an_outage_has_cost_the_lease() {
+    side_by_side([false, true], |is_outage| {
+        let ((store, switch), gate, (sender, calls)) =
+            (MemoryStore::new().with_switch(), Gate::new(), unbounded());
+        let (blocked, demoted) = (gate.clone(), sender.clone());
+        let shards = Shards::builder(store, "feeds", ["first"])
+            .ttl(if is_outage { SAFE_TTL } else { LONG })
+            .wait(LONG)
+            .grace_period(if is_outage { 2 * CAP } else { 10 * MS })
             .wait_for_callbacks(true)
-            .on_new_leader(move |leader| _ = (leader.id == id).then(|| blocked.pass()))
-            .on_promote(move |_| _ = sender.send("promoted"))
-            .on_demote(move |_| _ = demoted.send("demoted")),
-    );
-    let events = one.events();
-    gate.hold(|| {
-        other.stop().expect("a clean stop");
-        leads(&one).step_down();
-        reported(&events, ErrorKind::Overrun);
+            .on_promote(move |shard, _| _ = (sender.send(shard.to_owned()), blocked.pass()))
+            .on_demote(move |shard, _| _ = demoted.send(shard.to_owned()))
+            .start()
+            .expect("valid options");
+        gate.hold(|| {
+            shards.add("late").expect("a good name");
+            let late = eventually(CAP, || shards.leadership("late").ok_or("not held"));
+            if is_outage {
+                switch.cut();
+                wait_until(|| late.lease_remaining().is_zero());
+            } else {
+                late.step_down();
+                wait_until(|| shards.health().is_err_and(|it| it.kind() == ErrorKind::Overrun));
+            }
+        });
+        shards.stop().ok();
+        assert_eq!(Vec::from_iter(calls), ["first"; 2]);
     });
-    wait_until(|| holder(&store).is_none());
-    assert_eq!(Vec::from_iter(calls.try_iter()), [""; 0]);
-}
-
-#[test]
-fn on_promote_is_not_called_once_an_outage_has_cost_the_lease() {
-    let (store, gate, (sender, promotions)) = (MemoryStore::new(), Gate::new(), unbounded());
-    let ((cuttable, switch), blocked) = (store.with_switch(), gate.clone());
-    let other = start(job(&store));
-    leads(&other);
-    let id = other.id().to_owned();
-    let builder = job(&cuttable).ttl(SAFE_TTL / 4).grace_period(2 * CAP).wait_for_callbacks(true);
-    let builder = builder.on_new_leader(move |leader| _ = (leader.id == id).then(|| blocked.pass()));
-    let one = start(builder.on_promote(move |_| _ = sender.send(())));
-    gate.hold(|| {
-        other.stop().expect("a clean stop");
-        leads(&one);
-        switch.cut();
-        leads(&start(job(&store)));
-    });
-    one.stop().ok();
-    assert!(promotions.is_empty());
 }
 
 #[test]

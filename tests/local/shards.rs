@@ -124,7 +124,7 @@ fn with_one_shard_per_instance_the_others_stand_by() {
 fn failed_work_moves_only_its_shard_and_the_callbacks_name_it() {
     let store = MemoryStore::new();
     let (sender, calls) = unbounded();
-    let [promoted, worked, demoted, failed] = [(); 4].map(|()| sender.clone());
+    let ([promoted, worked, demoted], (failed, errors)) = ([(); 3].map(|()| sender.clone()), unbounded());
     let one = start(
         feeds(&store, 1)
             .on_promote(move |shard, _| _ = promoted.send(format!("promoted {shard}")))
@@ -137,10 +137,8 @@ fn failed_work_moves_only_its_shard_and_the_callbacks_name_it() {
     );
     assert_eq!([(); 2].map(|()| next(&calls)), ["promoted 0", "work 0"]);
     one.add("1").expect("valid");
-    assert_eq!(
-        [(); 4].map(|()| next(&calls)),
-        ["promoted 1", "work 1", "Failed Some(\"1\")", "demoted 1 WorkFailed"]
-    );
+    assert_eq!([(); 3].map(|()| next(&calls)), ["promoted 1", "work 1", "demoted 1 WorkFailed"]);
+    assert_eq!(next(&errors), "Failed Some(\"1\")");
     let two = start(feeds(&store, 2));
     eventually(CAP, || two.leadership("1").ok_or(()));
     one.stop().expect("a clean stop");

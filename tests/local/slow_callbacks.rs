@@ -59,7 +59,7 @@ fn a_shards_demotion_goes_ahead_of_waiting_promotions() {
         .ttl(4 * CAP)
         .wait(4 * CAP)
         .on_promote(move |shard, _| {
-            _ = (first.take().map(|it| it.pass()), promoted.send(format!("+{shard}")))
+            _ = (first.take().map(|it| it.pass()), promoted.send(format!("+{shard}")));
         })
         .on_demote(move |shard, _| _ = demoted.send(format!("-{shard}")))
         .start()

@@ -458,7 +458,7 @@ impl Election {
             self.job_failed(token, Error::silent(max_silence));
         }
         let error = self.failure.take().filter(|_| reason.is_failure())?;
-        self.shared.measure(|it| it.term_failed(reason));
+        self.shared.measure(|it| it.term_failed(reason == Reason::Silent));
         let reason = EndReason { name: reason.as_str(), error: shortened(&error.to_string()).into_owned() };
         let operation = self.operation(Action::RecordFailure { token }, Some(reason));
         Some(StoreOrder::Record { until: Instant::now() + self.timing.look_limit(), operation })

@@ -271,8 +271,7 @@ impl Shards {
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
     #[must_use]
     pub fn metrics(&self) -> String {
-        let known = self.lock_names().len();
-        self.state.lock().metrics(self.group.name(), known, self.reports.dropped_errors())
+        self.state.lock().metrics(self.group.name(), self.reports.dropped_errors())
     }
 
     /// Hands over all shards, leaves the group and ends the threads.

@@ -91,8 +91,8 @@ impl ShardsState {
         }
     }
 
-    pub(super) fn metrics(&self, group: &str, known: usize, dropped_errors: u64) -> String {
-        let (totals, held) = (self.sum(), self.held());
+    pub(super) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
+        let (totals, held, known) = (self.sum(), self.held(), self.elections.len());
         let gauges = [
             ("leader_election_shards_known", "Shards that this instance knows.", known),
             ("leader_election_shards_held", "Shards that this instance leads.", held),

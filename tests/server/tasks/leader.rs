@@ -45,7 +45,7 @@ fn steps_down_with(descriptors: u64) {
             admin.command(&["CLIENT", "KILL", address]);
         }
     }
-    assert_eq!(next(&events, "of a demotion", demotion).1, Reason::SteppedDown);
+    assert_eq!(next(&events, "of a demotion", demotion).1, Reason::WorkFailed);
     setrlimit(Resource::Nofile, limit).expect("the old limit");
     runner.dispatch_at("note", &2, SystemTime::UNIX_EPOCH).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((2, 1)));

@@ -50,7 +50,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
             &["me", "5000", "41", "7", "6000", "", "example", "election"][..],
         ),
         (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
-        (call(operation(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
+        (call(operation(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
         (call(operation(Action::Look)), LOOK, &[]),
         (
             call(strict(ACQUIRES)),
@@ -58,9 +58,9 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
             &["me", "5000", "41", "7", "7000", "3", "6000", "", "example", "election"],
         ),
         (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
-        (call(strict(RELEASES)), RELEASE, &["me", "42", "1", UNUSED]),
+        (call(strict(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
         ((renew_acknowledged, strict(RENEWS)), RENEW, &["me", "42", "5000", "3", "abc"]),
-        ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0", UNUSED]),
+        ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0", "unused"]),
         ((confirm, strict(ACQUIRES)), CONFIRM_PARKED, &["me", "abc", "7000", "3"]),
     ] {
         let packed = command(&operation, &call).get_packed_command();
