@@ -52,17 +52,29 @@
 //! cargo update -p idna_adapter --precise 1.1.0
 //! ```
 
+#[cfg(not(unix))]
+compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux container");
+
+// Only on Unix, so that no other error buries that one.
+#[cfg(unix)]
 mod causes;
+#[cfg(unix)]
 mod clock;
+#[cfg(unix)]
 mod deferred;
+#[cfg(unix)]
 pub mod election;
-#[cfg(doc)]
+#[cfg(all(unix, doc))]
 pub mod guide;
+#[cfg(unix)]
 mod log;
+#[cfg(unix)]
 mod lua;
+#[cfg(unix)]
 mod panics;
+#[cfg(unix)]
 mod redis;
-#[cfg(feature = "runner")]
+#[cfg(all(unix, feature = "runner"))]
 pub mod runner;
 
 // Starts Redis servers for unit tests. The integration tests use the same file.
