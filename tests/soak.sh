@@ -54,7 +54,7 @@ soak() { cargo test --test soak -- --test-threads=1 --show-output "$@"; }
 # A short slice takes less time than a build of its own.
 simulate() {
     cargo test --profile "$( ((short)) && echo test || echo simulation)" --lib -- \
-        --include-ignored --test-threads=1 --nocapture "$@"
+        --include-ignored --test-threads=$((short ? 2 : 1)) --nocapture "$@"
 }
 
 run() {

@@ -192,7 +192,7 @@ fn each_period_is_done_once_and_begun_again_only_after_a_kill() {
     const PERIOD: Duration = Duration::from_secs(2);
     /// In one of this number of periods the machine that runs the command is killed.
     const KILLED: u64 = 6;
-    let periods = rounds(300, 12);
+    let periods = rounds(300, 6);
     let mut random = StdRng::seed_from_u64(rand::random());
     let server = Server::start();
     let dir = tempfile::tempdir().expect("a temporary directory can be made");

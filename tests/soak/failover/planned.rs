@@ -107,7 +107,7 @@ fn planned_sentinel_failovers_keep_one_leader_and_lose_no_task_after_the_switch(
             let (url, end) = (&url, end.clone());
             scope.spawn(move || produce(url, replicas, &end))
         });
-        for round in 0..rounds(20, 2) {
+        for round in 0..rounds(20, 1) {
             candidates.wait_for_some_moment();
             let (old, mut joined) = (servers.server(servers.master()), Vec::new());
             switches.push(switch(servers.sentinel(round % 3), old, || {

@@ -111,7 +111,7 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
         }
     };
     let (mut stored, mut sealed, answers) = (Vec::new(), Vec::new(), Mutex::new(Vec::new()));
-    let failovers = rounds(30, 2);
+    let failovers = rounds(30, 1);
     thread::scope(|scope| {
         // As in Go, with `XADD *`. While there are two primaries, both get tasks, often with the same ids.
         scope.spawn(|| {

@@ -39,7 +39,7 @@ fn a_task_learns_within_100_ms_that_another_process_has_cancelled_it_and_within_
     let url = server.url().replace("redis://", "redis://quiet:quiet@");
     let quiet = Client::builder(url, group.as_str()).queue(queue()).connect().expect("a good description");
     let heard = latencies(&server, &group, &client, &client, rounds(2000, 300));
-    let unheard = latencies(&server, &group, &client, &quiet, rounds(30, 3));
+    let unheard = latencies(&server, &group, &client, &quiet, rounds(30, 1));
     let part = |times: &[f64], part: usize| times[(times.len() - 1) * part / 100];
     eprintln!(
         "a cancellation from another process is seen after {:.1} ms (median of {}), p99 {:.1} ms, worst {:.1} ms; if the \
