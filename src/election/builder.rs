@@ -36,6 +36,7 @@ pub struct Builder {
     kind: GroupKind,
     identity: Identity,
     is_candidate: bool,
+    priority: i64,
     options: Options,
     callbacks: ElectionCallbacks,
     report_callbacks: ReportCallbacks,
@@ -51,6 +52,7 @@ impl Builder {
             kind: GroupKind::Election,
             identity: Identity::default(),
             is_candidate: true,
+            priority: 0,
             options,
             callbacks,
             report_callbacks: ReportCallbacks::default(),
@@ -137,6 +139,18 @@ impl Builder {
     /// Defaults to `true`.
     pub fn candidate(mut self, is_candidate: bool) -> Self {
         self.is_candidate = is_candidate;
+        self
+    }
+
+    /// Which standby leads next: after a release or an expiry, the one with the highest priority does. A leader is never
+    /// deposed for a better candidate.
+    ///
+    /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
+    /// [The guide](crate::guide::election#choosing-the-next-leader) has the bounds and typical uses.
+    ///
+    /// Defaults to 0.
+    pub fn priority(mut self, priority: i64) -> Self {
+        self.priority = priority;
         self
     }
 
@@ -355,7 +369,7 @@ impl Builder {
         let id = self.identity.new_id()?;
         let owner = ElectorId::new();
         let store = self.store?;
-        let group = group.in_memory(store.is_in_memory());
+        let group = group.in_memory(store.is_in_memory()).with_candidate(&id);
         let driver = Driver::start(owner, store)?;
         let lookups = driver.lookups().clone();
         let commands = driver.commands(ELECTION);
@@ -394,7 +408,7 @@ impl Builder {
             senders,
             leader_work.clone(),
         );
-        driver.add(election.candidate(self.is_candidate))?;
+        driver.add(election.candidate(self.is_candidate).priority(self.priority))?;
         driver.close();
         let threads = ElectorThreads { driver: Some(driver), callbacks: callback_threads };
         Ok(Elector {

@@ -418,15 +418,12 @@ impl Loop {
                     watcher(Ok(()));
                 }
             }
-            Message::Listener(Ok(ListenerEvent::Released { lease, token })) => {
-                if let Some(watcher) = &self.watcher {
-                    watcher(Ok(()));
-                    return true;
-                }
-                let is_its = |(_, election): &(&ElectionId, &Election)| election.group().lease() == lease;
-                let numbers: Vec<_> =
-                    self.elections.iter().filter(is_its).map(|(number, _)| *number).collect();
-                numbers.into_iter().for_each(|number| self.call(number, Input::ReleaseNotified { token }));
+            Message::Listener(Ok(ListenerEvent::Released { lease, token })) => match &self.watcher {
+                Some(watcher) => watcher(Ok(())),
+                None => self.call_group(&lease, &Input::ReleaseNotified { token }),
+            },
+            Message::Listener(Ok(ListenerEvent::Named { lease, token })) => {
+                self.call_group(&lease, &Input::NamedSuccessor { token });
             }
             Message::Listener(Err(error)) => {
                 // A missing right stays missing until somebody learns of it. All else passes, or fails the operations, too.
@@ -470,6 +467,12 @@ impl Loop {
 
     fn call_all(&mut self, input: &Input) {
         let numbers: Vec<_> = self.elections.keys().copied().collect();
+        numbers.into_iter().for_each(|number| self.call(number, input.clone()));
+    }
+
+    fn call_group(&mut self, lease: &str, input: &Input) {
+        let elections = self.elections.values().filter(|election| election.group().lease() == lease);
+        let numbers: Vec<_> = elections.map(Election::number).collect();
         numbers.into_iter().for_each(|number| self.call(number, input.clone()));
     }
 

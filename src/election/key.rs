@@ -21,6 +21,8 @@ pub struct Group {
     lease: Arc<str>,
     term: Arc<str>,
     kind: GroupKind,
+    /// For an elector's listener: the instance that can be named as the successor.
+    candidate: Option<InstanceId>,
     /// Whether the keys are in a `MemoryStore`.
     is_in_memory: bool,
 }
@@ -41,12 +43,21 @@ impl Group {
             lease: lease.into(),
             term: term.into(),
             kind: GroupKind::Election,
+            candidate: None,
             is_in_memory: false,
         })
     }
 
     pub(crate) fn with_kind(self, kind: GroupKind) -> Self {
         Self { kind, ..self }
+    }
+
+    pub(crate) fn with_candidate(self, id: &InstanceId) -> Self {
+        Self { candidate: Some(id.clone()), ..self }
+    }
+
+    pub(crate) fn candidate(&self) -> Option<&InstanceId> {
+        self.candidate.as_ref()
     }
 
     pub(crate) fn kind(&self) -> GroupKind {
@@ -69,7 +80,14 @@ impl Group {
     pub(crate) fn shard(&self, shard: &str) -> Self {
         let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
         let (name, term) = (format!("{}/{shard}", self.name), format!("{lease}:term"));
-        Self { name: name.into(), lease: lease.into(), term: term.into(), kind: GroupKind::Shards, ..*self }
+        Self {
+            name: name.into(),
+            lease: lease.into(),
+            term: term.into(),
+            kind: GroupKind::Shards,
+            candidate: None,
+            ..*self
+        }
     }
 
     /// The lease key of the record that marks this group as a crontab, whose shards are jobs. No shard has an empty name.

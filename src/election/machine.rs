@@ -30,6 +30,7 @@ use super::options::{RenewErrorPolicy, Timing};
 use super::status::Leader;
 use super::store::strict::Strictness;
 use super::store::{Action, Answer, CallError, ErrorClass, HeldLease, Outcome};
+use super::succession::Ranking;
 use crate::clock::Instant;
 
 /// The first backoff after a failed attempt. It doubles with each further failure, up to `wait`.
@@ -68,6 +69,8 @@ pub(crate) enum Input {
     Answer { op: u64, result: Result<Answer, CallError> },
     /// A release notification: the term with this token has released the lease.
     ReleaseNotified { token: u64 },
+    /// The lease is free after the term with this token, and this instance should have it.
+    NamedSuccessor { token: u64 },
     /// The connection for release notifications was lost. Something may have happened to the store.
     NotificationsLost,
     /// Release notifications arrive from now on. Earlier ones were missed.
@@ -183,6 +186,7 @@ pub(crate) struct Machine {
     pause_until: Instant,
     /// The end of the pause after its leader work has failed.
     failed_until: Instant,
+    ranking: Ranking,
     is_candidate: bool,
     /// Whether a guard holds the release back.
     is_guarded: bool,
@@ -292,6 +296,7 @@ impl Machine {
             cooldown_until: now.at,
             pause_until: now.at,
             failed_until: now.at,
+            ranking: Ranking::default(),
             is_candidate: true,
             is_guarded: false,
             is_shard: false,
@@ -305,6 +310,10 @@ impl Machine {
     /// Sets whether a new election starts as a candidate.
     pub(crate) fn start_as_candidate(&mut self, is_candidate: bool) {
         self.is_candidate = is_candidate;
+    }
+
+    pub(crate) fn set_priority(&mut self, priority: i64) {
+        self.ranking.priority = priority;
     }
 
     /// Makes a new election that of a shard, which sends nothing unless it is made a candidate.
@@ -333,6 +342,8 @@ impl Machine {
                 }
             }
             Input::ReleaseNotified { token } => self.release_notified(now, token),
+            // A successor needs no jitter.
+            Input::NamedSuccessor { token } => self.release_notified(Moment { dice: 0.0, ..now }, token),
             Input::NotificationsLost => self.notifications_lost(now),
             Input::NotificationsRestored => self.notifications_restored(now),
             Input::WorkStarted { token } => self.work_started(token),
@@ -513,6 +524,7 @@ impl Machine {
             overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
+        self.ranking.term_ended(now.at, reason.is_failure());
         let after_wait = now.at + self.timing.wait;
         match reason {
             Reason::Lost | Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {}
@@ -560,7 +572,12 @@ impl Machine {
                 if now.at >= contends_from {
                     self.attempt += 1;
                     let (floor, wait) = (self.highest_token, self.timing.wait);
-                    let action = Action::Acquire { attempt: self.attempt, floor, wait };
+                    let action = Action::Acquire {
+                        attempt: self.attempt,
+                        floor,
+                        wait,
+                        rank: self.ranking.rank(now.at),
+                    };
                     self.send(now, action, now.at + self.timing.call_limit, out);
                 } else if self.is_shard {
                     // The end of a pause changes the activity, so it needs a tick.

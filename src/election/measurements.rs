@@ -148,15 +148,20 @@ pub(crate) fn render_gauges<'a>(
     text.text
 }
 
-/// Renders a group's standbys from their number for each name and metadata.
-pub(crate) fn render_standbys(group: &str, counts: &BTreeMap<(String, String), usize>) -> String {
+/// Renders a group's standbys from their number for each name, metadata and priority.
+pub(crate) fn render_standbys(group: &str, counts: &BTreeMap<(String, String, i64), usize>) -> String {
     let mut text = MetricsText { text: String::new(), group: escaped(group) };
     let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
     text.family("taskrunner_group_standbys", "gauge", help);
     text.sample("taskrunner_group_standbys", "", counts.values().sum::<usize>());
-    text.family("taskrunner_group_standby_instances", "gauge", "Standbys by name and metadata.");
-    for ((name, metadata), count) in counts {
-        let labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(name), escaped(metadata));
+    text.family(
+        "taskrunner_group_standby_instances",
+        "gauge",
+        "Standbys by name, metadata and any priority.",
+    );
+    for ((name, metadata, priority), count) in counts {
+        let mut labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(name), escaped(metadata));
+        labels.extend((*priority != 0).then(|| format!(",priority=\"{priority}\"")));
         text.sample("taskrunner_group_standby_instances", &labels, count);
     }
     text.text

@@ -37,6 +37,7 @@ mod record;
 mod shards;
 mod status;
 mod store;
+mod succession;
 mod term;
 
 // Runs the machine among simulated faults.
@@ -73,7 +74,7 @@ pub use record::{
 pub use shards::{
     ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,
 };
-pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign};
+pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign, resign_to};
 #[cfg(feature = "tls")]
 pub use store::Tls;
 pub use store::{Credentials, Finding, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};

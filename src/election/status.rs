@@ -161,11 +161,26 @@ pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<In
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
 pub fn resign(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Option<Leader>, Error> {
+    resign_to(store, group, "")
+}
+
+/// As [`resign`], and the standby with this [id](super::Standby::id) comes before all others, whatever its priority.
+///
+/// That is only advice. If no such standby answers in time, another instance leads, so check with [`inspect`].
+///
+/// # Errors
+///
+/// As [`resign`].
+pub fn resign_to(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    id: &str,
+) -> Result<Option<Leader>, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let mut session = lend_session(store).map_err(Error::session)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
-    let question = LeaseOperation { action: Action::Resign, ..look(&group) };
+    let question = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
     let answer = session.execute_one(question, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
     match inspection(&group, Ok(answer))?.leader {

@@ -98,7 +98,7 @@ impl Deadline {
     }
 
     /// Waits for this long. The error is that the deadline came first.
-    pub(super) fn pause(&self, pause: Duration) -> io::Result<()> {
+    pub(crate) fn pause(&self, pause: Duration) -> io::Result<()> {
         self.at_most(pause).wait(None).ok();
         self.remaining().map(drop).ok_or_else(|| io::ErrorKind::TimedOut.into())
     }

@@ -28,6 +28,7 @@ mod scripts;
 mod shards;
 mod standbys;
 mod stopping;
+mod succession;
 mod switchover;
 mod takeover;
 mod tasks;

@@ -77,7 +77,8 @@ fn a_subscription_that_is_refused_is_asked_for_once_per_wait_and_made_once_it_is
         long_lease(&url_without_channels(&server), &group).wait(WAIT).start().expect("good options");
     leads(&elector);
     expect_missing_right(&elector);
-    wait_until(|| subscribes(&mut admin) >= 5);
+    // Each time, it asks with and without its own channel.
+    wait_until(|| subscribes(&mut admin) >= 2 * 5);
     assert!(started.elapsed() >= 4 * WAIT, "it asked five times in {:?}", started.elapsed());
     assert!(elector.is_leader());
     server.command(&["ACL", "SETUSER", "limited", "&taskrunner:leader:*"]);

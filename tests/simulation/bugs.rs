@@ -51,6 +51,8 @@ pub(super) enum Bug {
     RemainingTimeIgnored,
     /// Followers ignore release notifications.
     NotificationsIgnored,
+    /// An attempt does not carry its instance's priority.
+    PriorityForgotten,
     /// A leader does not verify its lease after a reconnect.
     ReconnectIgnored,
 
@@ -143,6 +145,9 @@ impl Bug {
                     Effect::Promoted { deadline, .. } | Effect::Renewed { deadline, .. },
                 ) => {
                     *deadline = *deadline + arrived_at.saturating_duration_since(sent_at);
+                }
+                (Self::PriorityForgotten, Effect::Send { action: Action::Acquire { rank, .. }, .. }) => {
+                    rank.priority = 0
                 }
                 (Self::SeenTokensForgotten, Effect::Send { action: Action::Acquire { floor, .. }, .. }) => {
                     *floor = 0;
@@ -339,6 +344,7 @@ fn every_planted_bug_breaks_its_promise() {
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),
         (NotificationsIgnored, Calm, "the takeover came"),
+        (PriorityForgotten, Calm, "wins beside a standby"),
         // A stop ends in time, and nothing is sent after it.
         (StopIgnored, Calm, "to stop"),
         (StopReturnsEarly, Within, "after it has stopped"),

@@ -14,6 +14,7 @@ use crate::election::store::{
     Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, RedisStore, Session,
     StoredTerm,
 };
+use crate::election::succession::Rank;
 use crate::server::{Admin, Reply, Server};
 
 /// By how much the server's clock is set back.
@@ -92,6 +93,7 @@ impl<'a> Pair<'a> {
 
     /// Executes an operation on both. The answers must be the same.
     fn act(&mut self, Manner { id, ttl, strict }: Manner<'_>, action: Action) -> Result<Answer, CallError> {
+        let id = if action == Action::Resign { &InstanceId::default() } else { id };
         let operation =
             LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, action, strict, reason: None };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
@@ -173,7 +175,8 @@ impl<'a> Pair<'a> {
                 .zip(millis(7))
                 .map(|(replicas, longest)| Strictness { replicas: replicas as u32, longest }),
         });
-        GroupKeys { lease, term, run: None, resign: number(8) }
+        // Succession depends on time. `tests/server/succession.rs` runs the same cases on both stores.
+        GroupKeys { lease, term, run: None, resign: number(8), standbys: self.model.keys.standbys.clone() }
     }
 
     fn check_keys(&mut self) {
@@ -292,7 +295,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     if dice.below(16) == 0 {
                         (ttl, strict, replicas) = (SHORT, true, 1);
                     }
-                    Action::Acquire { attempt, floor, wait: TTL }
+                    Action::Acquire { attempt, floor, wait: TTL, rank: Rank::DEFAULT }
                 }
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.
@@ -322,7 +325,9 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 Ok(Answer::Held(holding)) if holding.is_parked() => 3,
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
-                Ok(Answer::LastRun { .. } | Answer::Recorded) => unreachable!("no case asks for it"),
+                Ok(Answer::LastRun { .. } | Answer::Recorded | Answer::HandedOver) => {
+                    unreachable!("no case asks for it")
+                }
                 Err(error) if error.class() == ErrorClass::Transient => 6,
                 Err(_) => 7,
             };

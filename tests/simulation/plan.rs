@@ -12,6 +12,8 @@ use crate::election::store::ErrorClass;
 pub(super) type Nanos = u64;
 
 pub(super) const MS: Nanos = 1_000_000;
+/// How long the guide lets a better standby delay a takeover.
+pub(super) const LONGEST_RESERVATION: Duration = Duration::from_millis(550);
 
 /// The plan of a world.
 #[derive(Clone, Debug)]
@@ -59,6 +61,8 @@ pub(super) struct Settings {
     pub(super) works: bool,
     /// Whether that work is started by callbacks, so that the machine knows only its guard.
     pub(super) is_guarded: bool,
+    /// `None` for an older release, which ignores all advice on succession.
+    pub(super) priority: Option<i64>,
 }
 
 /// Something that goes wrong, and for how long.
@@ -192,6 +196,7 @@ impl Plan {
             is_strict.then(|| Strict::replicas(replicas as u32).longest_ttl(Duration::from_millis(most)));
         let timing = draw_timing(dice, ttl, strict);
         let count = 1 + dice.below(4) as usize;
+        let priorities = *dice.pick(&[1, 3]);
         let instances: Vec<_> = (0..count)
             .map(|_| Settings {
                 // Most groups have one timing, but no promise depends on that.
@@ -206,6 +211,7 @@ impl Plan {
                 origin: dice.below(1 << 50),
                 works: dice.below(3) > 0,
                 is_guarded: dice.below(2) == 0,
+                priority: (dice.below(6) > 0).then(|| dice.below(priorities) as i64),
             })
             .collect();
         let go = !matches!(conditions, Conditions::Calm | Conditions::Failover) && dice.below(4) == 0;
@@ -293,7 +299,7 @@ impl Plan {
             _ => None,
         });
         // Clocks that are slow by a hundredth wait that much longer.
-        nanos(sum + failed_term.unwrap_or_default()) / 100 * 101 + 50 * MS
+        nanos(sum + LONGEST_RESERVATION + failed_term.unwrap_or_default()) / 100 * 101 + 50 * MS
     }
 }
 
@@ -302,8 +308,11 @@ impl fmt::Display for Plan {
         let Self { seed, conditions, go, replicas, .. } = self;
         writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
         for (who, it) in self.instances.iter().enumerate() {
-            let Settings { timing, ppm, works, is_guarded, .. } = it;
-            writeln!(f, "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}")?;
+            let Settings { timing, ppm, works, is_guarded, priority, .. } = it;
+            writeln!(
+                f,
+                "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}, priority: {priority:?}"
+            )?;
         }
         for Fault { at, lasts, kind } in &self.faults {
             writeln!(f, "  {:>9.3} ms for {:.3} ms: {kind:?}", millis(*at), millis(*lasts))?;

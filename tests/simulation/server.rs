@@ -1,5 +1,6 @@
 //! One server of a world. It runs the model of the scripts. Its clock has the right speed, but can be set.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use super::plan::{MS, Nanos};
@@ -27,6 +28,8 @@ pub(super) struct Server {
     pub(super) lineage: DataSetId,
     /// A replica refuses all writes.
     pub(super) is_replica: bool,
+    /// The successors that the last request has named, each with a token.
+    pub(super) named: RefCell<Vec<(InstanceId, u64)>>,
 }
 
 /// Who has the lease, and the token if the holder keeps one.
@@ -62,6 +65,7 @@ impl Server {
             wall: BEGIN,
             lineage: DataSetId::default(),
             is_replica: false,
+            named: RefCell::default(),
         }
     }
 
@@ -121,7 +125,12 @@ impl Server {
         match ask {
             Ask::Ours(call) => {
                 let time_us = (self.wall + now) / 1000;
-                let state = ServerState { now: time, time_us, data_set: &self.lineage };
+                // The worst case: the server has not noticed that a subscriber is dead.
+                let wake = |id: &InstanceId, token| {
+                    self.named.borrow_mut().push((id.clone(), token));
+                    true
+                };
+                let state = ServerState { now: time, time_us, data_set: &self.lineage, wake: Some(&wake) };
                 self.keys.execute(id, ttl, call, state)
             }
             Ask::Go(ask) => {

@@ -76,7 +76,11 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
         ..Options::default()
     };
     let timing = options.check().expect("it keeps to the rules");
-    let instances = vec![Settings { timing, ppm: 0, origin: 1 << 40, works: true, is_guarded: false }; 3];
+    let instances =
+        vec![
+            Settings { timing, ppm: 0, origin: 1 << 40, works: true, is_guarded: false, priority: Some(0) };
+            3
+        ];
     let quiet_at = 8 * TTL;
     Plan {
         seed: 0,

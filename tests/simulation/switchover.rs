@@ -22,6 +22,7 @@ fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
         ppm: dice.below(20_001) as i64 - 10_000,
         origin: 1 << 40,
         works: true,
+        priority: Some(0),
         is_guarded: dice.below(2) == 0,
     };
     let instances = (0..4).map(instance).collect();

@@ -121,7 +121,7 @@ fn finish(
 }
 
 fn start(options: &CampaignOptions, store: RedisStore) -> Result<Elector, CliError> {
-    let mut builder = options.lease.builder(store, &options.target.group);
+    let mut builder = options.lease.builder(store, &options.target.group).priority(options.priority);
     if let Some(path) = options.write_token.clone() {
         builder = builder.lead(move |leadership| {
             writer::run(&leadership, &path);

@@ -46,6 +46,7 @@ fn standby_json(standby: &Standby) -> JsonObject {
         .field("name", standby.name())
         .field("metadata", standby.metadata.as_deref())
         .field("last_seen_us", unix_us(standby.last_seen))
+        .field("priority", standby.priority)
 }
 
 /// The number of standbys. A full list may leave some out.

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::election::{Error, Inspection, inspect, resign};
+use taskrunner::election::{Error, GroupStatus, Inspection, group_status, inspect, resign, resign_to};
 
 use crate::args::ResignOptions;
 use crate::lines::one_line;
-use crate::output::{CliError, election_error, print};
+use crate::output::{CliError, election_error, print, usage};
 
 /// How long the leader's work may take to stop, by default.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
@@ -19,8 +19,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), CliError> {
     let (group, store) = (options.target.group.as_str(), options.target.store()?);
     let mut say = |text: &str| print(out, one_line(text));
-    let Some(asked) = resign(&store, group).map_err(|error| election_error(&error))? else {
-        return say(&format!("nobody leads group {group:?}"));
+    let mut successor = None;
+    if let Some(name) = &options.to {
+        let status = group_status(&store, group).map_err(|error| election_error(&error))?;
+        let id = find_instance(&status, name)?;
+        if status.lease.leader.is_some_and(|leader| leader.id == id) {
+            return say(&format!("{id} leads already"));
+        }
+        successor = Some(id);
+    }
+    let asked = successor.as_ref().map_or_else(|| resign(&store, group), |id| resign_to(&store, group, id));
+    let Some(asked) = asked.map_err(|error| election_error(&error))? else {
+        let message = format!("nobody leads group {group:?}");
+        return if successor.is_some() { Err(CliError::Runtime(message)) } else { say(&message) };
     };
     say(&format!("asked {} to step down", asked.id))?;
     let has_left = |found: &Inspection| found.leader.as_ref() != Some(&asked);
@@ -38,10 +49,29 @@ pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), C
     if found.leader.is_none() {
         found = wait_until(TAKEOVER, look, |found| found.leader.is_some())?;
     }
-    match found.leader {
-        Some(leader) => say(&format!("{} leads now", leader.id)),
-        None => say("nobody leads now; no other instance has taken over"),
+    let outcome = match &found.leader {
+        Some(leader) => format!("{} leads now", leader.id),
+        None => "nobody leads now; no other instance has taken over".to_owned(),
+    };
+    match successor.filter(|id| found.leader.is_none_or(|leader| leader.id != *id)) {
+        Some(id) => Err(CliError::Runtime(format!("{id} did not take over: {outcome}"))),
+        None => say(&outcome),
     }
+}
+
+/// The id of the only standby with this name or id. If there is none, it may be the leader's.
+fn find_instance(status: &GroupStatus, name: &str) -> Result<String, CliError> {
+    let is_named = |id: &&str| *id == name || id.rsplit_once('/').is_some_and(|(it, _)| it == name);
+    let standbys: Vec<&str> = status.standbys.iter().map(|standby| standby.id.as_str()).collect();
+    let leader = status.lease.leader.as_ref().map(|leader| leader.id.as_str());
+    let problem =
+        match (&Vec::from_iter(standbys.iter().copied().filter(is_named))[..], leader.filter(is_named)) {
+            (&[id], _) | ([], Some(id)) => return Ok(id.to_owned()),
+            ([], None) => format!("no standby is called {name:?}"),
+            _ => format!("several standbys are called {name:?}, so give an id"),
+        };
+    let list = if standbys.is_empty() { "none".to_owned() } else { standbys.join(", ") };
+    Err(usage(format!("--to: {problem}; standbys: {list}")))
 }
 
 /// Looks until it finds what it waits for, or for this long. Returns what it has found last. The leader was asked, so a

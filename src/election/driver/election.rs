@@ -38,6 +38,8 @@ pub(crate) struct Election {
     failure: Option<Error>,
     /// The last term that ended, and why. Its release records the reason.
     ended: Option<(u64, Reason)>,
+    /// The last term whose successor this instance was named.
+    named_after: Option<u64>,
     /// Callers of `step_down()`, who wait until the lease is released.
     waiting: Vec<Sender<Result<(), Error>>>,
     /// When the last request to the store was sent.
@@ -101,6 +103,7 @@ impl Election {
             term: None,
             failure: None,
             ended: None,
+            named_after: None,
             waiting: Vec::new(),
             sent_at: now.at,
             work_runs: false,
@@ -114,6 +117,11 @@ impl Election {
 
     pub(crate) fn candidate(mut self, is_candidate: bool) -> Self {
         self.machine.start_as_candidate(is_candidate);
+        self
+    }
+
+    pub(crate) fn priority(mut self, priority: i64) -> Self {
+        self.machine.set_priority(priority);
         self
     }
 
@@ -275,7 +283,7 @@ impl Election {
     /// Gives the machine an input and carries out what follows, except for the returned orders.
     pub(super) fn handle(&mut self, now: Moment, input: Input) -> Vec<StoreOrder> {
         let (mut effects, mut orders) = (Vec::new(), Vec::new());
-        if matches!(input, Input::ReleaseNotified { token } if !self.machine.is_outdated(token)) {
+        if self.is_new_notification(&input) {
             self.shared.update_status(|status| status.counters.count_notification());
         }
         let is_answer = matches!(input, Input::Answer { .. });
@@ -315,6 +323,17 @@ impl Election {
             }
         }
         orders
+    }
+
+    /// Whether the input tells of a release for the first time. A successor hears of each one twice.
+    fn is_new_notification(&mut self, input: &Input) -> bool {
+        match *input {
+            Input::NamedSuccessor { token } => self.named_after.replace(token) != Some(token),
+            Input::ReleaseNotified { token } => {
+                self.named_after != Some(token) && !self.machine.is_outdated(token)
+            }
+            _ => false,
+        }
     }
 
     /// Notes how a request to the store has ended, for the status, the metrics and the log.

@@ -125,7 +125,7 @@ pub(super) fn status_fields() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by failure \
         run run_by run_seen runs last_run last_success last_due next_due revision \
         last_output schedule command declared_by announced paused resumed run_request abort disagreement";
-    names.split(' ').map(str::to_owned).chain(slot_fields()).collect()
+    names.split(' ').map(str::to_owned).chain(slot_fields().flatten()).collect()
 }
 
 /// The fields that [`RawRecord::history`] needs.

@@ -34,6 +34,8 @@ pub struct Standby {
     pub id: String,
     /// What the instance published with [`Builder::metadata`](crate::election::Builder::metadata).
     pub metadata: Option<String>,
+    /// Its [priority](crate::election::Builder::priority).
+    pub priority: i64,
     /// When it last tried to win the lease, by the store's clock.
     pub last_seen: SystemTime,
 }
@@ -53,9 +55,11 @@ impl Standby {
 pub(super) fn live_standbys(record: &RawRecord, now: SystemTime) -> Vec<Standby> {
     let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now_ms = u64::try_from(now_ms).unwrap_or(u64::MAX);
-    let entries =
-        slot_fields().filter_map(|name| StandbyEntry::parse_live(record.fields.get(&name)?, now_ms));
-    let standbys = entries.map(|entry| Standby {
+    let entries = slot_fields().filter_map(|[entry, rank]| {
+        Some((StandbyEntry::parse_live(record.fields.get(&entry)?, now_ms)?, record.fields.get(&rank)))
+    });
+    let standbys = entries.map(|(entry, rank)| Standby {
+        priority: entry.rank(rank.map(String::as_str)).priority,
         id: entry.id.to_owned(),
         metadata: entry.metadata.map(str::to_owned),
         last_seen: UNIX_EPOCH + Duration::from_millis(entry.seen_ms),
@@ -71,9 +75,11 @@ pub(super) fn standby_metrics(group: &str, standbys: &[Standby]) -> String {
     let label = |text: Option<&str>| {
         text.unwrap_or_default().replace(|it: char| it.is_control() && it != '\n', "\u{fffd}")
     };
-    let mut counts: BTreeMap<(String, String), usize> = BTreeMap::new();
+    let mut counts: BTreeMap<(String, String, i64), usize> = BTreeMap::new();
     for standby in standbys {
-        *counts.entry((label(standby.name()), label(standby.metadata.as_deref()))).or_default() += 1;
+        *counts
+            .entry((label(standby.name()), label(standby.metadata.as_deref()), standby.priority))
+            .or_default() += 1;
     }
     render_standbys(group, &counts)
 }

@@ -2,6 +2,7 @@
 
 mod keys;
 mod record;
+mod standbys;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use super::record::RecordSession;
 use super::strict::{DataSetId, ScriptCall, ScriptReply, StrictState, after_follow_up};
 use super::{Answer, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::clock::Instant;
-use crate::election::key::Group;
+use crate::election::key::{Group, InstanceId};
 use crate::election::term::LONGEST_TOKEN;
 use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
@@ -228,17 +229,22 @@ impl MemoryState {
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();
         keys.expire(|end| end <= now);
+        let wake = |id: &InstanceId, token| {
+            self.listeners.iter().for_each(|listener| listener.push(lease, token, Some(id)));
+            // If that standby has gone, the announcement follows at once.
+            true
+        };
+        let wake = (!operation.group.is_shard()).then_some(&wake as _);
         // All leases of a process are in one data set.
-        let server = ServerState { now, time_us, data_set: &DataSetId::default() };
+        let server = ServerState { now, time_us, data_set: &DataSetId::default(), wake };
         let reply = keys.execute(&operation.id, operation.ttl, call, server);
         if let Ok(reply) = &reply {
             self.records.note(operation, &reply.answer, time_us);
-            self.records.note_standby(operation, &reply.answer, time_us / 1000);
         }
-        if let ScriptCall::Release { token, notify: true } = call
+        if let ScriptCall::Release { token, notify: true } | ScriptCall::Announce { token } = call
             && reply.as_ref().is_ok_and(|reply| reply.answer == Answer::Released)
         {
-            self.listeners.iter().for_each(|listener| listener.push(lease, *token));
+            self.listeners.iter().for_each(|listener| listener.push(lease, *token, None));
         }
         reply
     }
@@ -295,7 +301,7 @@ impl MembershipSession for MemoryMembership {
             state.memberships.entry(group.name().to_owned()).or_default().exchange(request, now);
         if has_changed {
             let changes = group.membership_changes();
-            state.listeners.iter().for_each(|listener| listener.push(changes.lease(), 0));
+            state.listeners.iter().for_each(|listener| listener.push(changes.lease(), 0, None));
         }
         Ok(reply)
     }
@@ -345,8 +351,13 @@ impl Listener for MemoryListener {
             let Some(left) = deadline.remaining() else { return Ok(ListenerEvent::Nothing) };
             let release = self.queue.releases().pop_front();
             match release {
-                Some((lease, token)) if groups.iter().any(|group| group.lease() == lease) => {
+                Some((lease, token, None)) if groups.iter().any(|group| group.lease() == lease) => {
                     return Ok(ListenerEvent::Released { lease, token });
+                }
+                Some((lease, token, Some(id)))
+                    if groups.iter().any(|group| group.candidate() == Some(&id)) =>
+                {
+                    return Ok(ListenerEvent::Named { lease, token });
                 }
                 Some(_) => {}
                 None => self.queue.waker.wait(left),
@@ -369,11 +380,13 @@ impl Drop for MemoryListener {
     }
 }
 
+/// The lease key, the released token, and the successor if the message is only for that instance.
+type ReleaseMessage = (String, u64, Option<InstanceId>);
+
 /// The release notifications that one listener has not received yet. Clones share them.
 #[derive(Clone)]
 struct ReleaseQueue {
-    /// The lease key and the token of each release.
-    releases: Arc<Mutex<VecDeque<(String, u64)>>>,
+    releases: Arc<Mutex<VecDeque<ReleaseMessage>>>,
     waker: Waker,
     connection: Arc<MemoryConnection>,
 }
@@ -382,11 +395,11 @@ impl ReleaseQueue {
     /// A listener that falls further behind misses the oldest releases.
     const MOST_RELEASES: usize = 64;
 
-    fn releases(&self) -> MutexGuard<'_, VecDeque<(String, u64)>> {
+    fn releases(&self) -> MutexGuard<'_, VecDeque<ReleaseMessage>> {
         locked(&self.releases)
     }
 
-    fn push(&self, lease: &str, token: u64) {
+    fn push(&self, lease: &str, token: u64, successor: Option<&InstanceId>) {
         if self.connection.is_cut() {
             return;
         }
@@ -394,7 +407,7 @@ impl ReleaseQueue {
         if releases.len() == Self::MOST_RELEASES {
             releases.pop_front();
         }
-        releases.push_back((lease.to_owned(), token));
+        releases.push_back((lease.to_owned(), token, successor.cloned()));
         self.waker.wake();
     }
 }

@@ -29,6 +29,7 @@ pub use source::IntoLeaseStore;
 use strict::Strictness;
 
 use super::key::{Group, InstanceId};
+use super::succession::Rank;
 pub use crate::redis::Credentials;
 pub(crate) use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
 
@@ -149,6 +150,13 @@ pub enum ListenerEvent {
         /// The token of the term that has ended.
         token: u64,
     },
+    /// The lease is free, and the group's candidate should have it.
+    Named {
+        /// The lease key.
+        lease: String,
+        /// The token of the last term.
+        token: u64,
+    },
     /// No notification arrived before the deadline.
     Nothing,
 }
@@ -185,7 +193,8 @@ impl LeaseOperation {
 /// What a [`LeaseOperation`] does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Win the lease if nobody holds it, or if this instance's id holds it. Otherwise record it as a standby.
+    /// Win the lease if nobody holds it, or if this instance's id holds it. Otherwise, or while the lease is reserved for
+    /// a better standby, record it as a standby.
     Acquire {
         /// The number of this attempt. Each attempt of an instance has a larger one.
         attempt: u64,
@@ -193,6 +202,7 @@ pub(crate) enum Action {
         floor: u64,
         /// The longest time until this instance's next attempt, without the jitter.
         wait: Duration,
+        rank: Rank,
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },
@@ -200,7 +210,8 @@ pub(crate) enum Action {
     Release { token: u64 },
     /// Read who holds the lease.
     Look,
-    /// Ask whoever holds the lease to step down. It learns this with its next renewal.
+    /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
+    /// successor, or is empty.
     Resign,
     /// Read the last recorded run, and the server's time.
     LastRun,
@@ -229,6 +240,8 @@ pub enum Answer {
     },
     /// To a release: the lease was deleted.
     Released,
+    /// The same, but only the successor has been notified. A session notifies the others, and answers `Released`.
+    HandedOver,
     /// To every action: it had no effect, because of this lease. The lease may have this instance's id, with another
     /// token.
     Held(HeldLease),
@@ -262,7 +275,8 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
-    /// Whether strict mode has parked the lease, so that nobody leads until it expires. See [`strict`].
+    /// Whether strict mode has parked the lease, so that nobody leads until it expires. See [`strict`]. A free lease
+    /// that is reserved for a better standby looks the same.
     pub(crate) fn is_parked(&self) -> bool {
         self.holder.as_str().starts_with(strict::PARKED_PREFIX)
     }

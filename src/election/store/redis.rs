@@ -9,6 +9,7 @@ macro_rules! script {
 
 mod check;
 mod eviction;
+mod listener;
 mod membership;
 mod record;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 pub use check::Finding;
 use eviction::EvictionCheck;
+use listener::RedisListener;
 use redis::{Cmd, Value};
 
 use super::kept::IdleSessions;
@@ -30,23 +32,19 @@ use super::strict::{
     DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
     Strictness, after_follow_up,
 };
-use super::{
-    Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed,
-};
+use super::{Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, Session, sealed};
 use crate::clock::Instant;
 use crate::election::error::Error;
-use crate::election::key::{Group, InstanceId};
+use crate::election::key::InstanceId;
+use crate::election::succession::HEAD_START;
 use crate::election::term::parse_token;
 use crate::log;
 #[cfg(feature = "tls")]
 use crate::redis::TlsSettings as Encryption;
 use crate::redis::{
-    CallError, Connection, Credentials, Deadline, Endpoint, Lookups, Outcome, PubSubEvent, Reply, Request,
-    Resolver, Subscription, Usage, Waker, shortened,
+    CallError, Connection, Credentials, Deadline, Endpoint, Lookups, Outcome, Reply, Request, Resolver,
+    Usage, Waker, shortened,
 };
-
-/// The channel of a lease's release notifications is the lease key with this suffix.
-const CHANNEL_SUFFIX: &str = ":wake";
 
 /// What an election needs of its connections.
 static USAGE: Usage = Usage {
@@ -333,6 +331,10 @@ impl RedisSession {
         let Some((first, ..)) = calls.first() else { return };
         let mut request = Request::about(first.group.lease());
         calls.iter().for_each(|(operation, call, _)| request.add(&command(operation, call)));
+        if calls.iter().any(|(_, call, _)| matches!(call, ScriptCall::Announce { .. })) {
+            // If the deadline passes, the call says so.
+            deadline.pause(HEAD_START).ok();
+        }
         // Over a new connection they could reach another server, where they would be wrong.
         let Some(replies) = self.connection.call_again(&request, deadline) else { return };
         for ((operation, call, result), reply) in calls.into_iter().zip(replies) {
@@ -347,8 +349,8 @@ impl RedisSession {
 }
 
 impl Session for RedisSession {
-    /// One exchange with the server. In strict mode replicas are waited for, and follow-up calls can be needed; without it, the
-    /// `strict_state` does nothing.
+    /// One exchange with the server, which in strict mode waits for replicas. A handover and strict mode can need follow-up
+    /// calls.
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
         let Some(first) = batch.first() else { return Vec::new() };
         let now = Instant::now();
@@ -403,61 +405,10 @@ impl Session for RedisSession {
     }
 }
 
-#[derive(Debug)]
-struct RedisListener {
-    subscription: Subscription,
-    groups: Vec<Group>,
-    /// The channels of these groups.
-    channels: Vec<String>,
-}
-
-impl RedisListener {
-    fn new(subscription: Subscription) -> Self {
-        Self { subscription, groups: Vec::new(), channels: Vec::new() }
-    }
-}
-
-impl Listener for RedisListener {
-    fn next(&mut self, groups: &[Group], deadline: &Deadline) -> Result<ListenerEvent, CallError> {
-        if self.groups != groups {
-            self.groups = groups.to_vec();
-            if let Some(group) = groups.first() {
-                self.subscription.stay_with(group.lease());
-            }
-            self.channels = groups.iter().map(|group| format!("{}{CHANNEL_SUFFIX}", group.lease())).collect();
-        }
-        loop {
-            match self.subscription.next(&self.channels, deadline)? {
-                PubSubEvent::Subscribed => return Ok(ListenerEvent::Listening),
-                PubSubEvent::Nothing => return Ok(ListenerEvent::Nothing),
-                PubSubEvent::Message { channel, payload } => {
-                    if let Some(event) = read_notification(&channel, &payload, groups) {
-                        return Ok(event);
-                    }
-                }
-            }
-        }
-    }
-
-    fn reset(&mut self) {
-        self.subscription.disconnect();
-    }
-
-    fn waker(&self) -> Waker {
-        self.subscription.waker()
-    }
-}
-
-/// Reads a message. `None` if it is not a release notification of one of these groups.
-fn read_notification(channel: &str, payload: &str, groups: &[Group]) -> Option<ListenerEvent> {
-    let lease = channel.strip_suffix(CHANNEL_SUFFIX)?;
-    let group = groups.iter().find(|group| group.lease() == lease)?;
-    Some(ListenerEvent::Released { lease: group.lease().to_owned(), token: parse_token(payload)? })
-}
-
 const ACQUIRE: &str = script!("acquire.lua");
 const RENEW: &str = script!("renew.lua");
 const RELEASE: &str = script!("release.lua");
+const ANNOUNCE: &str = script!("announce.lua");
 const LOOK: &str = script!("look.lua");
 const RESIGN: &str = script!("resign.lua");
 const LAST_RUN: &str = script!("last_run.lua");
@@ -481,6 +432,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::Acquire { .. } => ACQUIRE,
         ScriptCall::Renew { .. } => RENEW,
         ScriptCall::Release { .. } => RELEASE,
+        ScriptCall::Announce { .. } => ANNOUNCE,
         ScriptCall::Look => LOOK,
         ScriptCall::Resign => RESIGN,
         ScriptCall::LastRun => LAST_RUN,
@@ -494,13 +446,14 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     command.arg(script).arg(2).arg(operation.group.lease()).arg(operation.group.term());
     let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
     match call {
-        ScriptCall::Acquire { attempt, floor, wait, strict } => {
+        ScriptCall::Acquire { attempt, floor, wait, rank, strict } => {
             command.arg(id).arg(ttl).arg(floor).arg(attempt);
             if let Some(strict) = strict {
                 command.arg(millis(strict.longest)).arg(strict.replicas);
             }
             // The mark tells empty metadata from none.
             command
+                .arg(rank.to_string())
                 .arg(millis(*wait))
                 .arg(operation.id.metadata().map_or_else(String::new, |text| format!("={text}")));
             command.arg(operation.group.name()).arg(operation.group.kind().as_str());
@@ -517,7 +470,9 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::RecordFailure { token } => {
             command.arg(id).arg(token).arg(operation.end_reason());
         }
-        ScriptCall::Look | ScriptCall::Resign | ScriptCall::LastRun => {}
+        ScriptCall::Announce { token } => _ = command.arg(token),
+        ScriptCall::Resign => _ = command.arg(id),
+        ScriptCall::Look | ScriptCall::LastRun => {}
         ScriptCall::RecordRun { token, requested } => {
             command.arg(token).arg(requested);
         }
@@ -589,7 +544,10 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             let data_set = parse_data_set(data_set, strict.is_some())?;
             Some(ScriptReply { answer: Answer::Renewed { left, resign: word == "resign" }, data_set })
         }
-        (ScriptCall::Release { .. }, "released", []) => Some(Answer::Released.into()),
+        (ScriptCall::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
+        (ScriptCall::Release { .. } | ScriptCall::Announce { .. }, "released", []) => {
+            Some(Answer::Released.into())
+        }
         (ScriptCall::Release { .. }, "released", [error]) => {
             let (group, error) = (operation.group.name(), shortened(text(error)?));
             log::warn!(

@@ -26,6 +26,7 @@ use redis::Cmd;
 
 use super::{Action, Answer, CallError, ErrorClass, LeaseOperation, Outcome};
 use crate::clock::Instant;
+use crate::election::succession::Rank;
 
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.
 pub(crate) const PARKED_PREFIX: &str = "hold/";
@@ -78,11 +79,13 @@ impl fmt::Debug for DataSetId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ScriptCall {
     /// Win the lease, or park it.
-    Acquire { attempt: u64, floor: u64, wait: Duration, strict: Option<Strictness> },
+    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, strict: Option<Strictness> },
     /// Set the lease's expiry again.
     Renew { token: u64, strict: Option<StrictRenewal> },
-    /// Delete the lease, and notify the followers if `notify` is set.
+    /// Delete the lease. With `notify`, wake the successor, or all followers if there is none.
     Release { token: u64, notify: bool },
+    /// Notify all followers of a release.
+    Announce { token: u64 },
     /// Read who holds the lease.
     Look,
     /// Ask the leader to step down.
@@ -181,8 +184,8 @@ impl StrictState {
     /// The script call for an operation.
     pub(crate) fn script_call(&self, operation: &LeaseOperation, now: Instant) -> ScriptCall {
         match operation.action {
-            Action::Acquire { attempt, floor, wait } => {
-                ScriptCall::Acquire { attempt, floor, wait, strict: operation.strict }
+            Action::Acquire { attempt, floor, wait, rank } => {
+                ScriptCall::Acquire { attempt, floor, wait, rank, strict: operation.strict }
             }
             Action::Renew { token } => {
                 // When the first of these renewals reached the data set, another instance may have held a lease in an
@@ -220,6 +223,12 @@ impl StrictState {
             Ok(reply) => reply,
             Err(error) => return done(Err(error)),
         };
+        if let (Answer::HandedOver, Action::Release { token }) = (&answer, operation.action) {
+            return Evaluation {
+                result: Ok(Answer::Released),
+                follow_up: Some(ScriptCall::Announce { token }),
+            };
+        }
         let Some(strict) = operation.strict else { return done(Ok(answer)) };
         match (&answer, too_few_replicas(operation, strict, acknowledged)) {
             (Answer::Won { token, .. }, Some(error)) => {
@@ -264,6 +273,8 @@ pub(crate) fn after_follow_up(
     reply: Result<ScriptReply, CallError>,
 ) -> Result<Answer, CallError> {
     match (result, reply) {
+        // Without the announcement, the followers learn of the successor with their next attempt.
+        (Ok(Answer::Released), _) => Ok(Answer::Released),
         // The lease was parked once more, and lasts longer now.
         (Ok(_), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
         (Ok(answer), Ok(_)) => Ok(answer),
@@ -303,7 +314,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);
-    const ACQUIRE: Action = Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO };
+    const ACQUIRE: Action =
+        Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO, rank: Rank::DEFAULT };
     const RENEW: Action = Action::Renew { token: 7 };
 
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
+use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
 use crate::server::wait::CAP;
 use crate::server::{Reply, Server};
@@ -81,7 +82,7 @@ impl TestInstance {
 
     fn acquire_above(&mut self, floor: u64) -> Result {
         self.attempt += 1;
-        self.act(Action::Acquire { attempt: self.attempt, floor, wait: TTL })
+        self.act(Action::Acquire { attempt: self.attempt, floor, wait: TTL, rank: Rank::DEFAULT })
     }
 
     #[track_caller]
@@ -294,17 +295,31 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     let token = a.win();
     for attempt in [9, 10] {
         // Attempts are compared as numbers. As text, 9 is larger than 10.
-        expect_answer(a.act(Action::Acquire { attempt, floor: 0, wait: TTL }), Answer::Outdated);
+        expect_answer(
+            a.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+            Answer::Outdated,
+        );
     }
     assert_eq!(expect_held(a.look()).token, Some(token));
     expect_answer(a.release(token), Answer::Released);
-    expect_answer(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL }), Answer::Outdated);
+    expect_answer(
+        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+        Answer::Outdated,
+    );
     expect_answer(a.look(), Answer::Vacant);
     // The number counts only for the instance that won last.
     let token = b.win();
-    assert_eq!(expect_held(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL })).holder.as_str(), "b");
+    assert_eq!(
+        expect_held(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }))
+            .holder
+            .as_str(),
+        "b"
+    );
     expect_answer(b.release(token), Answer::Released);
-    assert!(matches!(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL }), Ok(Answer::Won { .. })));
+    assert!(matches!(
+        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+        Ok(Answer::Won { .. })
+    ));
 }
 
 fn tokens_grow_up_to_the_largest_one(store: &TestStore<'_>) {
@@ -369,7 +384,7 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
         b.operation(Action::Renew { token: mine }),
         b.operation(Action::Release { token: other }),
         b.operation(Action::Look),
-        a.operation(Action::Acquire { attempt: a.attempt, floor: 0, wait: TTL }),
+        a.operation(Action::Acquire { attempt: a.attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
         a.operation(Action::Release { token: mine }),
     ];
     let results = execute(&mut *a.session, &batch);
@@ -533,7 +548,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
         Action::Renew { token },
         Action::Release { token },
         Action::Look,
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT },
     ] {
         let error = a.act(action).expect_err("the connection is cut");
         assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Transient), "{error}");
@@ -721,7 +736,7 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
     let server = Server::start();
     let (mut a, bad) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
     server.command(&["SET", bad.group.term(), "no hash"]);
-    let acquire = Action::Acquire { attempt: 1, floor: 0, wait: TTL };
+    let acquire = Action::Acquire { attempt: 1, floor: 0, wait: TTL, rank: Rank::DEFAULT };
     let batch =
         [bad.operation(acquire), a.operation(acquire), bad.operation(acquire), a.operation(Action::Look)];
     let results = execute(&mut *a.session, &batch);
@@ -770,7 +785,7 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
     for action in [
         Action::Renew { token },
         Action::Release { token },
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT },
     ] {
         let error = a.act(action).expect_err("a replica does not answer");
         assert_eq!(error.class(), ErrorClass::WrongNode, "{action:?}: {error}");
@@ -788,7 +803,7 @@ fn the_scripts_refuse_to_run_on_a_replica() {
     for action in [
         Action::Renew { token: 1 },
         Action::Release { token: 1 },
-        Action::Acquire { attempt: 5, floor: 0, wait: TTL },
+        Action::Acquire { attempt: 5, floor: 0, wait: TTL, rank: Rank::DEFAULT },
     ] {
         let mut a = instance(&server.url(), "a");
         a.win();

@@ -480,8 +480,8 @@ impl Fleet {
         self.input_at(until, &address, Input::Answer { op, result: Err(timeout) });
         let who = address.0;
         let call = match action {
-            Action::Acquire { attempt, floor, wait } => {
-                ScriptCall::Acquire { attempt, floor, wait, strict: None }
+            Action::Acquire { attempt, floor, wait, rank } => {
+                ScriptCall::Acquire { attempt, floor, wait, rank, strict: None }
             }
             Action::Renew { token } => ScriptCall::Renew { token, strict: None },
             Action::Release { token } => ScriptCall::Release { token, notify: false },
@@ -494,8 +494,12 @@ impl Fleet {
             fleet.lease_commands += 1;
             let (now, keys) = (fleet.now, fleet.leases.entry(Arc::clone(&address.1)).or_default());
             keys.expire(|end| end <= now);
-            let server =
-                ServerState { now, time_us: now.as_micros() as u64, data_set: &DataSetId::default() };
+            let server = ServerState {
+                now,
+                time_us: now.as_micros() as u64,
+                data_set: &DataSetId::default(),
+                wake: None,
+            };
             let result = keys.execute(&fleet.instances[who].id, TTL, &call, server).map(|reply| reply.answer);
             fleet.transmit(who, Some(who), move |fleet| fleet.handle(&address, Input::Answer { op, result }));
         });

@@ -2,10 +2,11 @@
 
 use super::super::chance::Chance;
 use super::super::checker::Cause;
-use super::super::plan::{Conditions, MS, Nanos, nanos};
+use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
 use crate::election::event::Reason;
+use crate::election::succession::RESERVATION;
 
 impl<C: Chance> World<'_, C> {
     /// Changes a server's data, checks what that did to the lease, and replicates the change.
@@ -86,9 +87,24 @@ impl<C: Chance> World<'_, C> {
                     && it.work.is_none()
                     && !rests
             });
-            let worst = able.map(|it| (nanos(it.settings.timing.jitter), nanos(it.ttl()))).min();
-            if let Some((jitter, ttl)) = worst {
-                self.checker.taken_over(now, jitter, ttl);
+            let best = able.clone().filter_map(|it| it.settings.priority).max();
+            let winner =
+                self.instances.iter().find(|it| it.id == *holder).and_then(|it| it.settings.priority);
+            // A jitter that outlasts the reservation can make the second best miss its turn.
+            let is_prompt = able.clone().all(|it| it.settings.timing.jitter < RESERVATION / 2);
+            self.checker.holds(now, winner.is_none() || winner >= best || !is_prompt, || {
+                format!("{holder} wins beside a standby with priority {best:?}")
+            });
+            // Only an instance that another one outranks, dead or alive, may have to wait.
+            let top = self.instances.iter().filter_map(|it| it.settings.priority).max();
+            let delays = able.map(|it| match (it.settings.priority, it.settings.timing.jitter) {
+                (priority @ Some(_), jitter) if priority < top => {
+                    (nanos(2 * jitter + LONGEST_RESERVATION), nanos(it.ttl()))
+                }
+                (_, jitter) => (nanos(jitter), nanos(it.ttl())),
+            });
+            if let Some((delay, ttl)) = delays.min() {
+                self.checker.taken_over(now, delay, ttl);
             }
         }
         self.checker.vacant_since = None;

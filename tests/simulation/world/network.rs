@@ -9,6 +9,7 @@ use super::{Event, GO, Packet, SOON, World, passing};
 use crate::election::machine::Input;
 use crate::election::store::strict::{ReplicaWait, ScriptCall, ScriptReply, after_follow_up};
 use crate::election::store::{Answer, CallError, Outcome};
+use crate::election::succession::HEAD_START;
 
 /// Marks the number of a second request, which follows from the answer to the first.
 const FOLLOWS: u64 = 1 << 40;
@@ -52,6 +53,9 @@ impl<C: Chance> World<'_, C> {
             if self.plan.conditions == Conditions::Calm { PacketFaults::default() } else { packet_faults };
         let Delivery { mut request, mut reply, copy } =
             self.chance.delivery(who, number, packet_faults, nanos(ttl));
+        if matches!(call, ScriptCall::Announce { .. }) {
+            request = request.map(|takes| takes + nanos(HEAD_START));
+        }
         self.through(who, number, &mut request, hole_out.max(self.cut_until(who, node)));
         self.through(who, number, &mut reply, hole_in);
         let packet = Packet { who, life, op, id, ttl, ask: Ask::Ours(call), node, wait, reply };
@@ -99,20 +103,35 @@ impl<C: Chance> World<'_, C> {
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
         // First expire the lease, so that its end does not count as an effect of this request.
         self.serve(node, Cause::Expired, |server, now| server.expire(now));
+        let is_old = self.instances.get(packet.who).is_some_and(|it| it.settings.priority.is_none());
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
+            // The scripts of an older release neither name a successor nor give way to one.
+            let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys));
             result = match bug {
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
                 None => server.execute(now, id, *ttl, ask),
             };
+            if let Some(standbys) = hidden {
+                server.keys.standbys = standbys;
+                if let Ok(ScriptReply { answer: Answer::Won { .. }, .. }) = result {
+                    server.keys.standbys.term_began(id);
+                }
+            }
         });
         self.note(|| format!("server {node}: {} {:?} -> {result:?}", packet.who, packet.ask));
         if let (
-            Ask::Ours(ScriptCall::Release { token, notify: true }),
+            Ask::Ours(ScriptCall::Release { token, notify: true } | ScriptCall::Announce { token }),
             Ok(ScriptReply { answer: Answer::Released, .. }),
         ) = (&packet.ask, &result)
         {
-            self.wake(node, *token);
+            (0..self.instances.len())
+                .for_each(|who| self.notify(who, node, Input::ReleaseNotified { token: *token }));
+        }
+        for (id, token) in self.servers.nodes[node].server.named.take() {
+            if let Some(who) = self.instances.iter().position(|it| it.id == id) {
+                self.notify(who, node, Input::NamedSuccessor { token });
+            }
         }
         self.await_replicas(packet, result);
     }
@@ -135,15 +154,13 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
-    fn wake(&mut self, node: usize, token: u64) {
-        for who in 0..self.instances.len() {
-            let it = &self.instances[who];
-            let hears = it.view == node && self.now >= self.cut_until(who, node);
-            if hears && self.now >= it.deaf_until && self.now >= it.hole_in && it.machine.is_some() {
-                let (life, turns) = (it.life, it.turns);
-                let takes = 2 * SOON + self.chance.lag(who, turns);
-                self.push(takes, Event::Turn { who, life, input: Input::ReleaseNotified { token } });
-            }
+    fn notify(&mut self, who: usize, node: usize, input: Input) {
+        let it = &self.instances[who];
+        let hears = it.view == node && self.now >= self.cut_until(who, node);
+        if hears && self.now >= it.deaf_until && self.now >= it.hole_in && it.machine.is_some() {
+            let (life, turns) = (it.life, it.turns);
+            let takes = 2 * SOON + self.chance.lag(who, turns);
+            self.push(takes, Event::Turn { who, life, input });
         }
     }
 

@@ -29,7 +29,8 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         let id: InstanceId = format!("{who}-{}", it.life).as_str().into();
         let moment = Moment { at: it.local(now), dice };
-        it.machine = Some(Machine::new(id.clone(), it.settings.timing, moment));
+        let machine = it.machine.insert(Machine::new(id.clone(), it.settings.timing, moment));
+        machine.set_priority(it.settings.priority.unwrap_or(0));
         it.id = id;
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
         (it.last_demotion, it.request, it.seen) = (None, None, 0);

@@ -15,6 +15,10 @@ pub(crate) struct CampaignOptions {
     #[command(flatten)]
     pub(crate) lease: LeaseOptions,
 
+    /// The standby with the highest priority leads next; a leader is never deposed
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, allow_negative_numbers = true)]
+    pub(crate) priority: i64,
+
     /// Sample whether this instance leads at this interval
     ///
     /// Prints the first sample, every change, the first sample after a gap, and otherwise about one every 100 ms.

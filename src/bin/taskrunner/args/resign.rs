@@ -10,6 +10,10 @@ pub(crate) struct ResignOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,
 
+    /// The name or id of the standby that should lead next
+    #[arg(long, value_name = "NAME")]
+    pub(crate) to: Option<String>,
+
     /// How long to wait for the leader to step down [default: the rest of its lease plus 90s]
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     pub(crate) timeout: Option<Duration>,
@@ -21,6 +25,8 @@ stops its work, releases the lease and stays out of the election for its --wait
 interval. A Go TaskRunner leader cannot be asked to resign.
 
 Exit status:
-  0  the leader stepped down, or there was no leader
-  1  the leader cannot be asked or did not step down in time; Redis error
-  2  invalid option or URL";
+  0  the leader stepped down, or there was no leader; with --to, that
+     instance leads
+  1  the leader cannot be asked or did not step down in time; with --to,
+     another instance leads or none; Redis error
+  2  invalid option or URL; --to names no standby, or several";

@@ -25,6 +25,10 @@ pub(crate) struct RunOptions {
     #[command(flatten)]
     pub(crate) lease: LeaseOptions,
 
+    /// The standby with the highest priority leads next; a leader is never deposed
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, allow_negative_numbers = true)]
+    pub(crate) priority: i64,
+
     /// Maximum time between asking the command to stop and killing it
     #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = grace_period)]
     pub(crate) grace: Duration,
@@ -87,7 +91,11 @@ pub(crate) struct RunOptions {
 impl RunOptions {
     /// An elector's builder with the defaults of `run`.
     pub(crate) fn builder(&self, store: RedisStore) -> Builder {
-        let builder = self.lease.builder(store, &self.target.group).safety_margin(self.safety_margin());
+        let builder = self
+            .lease
+            .builder(store, &self.target.group)
+            .safety_margin(self.safety_margin())
+            .priority(self.priority);
         if self.lease.name.is_some() { builder } else { builder.name(host_name()) }
     }
 

@@ -40,7 +40,10 @@ pub(super) fn run(
                     }
                 }
                 NextStep::HandOver(left) => {
-                    // A machine that is alone must be back in time for the next run.
+                    // A machine that is alone must be back in time for the next run, and a failed term pauses for `wait`.
+                    if wait <= left / 4 {
+                        term.leadership.fail("a scheduled run has failed");
+                    }
                     term.hand_over(wait.min(left / 4));
                     break;
                 }

@@ -24,3 +24,10 @@ fn a_non_candidate_looks_less_and_less_often_and_contends_as_soon_as_it_may() {
     scene.wakes(1775, &["look"]).at(1776, Input::SetCandidate(true), &[]);
     scene.answer(1777, Ok(Answer::Vacant), &["acquire attempt 1 floor 0 by 2277"]);
 }
+
+#[test]
+fn a_successor_tries_without_jitter() {
+    let mut scene = following(JITTER);
+    scene.dice = 0.9;
+    scene.at(100, Input::NamedSuccessor { token: 5 }, &["acquire attempt 2 floor 5 by 600"]);
+}

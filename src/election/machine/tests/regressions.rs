@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::election::options::Options;
+use crate::election::succession::Rank;
 
 /// One instance on a store that executes what arrives, on a network that may lose replies.
 struct Stage {
@@ -203,7 +204,7 @@ fn whatever_operation_fails_and_however_the_election_goes_on_to_lead_and_to_rene
                 assert!(matches!(stage.machine.phase, Phase::Leading(_)), "{fault:?} of request {number}");
             }
             for action in [
-                Action::Acquire { attempt: 1, floor: 0, wait: timing.wait },
+                Action::Acquire { attempt: 1, floor: 0, wait: timing.wait, rank: Rank::DEFAULT },
                 Action::Renew { token: 1 },
                 Action::Release { token: 1 },
                 Action::Look,

@@ -5,8 +5,13 @@ use std::time::Duration;
 
 use super::super::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness};
 use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome};
+use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::key::InstanceId;
+use crate::election::succession::RESERVED_RETRY;
 use crate::election::term::{LONGEST_TOKEN, next_token};
+
+/// For a standby's lifetime, a lease without an expiry counts as this long.
+const LONGEST_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The lease key and the term key of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +22,7 @@ pub(crate) struct GroupKeys {
     pub(crate) run: Option<(u64, String)>,
     /// The token whose leader was asked to step down, also a field of the term key.
     pub(crate) resign: Option<u64>,
+    pub(crate) standbys: StoredStandbys,
 }
 
 /// The lease key.
@@ -44,13 +50,15 @@ pub(crate) struct StoredTerm {
 }
 
 /// What the scripts read from the server, apart from the keys.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct ServerState<'a> {
     /// The clock by which leases expire.
     pub(crate) now: Duration,
     /// Redis' `TIME`, in microseconds.
     pub(crate) time_us: u64,
     pub(crate) data_set: &'a DataSetId,
+    /// `None` for a shard, which has no standbys.
+    pub(crate) wake: Option<WakeFunction<'a>>,
 }
 
 impl GroupKeys {
@@ -67,9 +75,16 @@ impl GroupKeys {
         call: &ScriptCall,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
+        let time = Duration::from_micros(server.time_us);
         match call {
-            ScriptCall::Acquire { attempt, floor, strict, .. } => {
-                return self.acquire(id, ttl, *attempt, *floor, *strict, server);
+            ScriptCall::Acquire { attempt, floor, wait, rank, strict } => {
+                let mut caller = StoredStandby { id: id.clone(), rank: *rank, seen: time, lifetime: ttl };
+                let reply = self.acquire(&caller, ttl, *attempt, *floor, *strict, server)?;
+                if let (Answer::Held(lease), Some(_)) = (&reply.answer, server.wake) {
+                    caller.lifetime += lease.remaining.unwrap_or(LONGEST_LEASE).min(*wait);
+                    self.standbys.register(caller);
+                }
+                return Ok(reply);
             }
             ScriptCall::Renew { token, strict } if self.is_held(id, *token) => {
                 let resign = self.resign == Some(*token);
@@ -86,7 +101,7 @@ impl GroupKeys {
                 let data_set = Some(server.data_set.clone());
                 return Ok(ScriptReply { answer: Answer::Renewed { left, resign }, data_set });
             }
-            ScriptCall::Release { token, .. } => {
+            ScriptCall::Release { token, notify } => {
                 let is_held = self.is_held(id, *token);
                 let is_its_term = |term: &&mut StoredTerm| term.token == *token && term.holder == *id;
                 if let Some(term) = self.term.as_mut().filter(is_its_term)
@@ -97,9 +112,13 @@ impl GroupKeys {
                 }
                 if is_held {
                     self.lease = None;
-                    return Ok(Answer::Released.into());
+                    let wake = server.wake.filter(|_| *notify);
+                    let has_successor =
+                        wake.is_some_and(|wake| self.standbys.wake_successor(*token, time, wake));
+                    return Ok(if has_successor { Answer::HandedOver } else { Answer::Released }.into());
                 }
             }
+            ScriptCall::Announce { .. } => return Ok(Answer::Released.into()),
             ScriptCall::ConfirmParked { data_set, strict }
                 if self.is_parked_by(id) && data_set == server.data_set =>
             {
@@ -110,7 +129,7 @@ impl GroupKeys {
             ScriptCall::Resign => {
                 let answer = self.look(server.now);
                 if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
-                    self.resign = Some(*token);
+                    (self.resign, self.standbys.requested) = (Some(*token), Some(id.clone()));
                 }
                 return Ok(answer.into());
             }
@@ -137,13 +156,14 @@ impl GroupKeys {
 
     fn acquire(
         &mut self,
-        id: &InstanceId,
+        caller: &StoredStandby,
         ttl: Duration,
         attempt: u64,
         floor: u64,
         strict: Option<Strictness>,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
+        let id = &caller.id;
         self.shorten(server.now);
         let is_parked_by_us = strict.is_some() && self.is_parked_by(id);
         if !is_parked_by_us && self.lease.as_ref().is_some_and(|lease| lease.holder != *id) {
@@ -190,6 +210,13 @@ impl GroupKeys {
                 return Ok(ScriptReply { answer: self.look(server.now), data_set });
             }
         }
+        if self.lease.is_none()
+            && server.wake.is_some_and(|wake| self.standbys.is_reserved(caller, last, wake))
+        {
+            let (holder, remaining) = (PARKED_PREFIX.into(), Some(RESERVED_RETRY));
+            return Ok(Answer::Held(HeldLease { holder, token: None, remaining, strict: None }).into());
+        }
+        self.standbys.term_began(id);
         let expires = Some(server.now.saturating_add(ttl));
         self.lease = Some(Lease { holder: id.clone(), expires });
         self.term = Some(StoredTerm {

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use super::{MemoryConnection, MemoryState, MemoryStore};
 use crate::election::key::Group;
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession, ring_field};
-use crate::election::store::standbys::{new_entry, update_slots};
 use crate::election::store::{Action, Answer, LeaseOperation};
 use crate::redis::CallError;
 
@@ -16,17 +15,19 @@ pub(super) struct MemoryRecords(HashMap<String, HashMap<String, String>>);
 impl MemoryRecords {
     /// Does what `term_began.lua`, `term_ended.lua` and `record_failure.lua` do, except for shards.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
+        let is_attempt = matches!(operation.action, Action::Acquire { .. });
         if operation.group.is_shard()
-            || !matches!(answer, Answer::Won { .. } | Answer::Released | Answer::Recorded)
+            || !(is_attempt || matches!(answer, Answer::Released | Answer::HandedOver | Answer::Recorded))
         {
             return;
         }
         let LeaseOperation { group, id, .. } = operation;
         let fields = self.0.entry(group.lease().to_owned()).or_default();
+        fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
+        fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
         let count: u64 = fields.get("terms").and_then(|count| count.parse().ok()).unwrap_or(0);
         if let Answer::Won { token, .. } = answer {
             let mut set = |name: &str, value: String| fields.insert(name.to_owned(), value);
-            set("name", group.name().to_owned());
             set("kind", group.kind().to_string());
             set("since", time_us.to_string());
             set("terms", (count + 1).to_string());
@@ -47,23 +48,6 @@ impl MemoryRecords {
         };
         let since = fields.get("since").cloned().unwrap_or_default();
         fields.insert(ring_field("term", count), format!("{token} {since} {ended} {reason} {id}"));
-    }
-
-    /// Does what `standbys.lua` does.
-    pub(super) fn note_standby(&mut self, operation: &LeaseOperation, answer: &Answer, now_ms: u64) {
-        let LeaseOperation { group, id, action: Action::Acquire { wait, .. }, .. } = operation else {
-            return;
-        };
-        let own = match answer {
-            _ if group.is_shard() => return,
-            Answer::Held(lease) => Some(new_entry(operation, *wait, lease.remaining, now_ms)),
-            Answer::Won { .. } => None,
-            _ => return,
-        };
-        let fields = self.0.entry(group.lease().to_owned()).or_default();
-        fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
-        fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
-        update_slots(fields, id.as_str(), own, now_ms);
     }
 }
 
@@ -129,6 +113,7 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     let mut keys = state.groups.get(lease).cloned().unwrap_or_default();
     keys.expire(|end| end <= now);
     let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
+    fields.extend(keys.standbys.fields());
     if let Some(term) = keys.term {
         fields.extend([("token".into(), term.token.to_string()), ("holder".into(), term.holder.to_string())]);
     }

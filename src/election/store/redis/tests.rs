@@ -12,7 +12,9 @@ use crossbeam_channel::unbounded;
 
 use super::*;
 use crate::clock::Instant;
+use crate::election::key::Group;
 use crate::election::store::Action;
+use crate::election::store::ListenerEvent;
 use crate::election::store::sealed::Open;
 use crate::redis::ErrorClass;
 use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, serve};

@@ -1,8 +1,9 @@
 -- Wins the lease if nobody holds it, or if it is an old lease of this instance. In strict mode it may park the lease
--- instead. A caller that does not win is recorded as a standby.
+-- instead. A caller that does not win is recorded as a standby. A free lease can be reserved for a better standby.
 -- KEYS: lease, term. ARGV: id, ttl (ms), floor, attempt; in strict mode also the longest ttl (ms) and the number of
--- replicas; then the arguments of standbys.lua and of term_began.lua.
+-- replicas; then the rank, wait (ms), the metadata after a '=' or nothing, and the arguments of term_began.lua.
 --#include "prelude.lua"
+--#include "data_set.lua"
 --#include "term_began.lua"
 --#include "standbys.lua"
 
@@ -19,20 +20,23 @@ local function shorten(holder)
 end
 
 -- Records the caller as a standby, and says who holds the lease. A failure to record it must not stop the election.
-local function stand_by(id, ttl, holder)
-  pcall(update_standbys, id, ttl, redis.call('PTTL', lease))
+local function stand_by(caller, holder)
+  pcall(update_standbys, caller, redis.call('PTTL', lease))
   return held(holder)
 end
 
 local refused = check_write()
 if refused then return refused end
 
-local id, ttl, floor, attempt, own_longest, replicas = unpack(ARGV)
+local id, ttl, floor, attempt, own_longest, replicas = unpack(ARGV, 1, #ARGV - 3)
+local rank, wait, marked_metadata = unpack(ARGV, #ARGV - 2)
+local metadata = marked_metadata:match('^=(.*)')
+local caller = {id = id, ttl = ttl, wait = wait, rank = rank, metadata = metadata}
 local strict, parked_id = own_longest ~= nil, 'hold/' .. id
 local holder = redis.call('GET', lease)
 if holder then shorten(holder) end
 local is_parked_by_us = strict and holder == parked_id
-if holder and holder ~= id and not is_parked_by_us then return stand_by(id, ttl, holder) end
+if holder and holder ~= id and not is_parked_by_us then return stand_by(caller, holder) end
 
 local term = redis.call(
   'HMGET', term_key, 'token', 'holder', 'attempt', 'lineage', 'until', 'replicas', 'longest')
@@ -60,7 +64,7 @@ if strict then
   data_set = read_data_set(replicas)
   if type(data_set) == 'table' then return data_set end
   local is_known = term[4] == data_set
-  if is_parked_by_us and is_known then return stand_by(id, ttl, holder) end
+  if is_parked_by_us and is_known then return stand_by(caller, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
   longest = math.max(own_longest, tonumber(term[7]) or 0)
   if is_parked_by_us then
@@ -77,6 +81,14 @@ if strict then
   end
 end
 
+if not holder and parked_for <= 0 then
+  local is_known, gives_way = pcall(is_reserved, caller, last_token, now_ms)
+  if is_known and gives_way then
+    pcall(update_standbys, caller, 50)
+    return {'held', 'hold/', 50, ''}
+  end
+end
+
 -- A user who may acquire, but not renew or release, must not win: it would lead for one ttl again and again, and keep
 -- the lease from other instances. So the commands for that are tried here. DEL comes before PEXPIRE, so that an old
 -- lease of this instance does not last longer if the user may not write the new one.
@@ -90,12 +102,12 @@ if parked_for > 0 then
     'replicas', replicas, 'longest', digits(longest))
   redis.call('SET', lease, parked_id, 'PX', digits(parked_for))
   -- Its confirmation can extend the parked lease to the longest ttl.
-  pcall(update_standbys, id, ttl, longest)
+  pcall(update_standbys, caller, longest)
   return {'parked', parked_id, parked_for, term[4] ~= data_set and data_set or nil}
 end
 -- A damaged record must not stop the election.
 pcall(record_term, digits(token), digits(now_us), id)
-pcall(update_standbys, id, ttl)
+pcall(update_standbys, caller)
 redis.call(
   'HSET', term_key, 'token', digits(token), 'holder', id, 'since', digits(now_us), 'ttl', ttl, 'attempt', attempt)
 if strict then

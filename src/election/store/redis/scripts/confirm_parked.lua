@@ -2,6 +2,7 @@
 -- longest ttl from now on: until now, replicas could still acknowledge a lease in an earlier data set.
 -- KEYS: lease, term. ARGV: id, the data set that acknowledged it, the longest ttl (ms), the number of replicas.
 --#include "prelude.lua"
+--#include "data_set.lua"
 
 local refused = check_write()
 if refused then return refused end

@@ -16,28 +16,6 @@ local function is_parked(holder)
   return string.sub(holder, 1, 5) == 'hold/'
 end
 
--- The id of the server's data set, which changes when the server restarts or is promoted. Returns an error if the
--- server does not tell it, or if more replicas are attached than configured: then half of the configured ones would
--- be too few.
-local function read_data_set(replicas)
-  local info = redis.pcall('INFO', 'replication')
-  local id = type(info) == 'string' and string.match(info, 'master_replid:(%w+)')
-  if not id then
-    return redis.error_reply('INVALID strict mode needs master_replid of INFO replication, but '
-      .. (type(info) == 'table' and 'the server refused: ' .. info.err or 'this server does not have it'))
-  end
-  -- A replica that has connected again can be listed twice for a while.
-  local attached, count = {}, 0
-  for replica in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)') do
-    if not attached[replica] then attached[replica], count = true, count + 1 end
-  end
-  if count > tonumber(replicas) then
-    return redis.error_reply('INVALID ' .. count .. ' replicas are attached to this server, but strict mode counts on '
-      .. replicas .. '; configure the right number in all instances of the group, or detach the others')
-  end
-  return id
-end
-
 -- The reply that somebody holds the lease, or that it is parked. The term key belongs to an earlier holder if the
 -- present one is a Go instance, and says nothing about a leader if the lease is parked.
 local function held(holder)

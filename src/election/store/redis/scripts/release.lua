@@ -1,7 +1,14 @@
--- Deletes the lease and notifies the followers, if this id holds the lease with this token.
+-- Deletes the lease, if this id holds it with this token. Then wakes the successor, or else all followers.
 -- KEYS: lease, term. ARGV: id, token, whether to notify the followers (1 or 0).
 --#include "prelude.lua"
 --#include "term_ended.lua"
+--#include "successors.lua"
+
+local function wake_successor(token)
+  for _, standby in ipairs((ranked(read_slots(server_millis())))) do
+    if wake(standby.id, token) then return true end
+  end
+end
 
 local refused = check_write()
 if refused then return refused end
@@ -18,6 +25,7 @@ if not holder then return {'vacant'} end
 
 redis.call('DEL', lease)
 pcall(record_end, token)
+if notify == '1' and select(2, pcall(wake_successor, token)) == true then return {'handed'} end
 -- A user without the right to publish can still release. The followers then notice it later.
 local published = notify == '1' and redis.pcall('PUBLISH', lease .. ':wake', token)
 return {'released', type(published) == 'table' and published.err or nil}

@@ -2,6 +2,7 @@
 -- KEYS: lease, term. ARGV: id, token, ttl (ms); in strict mode also the number of replicas, and the data set that has
 -- acknowledged this term's renewals for the longest ttl, or an empty string.
 --#include "prelude.lua"
+--#include "data_set.lua"
 
 local refused = check_write()
 if refused then return refused end

@@ -1,12 +1,14 @@
 -- Asks the leader to step down. It reads the request with its next renewal. A Go instance has no token and reads none.
--- KEYS: lease, term.
+-- KEYS: lease, term. ARGV: the successor's id, or nothing.
 --#include "prelude.lua"
 
+local successor = unpack(ARGV)
 local refused = check_write()
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
 local answer = held(holder)
-if answer[4] ~= '' then redis.call('HSET', term_key, 'resign', answer[4]) end
+local token = answer[4]
+if token ~= '' then redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor) end
 return answer

@@ -1,29 +1,49 @@
--- Records standbys. store/standbys.rs has the format.
--- Takes two arguments off the end: wait (ms), and the metadata after a '=', or nothing.
+-- Records standbys, and reserves a free lease for the best. store/standbys.rs has the format.
+-- A caller is a table of id, ttl (ms), wait (ms), rank and metadata.
 --#include "term_began.lua"
-local metadata = table.remove(ARGV):match('^=(.*)')
-local wait = table.remove(ARGV)
+--#include "successors.lua"
 
 -- Deletes the caller's entry and those that are expired or damaged. With `left`, the lease's PTTL, it writes the
--- caller's new entry to the first free slot.
-local function update_standbys(id, ttl, left)
+-- caller's new entry to the first free slot, or else in place of the last standby if that ranks lower.
+local function update_standbys(caller, left)
   if kind == 'shards' then return end
-  local now, slots, own = server_millis(), {}, nil
-  if left then
-    local lifetime = math.min(wait, left < 0 and 86400000 or left) + ttl
-    own = digits(now) .. ' ' .. digits(lifetime) .. ' ' .. id .. (metadata and '\n' .. metadata or '')
-    -- A Go leader records no name, and the dashboard needs it.
-    if not redis.call('HMGET', term_key, 'name')[1] then redis.call('HSET', term_key, 'name', name, 'kind', kind) end
-  end
-  for at = 1, 32 do slots[at] = 'standby:' .. at - 1 end
-  for at, entry in ipairs(redis.call('HMGET', term_key, unpack(slots))) do
-    local seen, lifetime, standby = (entry or ''):match('^(%d+) (%d+) ([^\n]+)')
-    local is_free = not seen or standby == id or math.abs(now - seen) >= tonumber(lifetime)
-    if is_free and own then
-      redis.call('HSET', term_key, slots[at], own)
-      own = nil
-    elseif is_free and entry then
-      redis.call('HDEL', term_key, slots[at])
+  local now = server_millis()
+  local slots, own = read_slots(now), nil
+  for _, slot in ipairs(slots) do
+    local is_free = not slot.id or slot.id == caller.id
+    if is_free and left and not own then
+      own = slot
+    elseif is_free and slot.entry then
+      redis.call('HDEL', term_key, slot.field, slot.field .. ':rank')
     end
   end
+  if not left then return end
+  -- A Go leader records no name, and the dashboard needs it.
+  if not redis.call('HMGET', term_key, 'name')[1] then redis.call('HSET', term_key, 'name', name, 'kind', kind) end
+  own = own or ranked(slots)[32]
+  if own.rank and own.rank >= caller.rank then return end
+  local lifetime = math.min(caller.wait, left < 0 and 86400000 or left) + caller.ttl
+  redis.call('HSET', term_key, own.field,
+    digits(now) .. ' ' .. digits(lifetime) .. ' ' .. caller.id .. (caller.metadata and '\n' .. caller.metadata or ''))
+  if caller.rank ~= DEFAULT_RANK then
+    redis.call('HSET', term_key, own.field .. ':rank', caller.rank .. ' ' .. digits(now) .. ' ' .. caller.id)
+  end
+end
+
+-- Whether the lease, which is free after the term with this token, is reserved for a better standby than the caller.
+local function is_reserved(caller, token, now)
+  if kind == 'shards' then return false end
+  local standbys, requested = ranked(read_slots(now))
+  local after, recorded = (redis.call('HMGET', term_key, 'reserved')[1] or ''):match('^(%d+) (%d+)$')
+  local since, has_better = after == token and tonumber(recorded) or now, false
+  local age = math.abs(now - since)
+  if caller.id == requested or age >= 2 * 250 then return false end
+  for _, it in ipairs(standbys) do
+    if it.rank > caller.rank and it.id ~= caller.id and (age < 250 or tonumber(it.seen) >= since) then
+      has_better = true
+      if after ~= token then wake(it.id, token) end
+    end
+  end
+  if has_better then redis.call('HSET', term_key, 'reserved', token .. ' ' .. digits(since)) end
+  return has_better
 end

@@ -7,12 +7,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use redis::{PushKind, Value};
 
-use super::super::{parse_reply, read_notification};
+use super::super::listener::read_notification;
+use super::super::parse_reply;
 use crate::cases::cases;
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
 use crate::election::store::strict::StrictState;
 use crate::election::store::{Action, Answer, LeaseOperation, ListenerEvent};
+use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
 use crate::redis::tests::message as read_message;
 use crate::redis::tests::values::value;
@@ -113,7 +115,7 @@ const FLOOR: u64 = 41;
 fn action() -> impl Strategy<Value = Action> {
     select(
         &[
-            Action::Acquire { attempt: 7, floor: FLOOR, wait: Duration::ZERO },
+            Action::Acquire { attempt: 7, floor: FLOOR, wait: Duration::ZERO, rank: Rank::DEFAULT },
             Action::Renew { token: 42 },
             Action::Release { token: 42 },
             Action::Look,

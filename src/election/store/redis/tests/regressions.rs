@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::*;
+use crate::election::succession::Rank;
 use crate::rounds::rounds;
 use crate::server::{Reply, Server};
 
@@ -15,7 +16,8 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let server = Server::start();
     let mut admin = server.admin();
     let operation = |action| LeaseOperation { ttl: Duration::from_secs(3600), ..operation(action) };
-    let acquire = operation(Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO });
+    let acquire =
+        operation(Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO, rank: Rank::DEFAULT });
     let bytes =
         command(&acquire, &StrictState::default().script_call(&acquire, Instant::now())).get_packed_command();
     let send = |bytes: &[u8]| {

@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::election::store::Action;
+use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
 
 const WAIT: Duration = Duration::from_secs(6);
-const ACQUIRES: Action = Action::Acquire { attempt: 7, floor: 41, wait: WAIT };
+const RANK: &str = "6553509223372036854775808";
+const ACQUIRES: Action = Action::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT };
 const RENEWS: Action = Action::Renew { token: 42 };
 const RELEASES: Action = Action::Release { token: 42 };
 
@@ -47,7 +49,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             call(operation(ACQUIRES)),
             ACQUIRE,
-            &["me", "5000", "41", "7", "6000", "", "example", "election"][..],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election"][..],
         ),
         (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
         (call(operation(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
@@ -55,7 +57,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             call(strict(ACQUIRES)),
             ACQUIRE,
-            &["me", "5000", "41", "7", "7000", "3", "6000", "", "example", "election"],
+            &["me", "5000", "41", "7", "7000", "3", RANK, "6000", "", "example", "election"],
         ),
         (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
         (call(strict(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
@@ -268,16 +270,20 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 }
 
 #[test]
-fn whole_commands_are_shorter_than_the_scripts_of_release_4f39bc6() {
+fn whole_commands_stay_small() {
     let calls = [
-        (ACQUIRES, ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, strict: None }, 7908),
+        (
+            ACQUIRES,
+            ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT, strict: None },
+            10_600,
+        ),
         (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
         (RELEASES, ScriptCall::Release { token: 42, notify: true }, 3866),
         (Action::Look, ScriptCall::Look, 2987),
     ];
-    for (action, call, released) in calls {
+    for (action, call, limit) in calls {
         let first = EvictionCheck::default().extend(0, &call, command(&operation(action), &call));
         let bytes = first.get_packed_command().len();
-        assert!(bytes <= released, "{action:?} sends {bytes} bytes");
+        assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }
 }

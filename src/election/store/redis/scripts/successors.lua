@@ -1,0 +1,40 @@
+-- Reads and ranks the standbys. store/standbys.rs has the format, and succession.rs the rules.
+--#include "prelude.lua"
+
+local DEFAULT_RANK = '6553509223372036854775808'
+
+-- Returns all 32 slots. A slot has an id only if its standby is alive, and an entry unless it is empty.
+local function read_slots(now)
+  local slots = {}
+  for at = 1, 32 do slots[at] = 'standby:' .. at - 1 end
+  for at, entry in ipairs(redis.call('HMGET', term_key, unpack(slots))) do
+    local seen, lifetime, id = (entry or ''):match('^(%d+) (%d+) ([^\n]+)')
+    local is_alive = seen and math.abs(now - seen) < tonumber(lifetime)
+    slots[at] = {field = slots[at], entry = entry, seen = seen, id = is_alive and id}
+  end
+  return slots
+end
+
+-- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for.
+local function ranked(slots)
+  local standbys, fields = {}, {'token', 'successor'}
+  for _, slot in ipairs(slots) do
+    if slot.id then standbys[#standbys + 1], fields[#fields + 1] = slot, slot.field .. ':rank' end
+  end
+  local found = redis.call('HMGET', term_key, unpack(fields))
+  local token, requested = (found[2] or ''):match('^(%d+) (.+)')
+  requested = token == found[1] and requested
+  for at, it in ipairs(standbys) do
+    local rank, seen, id = (found[at + 2] or ''):match('^(%d+) (%d+) (.+)')
+    -- '9' sorts above every rank.
+    it.rank = it.id == requested and '9' or seen == it.seen and id == it.id and rank or DEFAULT_RANK
+  end
+  table.sort(standbys, function(a, b) return a.rank > b.rank or a.rank == b.rank and a.seen > b.seen end)
+  return standbys, requested
+end
+
+-- Tells a standby that it should take the lease. Returns whether it is listening.
+local function wake(id, token)
+  local count = redis.pcall('PUBLISH', lease .. ':' .. id .. ':wake', token)
+  return type(count) == 'number' and count > 0
+end

@@ -1,0 +1,243 @@
+//! Who leads next. A successor has a fixed time to answer, so a case is repeated if the machine may have stalled that long.
+
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use taskrunner::election::{Builder, Elector, LeaseStore, MemoryStore, RedisStore, group_status, history};
+
+use crate::logins::{rights, set_user};
+use crate::support::candidates::wait_until_following;
+use crate::support::command_line::{refused, taskrunner};
+use crate::support::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};
+use crate::support::{CAP, Campaign, Process, Reply, Server, eventually, run, unique_group, wait_until};
+
+const RESERVATION: Duration = Duration::from_millis(250);
+
+/// A group whose instances do nothing by themselves during a test.
+struct Fleet<S>(S, String);
+
+impl<S: LeaseStore + Clone> Fleet<S> {
+    fn new(store: &S) -> Self {
+        Self(store.clone(), unique_group("succession"))
+    }
+
+    fn builder(&self, priority: i64) -> Builder {
+        Elector::builder(self.0.clone(), &self.1).ttl(LONG).wait(LONG).priority(priority)
+    }
+
+    fn add(&self, priority: i64) -> Elector {
+        joined(self.builder(priority))
+    }
+}
+
+fn joined(builder: Builder) -> Elector {
+    let elector = builder.start().expect("good options");
+    wait_until(|| elector.status().leader.is_some());
+    elector
+}
+
+/// Frees the lease, and checks that `best` wins it. Returns false if another has won after the reservation.
+#[track_caller]
+fn succeeds(best: &Elector, others: &[Elector], free: impl FnOnce()) -> bool {
+    let from = Instant::now();
+    free();
+    wait_until(|| best.is_leader() || others.iter().any(Elector::is_leader));
+    assert!(best.is_leader() || from.elapsed() >= RESERVATION, "another instance did not give way");
+    best.is_leader()
+}
+
+fn stop(elector: &Elector) {
+    elector.stop().expect("a clean stop");
+}
+
+fn as_user(server: &Server, rights: &[&str]) -> RedisStore {
+    set_user(server, "svc", rights);
+    RedisStore::open(&server.url().replace("//", "//svc:svc@")).expect("a good URL")
+}
+
+/// Runs a case under the released ACL and in memory.
+macro_rules! on_both_stores {
+    ($case:ident) => {
+        let server = Server::start();
+        let store = as_user(&server, &rights());
+        wait_until(|| $case(&Fleet::new(&store)));
+        wait_until(|| $case(&Fleet::new(&MemoryStore::new())));
+    };
+}
+
+#[test]
+fn the_highest_priority_succeeds_even_from_behind_a_full_list_and_deposes_nobody() {
+    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
+        let leader = fleet.add(i64::MIN);
+        let others = Vec::from_iter((-16..16).chain([i64::MAX - 1]).map(|priority| fleet.add(priority)));
+        let best = fleet.add(i64::MAX);
+        let standbys = group_status(&fleet.0, &fleet.1).expect("it answers").standbys;
+        assert_eq!(standbys.iter().map(|it| it.priority).min(), Some(-14));
+        assert!(leader.is_leader());
+        succeeds(&best, &others, || stop(&leader))
+    }
+    on_both_stores!(case);
+}
+
+#[test]
+fn the_second_best_succeeds_if_the_best_does_not_answer() {
+    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
+        let [leader, stopped, drained, second] = [0, 9, 8, 0].map(|priority| fleet.add(priority));
+        let others = [-1, -2, -3].map(|priority| fleet.add(priority));
+        stop(&stopped);
+        drained.set_candidate(false).expect("drained");
+        succeeds(&second, &others, || stop(&leader))
+    }
+    on_both_stores!(case);
+}
+
+#[test]
+fn an_instance_whose_job_has_failed_comes_last() {
+    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
+        let (broken, substitute) = (joined(fleet.builder(9).wait(10 * MS)), fleet.add(0));
+        leads(&broken).fail("as planned");
+        broken.set_candidate(false).expect("released");
+        leads(&substitute);
+        broken.set_candidate(true).expect("it runs");
+        wait_until(|| group_status(&fleet.0, &fleet.1).expect("it answers").standbys.len() == 1);
+        succeeds(&fleet.add(-1), &[broken], || stop(&substitute))
+    }
+    on_both_stores!(case);
+}
+
+#[test]
+fn after_an_expiry_the_first_to_notice_wakes_the_best() {
+    let server = Server::start();
+    wait_until(|| {
+        let fleet = Fleet::new(&as_user(&server, &rights()));
+        let leader = fleet.add(0);
+        leader.set_candidate(false).expect("released");
+        server.command(&["SET", leader.key(), "crashed", "PX", "120000"]);
+        let (best, eager) = (fleet.add(1), joined(fleet.builder(0).wait(10 * MS)));
+        expect_listeners(&mut server.admin(), leader.key(), 3);
+        succeeds(&best, &[eager], || _ = server.command(&["PEXPIRE", leader.key(), "1"]))
+    });
+}
+
+#[test]
+fn a_release_wakes_a_listening_standby_first_and_then_publishes_the_bare_token() {
+    let server = Server::start();
+    let fleet = Fleet::new(&as_user(&server, &rights()));
+    let [leader, next, gone] = [0; 3].map(|priority| fleet.add(priority));
+    stop(&gone);
+    let (mut admin, key, token) = (server.admin(), leader.key(), leads(&leader).token().to_string());
+    let channels = [format!("{key}:{}:wake", next.id()), format!("{key}:wake")];
+    expect_listeners(&mut admin, &format!("{key}:{}", gone.id()), 0);
+    expect_listeners(&mut admin, &format!("{key}:{}", next.id()), 1);
+    channels.iter().for_each(|channel| _ = admin.command(&["SUBSCRIBE", channel]));
+    stop(&leader);
+    for channel in &channels {
+        let message = admin.read().expect("a message");
+        assert_eq!(Vec::from_iter(message.list().iter().map(Reply::text)), ["message", channel, &token]);
+    }
+    leads(&next);
+}
+
+#[test]
+fn an_acl_that_allows_only_the_release_channel_still_hands_over() {
+    let (server, key) = (Server::start(), key_of("job"));
+    let fleet =
+        Fleet(as_user(&server, &["~*", "+@all", "resetchannels", &format!("&{key}:wake")]), "job".into());
+    let [leader, next] = [0, 1].map(|priority| fleet.add(priority));
+    expect_listeners(&mut server.admin(), &key, 2);
+    stop(&leader);
+    leads(&next);
+    assert_eq!(next.status().counters.errors, 0);
+}
+
+#[test]
+fn a_rolling_deploy_with_a_rising_priority_changes_the_leader_once() {
+    let (server, mut random) = (Server::start(), StdRng::seed_from_u64(1));
+    let fleet = Fleet::new(&as_user(&server, &rights()));
+    let mut instances = [0; 5].map(|priority| fleet.add(priority));
+    let terms = || history(&fleet.0, &fleet.1).expect("it answers").terms.len();
+    for build in 1..=20 {
+        let (before, mut longest) = (terms(), Duration::ZERO);
+        instances.shuffle(&mut random);
+        for at in 0..5 {
+            let (old, from) = (std::mem::replace(&mut instances[at], fleet.add(build)), Instant::now());
+            stop(&old);
+            wait_until(|| instances.iter().any(Elector::is_leader));
+            longest = longest.max(from.elapsed());
+        }
+        assert!(
+            terms() == before + 1 || longest >= RESERVATION,
+            "deploy {build}: {} terms",
+            terms() - before
+        );
+    }
+}
+
+#[test]
+fn resign_hands_over_to_the_named_standby_or_says_who_has_won() {
+    let server = Server::start();
+    let resign = |stops_first: bool| {
+        let fleet = Fleet::new(&as_user(&server, &rights()));
+        let [leader, best, named] = [("old", 0), ("best", 9), ("named", -9)]
+            .map(|(name, priority)| joined(fleet.builder(priority).name(name)));
+        if stops_first {
+            stop(&named);
+        }
+        let mut command = Process::capture(&mut taskrunner(&[
+            "resign",
+            "--group",
+            &fleet.1,
+            "--redis",
+            &server.url(),
+            "--to",
+            "named",
+        ]));
+        command.prints("asked old/");
+        prompt_renewal(&mut server.admin(), leader.key(), if stops_first { 2 } else { 3 });
+        let winner = if stops_first { &best } else { &named };
+        match (command.exit_code(), command.printed()) {
+            (code, text)
+                if code == i32::from(stops_first) && text.contains(&format!("{} leads now", winner.id())) =>
+            {
+                Ok(())
+            }
+            other => Err(other),
+        }
+    };
+    eventually(CAP, || resign(false));
+    eventually(CAP, || resign(true));
+}
+
+#[test]
+fn resign_refuses_an_unknown_or_ambiguous_name_and_lists_the_standbys() {
+    let server = Server::start();
+    let fleet = Fleet::new(&as_user(&server, &rights()));
+    let [leader, one, two] = ["old", "web", "web"].map(|name| joined(fleet.builder(0).name(name)));
+    let resign = |name| taskrunner(&["resign", "--group", &fleet.1, "--redis", &server.url(), "--to", name]);
+    for name in ["web", "we", ""] {
+        let message = refused(resign(name));
+        assert!(message.contains(one.id()) && message.contains(two.id()), "{message}");
+    }
+    assert!(run(&mut resign(leader.id())).stdout.ends_with(b"leads already\n"));
+    assert_eq!(server.command(&["HGET", &term_of(leader.key()), "resign"]), Reply::Nil);
+    assert_eq!(follows(&one), leader.id());
+}
+
+#[test]
+fn the_priorities_of_campaign_and_run_are_listed() {
+    let server = Server::start();
+    let fleet = Fleet::new(&as_user(&server, &rights()));
+    let (_leader, url) = (fleet.add(0), server.url());
+    let campaign = Campaign::start(&fleet.1, &url, &["--priority", "-3"]);
+    wait_until_following(&campaign);
+    let command =
+        |args: &[&str]| taskrunner(&[&[args[0], "--group", &fleet.1, "--redis", &url], &args[1..]].concat());
+    let _run = Process::capture(&mut command(&["run", "--priority", "7", "--", "true"]));
+    wait_until(|| group_status(&url, &fleet.1).expect("it answers").metrics().contains(",priority=\"7\"} 1"));
+    for (format, expected) in [("text", "(priority -3, seen"), ("json", "\"priority\":-3")] {
+        let output = run(&mut command(&["status", "--format", format]));
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}
