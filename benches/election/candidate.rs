@@ -1,19 +1,22 @@
 //! The child process that runs one candidate.
 //!
 //! It prints `ready LEASE_KEY` after its first attempt and `promoted PID UNIX_MS` when it wins. It stops gracefully
-//! when its input closes, so it cannot outlive the benchmark.
+//! on SIGTERM, or when its input closes, so it cannot outlive the benchmark.
 
 use std::io::{self, Read};
-use std::process;
-use std::time::{Duration, SystemTime};
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+use std::{env, process};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use taskrunner::election::{Elector, RedisStore};
-
+use crate::elector::{self, announce_promotion, termination, wait_for_input};
 use crate::go::GoInstance;
+use crate::release;
 use crate::server::Admin;
 
 pub(crate) const FLAG: &str = "--candidate";
+
+const RELEASE: &str = "e903b6a8";
 
 // The defaults of both the Go TaskRunner and `Elector`.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
@@ -23,50 +26,41 @@ const JITTER: Duration = Duration::from_millis(5);
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
     Elector,
+    /// The elector of the last release.
+    Released,
     Polling,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 2] = [Self::Elector, Self::Polling];
+    pub(crate) const ALL: [Self; 3] = [Self::Elector, Self::Released, Self::Polling];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Elector => "taskrunner",
+            Self::Released => RELEASE,
             Self::Polling => "polling",
+        }
+    }
+
+    pub(crate) fn program(self) -> PathBuf {
+        static RELEASED: LazyLock<PathBuf> =
+            LazyLock::new(|| release::build(RELEASE, "benches/election/elector.rs"));
+        if self == Self::Released {
+            RELEASED.clone()
+        } else {
+            env::current_exe().expect("the benchmark has a path")
         }
     }
 }
 
 pub(crate) fn run(kind: &str, port: u16, group: &str) {
-    if kind == Kind::Elector.name() { run_elector(port, group) } else { run_polling(port, group) }
-}
-
-/// The wall clock, which all candidates share with Redis.
-pub(crate) fn unix_ms() -> f64 {
-    SystemTime::UNIX_EPOCH.elapsed().expect("the clock is past 1970").as_secs_f64() * 1e3
-}
-
-fn run_elector(port: u16, group: &str) {
-    let store = RedisStore::open(&format!("redis://127.0.0.1:{port}")).expect("a valid URL");
-    let elector = Elector::builder(store, group)
-        .on_promote(|_| announce_promotion())
-        // The parent fails on an unexpected line.
-        .on_error(|error| println!("error: {error}"))
-        .start()
-        .expect("the elector starts");
-    let events = elector.events();
-    while elector.status().leader.is_none() && !has_input(Duration::ZERO) {
-        // A timeout only repeats the checks.
-        events.recv_timeout(Duration::from_secs(1)).ok();
-    }
-    drop(events);
-    println!("ready {}", elector.key());
-    io::copy(&mut io::stdin(), &mut io::sink()).expect("the input is readable");
-    elector.stop().expect("the elector stops");
+    if kind == Kind::Elector.name() { elector::main() } else { run_polling(port, group) }
 }
 
 /// A byte of input moves a follower's next attempt to a random point of its interval.
 fn run_polling(port: u16, group: &str) {
+    let signal = termination();
+    let has_input = |timeout| wait_for_input(&signal, Some(timeout));
     let connection = Admin::tcp(port, TTL).expect("the server accepts");
     let mut lease = GoInstance::new(connection, group, process::id().to_string().leak(), TTL);
     let mut leads = lease.acquire();
@@ -87,14 +81,4 @@ fn run_polling(port: u16, group: &str) {
         assert!(lease.renew(), "the leader lost its lease");
     }
     assert!(lease.release(), "the leader lost its lease");
-}
-
-fn announce_promotion() {
-    println!("promoted {} {}", process::id(), unix_ms());
-}
-
-/// Waits for input or its end.
-fn has_input(timeout: Duration) -> bool {
-    let timeout = Timespec::try_from(timeout).expect("a few seconds");
-    poll(&mut [PollFd::new(&io::stdin(), PollFlags::IN)], Some(&timeout)).expect("a pipe can be polled") > 0
 }

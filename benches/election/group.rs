@@ -1,6 +1,5 @@
 //! A group of candidate processes, as the benchmark controls it.
 
-use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -8,11 +7,14 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::candidate::{self, Kind, unix_ms};
+use rustix::process::Signal;
+
+use crate::candidate::{self, Kind};
+use crate::elector::unix_ms;
 use crate::server::Server;
 use crate::server::process::Process;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Group<'a> {
     server: &'a Server,
@@ -40,7 +42,7 @@ impl<'a> Group<'a> {
         let (output, writer) = UnixStream::pair().expect("a socket pair");
         output.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let name = format!("bench-{}", rand::random::<u64>());
-        let mut command = Command::new(env::current_exe().expect("the benchmark has a path"));
+        let mut command = Command::new(kind.program());
         command.args([candidate::FLAG, kind.name(), &server.port().to_string(), &name]);
         command.stdin(Stdio::piped()).stdout(OwnedFd::from(writer));
         // If Redis stalls, hundreds of candidates fail at once, and their backtraces would swamp the machine.
@@ -76,14 +78,16 @@ impl<'a> Group<'a> {
         Takeover { since_kill: self.promoted_at - killed_at, since_expiry: self.promoted_at - expires_at }
     }
 
-    /// Stops the leader gracefully. Returns the milliseconds until the next leader's promotion.
+    /// Stops the leader gracefully. Returns the milliseconds from the signal to the next leader's line.
     pub(crate) fn stop_leader(&mut self) -> f64 {
         let mut leader = self.take_leader();
         let stopped_at = unix_ms();
-        leader.close_stdin();
+        leader.signal(Signal::TERM);
         self.settle();
+        let took = unix_ms() - stopped_at;
         assert!(stopped_at < self.promoted_at, "a follower was promoted before the leader stopped");
-        self.promoted_at - stopped_at
+        leader.finish();
+        took
     }
 
     /// Starts candidates until the group has its full size.

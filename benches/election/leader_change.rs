@@ -4,56 +4,80 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::candidate::{Kind, TTL};
+use crate::etcd::EtcdGroup;
 use crate::group::Group;
-use crate::report::{self, number, percentile};
+use crate::report::{self, median, number, percentile};
 use crate::server::Server;
 
 /// Followers per group, groups side by side, and leader changes per group.
-const FULL: [(usize, u32, u32); 3] = [(1, 100, 1), (10, 25, 4), (100, 10, 10)];
+const FULL: [(usize, u32, u32); 3] = [(1, 100, 1), (10, 25, 4), (100, 5, 20)];
 const QUICK: [(usize, u32, u32); 3] = [(1, 3, 1), (10, 2, 1), (100, 1, 2)];
 
 /// Lets the followers that lost an election finish their attempts, and a new one subscribe.
-const PAUSE: Duration = Duration::from_millis(25);
+const PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) fn measure(quick: bool) {
-    report::header(&[
-        "p50 / p99, ms",
-        "followers",
-        "samples",
-        "handover",
-        "takeover, from the kill",
-        "takeover, from the expiry",
-    ]);
+pub(crate) fn measure_handovers(quick: bool) {
+    let etcd = EtcdGroup::version().map(|version| format!("etcd {version}"));
+    if etcd.is_none() {
+        println!(
+            "\nSkipping etcd: etcd and etcdctl are not on the PATH. conda-forge's package etcd has both."
+        );
+    }
+    report::header(&["handover", "followers", "p50 / p99, ms", "taskrunner's share of that"]);
     for (followers, groups, rounds) in if quick { QUICK } else { FULL } {
         let server = Server::start();
-        let [mut electors, mut polling] = Kind::ALL.map(|kind| start(&server, kind, followers, groups));
+        // These handovers are so short that they would distort each other, so the groups take turns.
+        let mut electors = [Kind::Elector, Kind::Released].map(|kind| Group::start(&server, kind, followers));
+        let mut peer = etcd.as_ref().map(|_| EtcdGroup::start(followers));
+        let mut times: [Vec<f64>; 4] = Default::default();
+        for turn in 0..(groups * rounds) as usize {
+            for at in [turn % 2, 1 - turn % 2] {
+                thread::sleep(PAUSE);
+                times[at].push(electors[at].stop_leader());
+                electors[at].refill();
+            }
+            thread::sleep(PAUSE);
+            times[2].extend(peer.as_mut().map(EtcdGroup::replace_leader));
+        }
+        drop((electors, peer));
+        times[3] = sample(&mut start(&server, Kind::Polling, followers, groups), rounds, Group::stop_leader);
+        let names = [
+            Kind::Elector.name(),
+            Kind::Released.name(),
+            etcd.as_deref().unwrap_or_default(),
+            Kind::Polling.name(),
+        ];
+        for (name, own) in names.into_iter().zip(&times).filter(|(_, own)| !own.is_empty()) {
+            report::row(name, [followers.to_string(), summary(own), number(median(&times[0]) / median(own))]);
+        }
+    }
+}
 
+pub(crate) fn measure_takeovers(quick: bool) {
+    report::header(&["takeover, p50 / p99, ms", "followers", "from the kill", "from the expiry"]);
+    for (followers, groups, rounds) in if quick { QUICK } else { FULL } {
+        let server = Server::start();
+        let mut all = Kind::ALL.map(|kind| start(&server, kind, followers, groups));
         let crash = |group: &mut Group<'_>| {
             // A crash can come at any point between two renewals. A new leader may renew once early, so that is waited out.
             thread::sleep(TTL / 10 + (TTL / 2).mul_f64(rand::random()));
             group.kill_leader()
         };
         let takeovers = thread::scope(|scope| {
-            [&mut electors, &mut polling]
+            all.each_mut()
                 .map(|groups| scope.spawn(move || sample(groups, rounds, crash)))
                 .map(|thread| thread.join().expect("every takeover succeeds"))
         });
-
-        // An elector's handover is so short that other groups would distort it, so one group takes all samples.
-        electors.truncate(1);
-        let polling_handovers = sample(&mut polling, rounds, Group::stop_leader);
-        drop(polling);
-        let handovers = [sample(&mut electors, groups * rounds, Group::stop_leader), polling_handovers];
-
-        for ((kind, handovers), takeovers) in Kind::ALL.into_iter().zip(handovers).zip(takeovers) {
-            let (since_kill, since_expiry) =
+        for (kind, takeovers) in Kind::ALL.into_iter().zip(takeovers) {
+            let (since_kill, since_expiry): (Vec<f64>, Vec<f64>) =
                 takeovers.iter().map(|it| (it.since_kill, it.since_expiry)).unzip();
-            let counts = [followers, takeovers.len()].map(|count| count.to_string());
-            let times = [handovers, since_kill, since_expiry]
-                .map(|times| [50, 99].map(|percent| number(percentile(&times, percent))).join(" / "));
-            report::row(kind.name(), counts.into_iter().chain(times));
+            report::row(kind.name(), [followers.to_string(), summary(&since_kill), summary(&since_expiry)]);
         }
     }
+}
+
+fn summary(times: &[f64]) -> String {
+    [50, 99].map(|percent| number(percentile(times, percent))).join(" / ")
 }
 
 /// Spreads the starts over a renewal interval, so that the groups' leases do not expire together.

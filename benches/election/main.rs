@@ -1,19 +1,24 @@
-//! What an election costs and how fast it replaces a leader, beside a plain `SET NX PX` polling loop.
+//! What an election costs and how fast it replaces a leader, beside the last release, etcd and a plain `SET NX PX`
+//! polling loop.
 //!
 //! `cargo bench --bench election` prints the election tables of src/guide/performance.md, which describes the method.
-//! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, and
+//! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, the git history, and
 //! Redis 7.0 or later.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
 mod at_rest;
 mod candidate;
+mod elector;
+mod etcd;
 #[allow(dead_code, reason = "only the lease commands are needed")]
 #[path = "../../tests/support/go.rs"]
 mod go;
 mod group;
 mod is_leader;
 mod leader_change;
+#[path = "../support/release.rs"]
+mod release;
 #[path = "../support/report.rs"]
 mod report;
 #[path = "../../tests/support/server.rs"]
@@ -27,9 +32,10 @@ use server::{Admin, Reply, Server};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 4] = [
+const PARTS: [(&str, Measure); 5] = [
     ("is_leader", is_leader::measure),
-    ("leader_change", leader_change::measure),
+    ("handover", leader_change::measure_handovers),
+    ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
     ("shards", shards::measure),
 ];
@@ -58,6 +64,8 @@ fn main() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can be raised");
 
+    // The build must not run beside a measurement.
+    candidate::Kind::Released.program();
     report::setup(&Server::start());
     for (name, measure) in PARTS {
         if args.is_empty() || args.contains(&name) {

@@ -8,6 +8,8 @@
 #[path = "../support/proxy.rs"]
 #[allow(dead_code, reason = "both builds get the same delay, so it needs no calibration")]
 mod proxy;
+#[path = "../support/release.rs"]
+mod release;
 #[path = "../support/report.rs"]
 mod report;
 #[path = "../../tests/support/server.rs"]
@@ -15,7 +17,7 @@ mod server;
 mod trial;
 
 use std::ops::RangeBounds;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
@@ -52,11 +54,7 @@ fn main() -> ExitCode {
         });
         return ExitCode::SUCCESS;
     }
-    let mut build = Command::new("tests/release.sh");
-    // With the variables that cargo sets for this program, the nested build would compile some dependencies again.
-    let is_inherited = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    env::vars().filter(|(name, _)| is_inherited(name)).for_each(|(name, _)| _ = build.env_remove(name));
-    let old = PathBuf::from(output(build.args([&commit, "benches/versions/trial.rs", "release"])));
+    let old = release::build(&commit, "benches/versions/trial.rs");
     let (new, server) = (env::current_exe().expect("its own path"), Server::start());
     report::setup(&server);
     report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
