@@ -20,3 +20,6 @@ mod release_4f39bc6;
 #[rustfmt::skip]
 #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
 mod release_9215a0f;
+#[rustfmt::skip]
+#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+mod release_e903b6a8;

@@ -12,6 +12,12 @@ pub(crate) struct Browser {
     cookie: Option<String>,
 }
 
+pub(crate) struct Page {
+    /// Its name after any redirects.
+    pub(crate) location: String,
+    pub(crate) body: String,
+}
+
 impl Browser {
     pub(crate) fn new(address: &str) -> Self {
         Self { address: address.to_owned(), cookie: None }
@@ -24,6 +30,25 @@ impl Browser {
             found if found.status == status && found.body.contains(text) => Ok(()),
             found => Err(format!("{page}: {} {}", found.status, found.body)),
         });
+    }
+
+    /// Loads a page until it contains the text. Follows redirects, and lets a search finish.
+    #[track_caller]
+    pub(crate) fn open(&self, page: &str, text: &str) -> Page {
+        let mut location = page.to_owned();
+        eventually(LIMIT, || {
+            let found = self.send("GET", &location, "");
+            match found.header("Location") {
+                Some(target) => target.clone_into(&mut location),
+                None if found.body.contains("id=\"continues\"") => {}
+                None if found.status == 200 && found.body.contains(text) => {
+                    return Ok(Page { location: location.clone(), body: found.body });
+                }
+                // A search never returns to a queue that has timed out, so this starts a new one.
+                None => page.clone_into(&mut location),
+            }
+            Err(format!("{page}: {} {}", found.status, found.body))
+        })
     }
 
     /// Waits for a link to the target on a page, and returns where it leads.

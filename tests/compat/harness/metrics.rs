@@ -6,7 +6,7 @@ use crate::support::eventually;
 /// Scrapes until the page has every expected line, which is either a `# TYPE` line or a sample.
 ///
 /// A sample such as `tasks{state="dead"} 1` stands for a series of the group `example` that has at least these labels.
-/// The value `*` stands for any number.
+/// A `name` label selects another group. The value `*` stands for any number.
 #[track_caller]
 pub(crate) fn wait_for_metrics(mut scrape: impl FnMut() -> String, expected: &str) {
     eventually(LIMIT, || {
@@ -21,8 +21,9 @@ pub(crate) fn wait_for_metrics(mut scrape: impl FnMut() -> String, expected: &st
 
 fn is_sample_of(line: &str, wanted: &str) -> bool {
     let (Some((name, labels, value)), Some(wanted)) = (parse(line), parse(wanted)) else { return false };
+    let group = (!wanted.1.iter().any(|label| label.starts_with("name="))).then_some("name=\"example\"");
     name == wanted.0
-        && wanted.1.iter().chain(&["name=\"example\""]).all(|label| labels.contains(label))
+        && wanted.1.iter().chain(&group).all(|label| labels.contains(label))
         && value.parse::<f64>().is_ok_and(|value| wanted.2 == "*" || wanted.2.parse() == Ok(value))
 }
 

@@ -18,6 +18,7 @@ pub(crate) use process::Cli;
 pub(crate) use redis::Redis;
 use serde_json::Value;
 
+pub(crate) use crate::support::calendar::distant_interval;
 pub(crate) use crate::support::wait_until;
 use crate::support::{CAP, eventually};
 

@@ -18,7 +18,13 @@ pub(crate) struct Cli(Command);
 
 impl Cli {
     pub(super) fn new(args: &str, dir: &Path) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+        let program = env!("CARGO_BIN_EXE_taskrunner");
+        let mut command = Command::new(program);
+        if args.starts_with("cron ") {
+            // It would go on ignoring SIGINT if the tests run in the background.
+            command = Command::new("env");
+            command.args(["--default-signal", program]);
+        }
         command.args(args.split_whitespace()).current_dir(dir).env_remove("RUST_LOG").stdin(Stdio::null());
         // On a busy machine, a debug build can spend its whole call limit reading the system's certificates.
         command.env_remove("SSL_CERT_DIR").env("SSL_CERT_FILE", "/dev/null");
@@ -27,6 +33,12 @@ impl Cli {
 
     pub(crate) fn env(mut self, name: &str, value: &str) -> Self {
         self.0.env(name, value);
+        self
+    }
+
+    /// Appends an option whose value may have spaces.
+    pub(crate) fn option(mut self, name: &str, value: &str) -> Self {
+        self.0.args([name, value]);
         self
     }
 
@@ -45,6 +57,21 @@ impl Cli {
     #[track_caller]
     pub(crate) fn exits(self, status: i32) -> Process {
         self.spawn().exits(status)
+    }
+
+    /// Asserts the exit status of a `cron` whose login is refused.
+    ///
+    /// It stays up if a busy machine delays the refusal. It is then started again.
+    #[track_caller]
+    pub(crate) fn exits_at_start(command: impl Fn() -> Self, status: i32) {
+        let mut process = command().spawn();
+        wait_for(|| {
+            if process.stderr().contains("scheduling") {
+                process = command().spawn();
+            }
+            process.0.try_wait()
+        });
+        process.exits(status);
     }
 
     pub(crate) fn spawn(mut self) -> Process {
@@ -85,6 +112,7 @@ impl Process {
         let number = match name {
             "STOP" => return self.0.freeze(),
             "CONT" => Signal::CONT,
+            "HUP" => Signal::HUP,
             "INT" => Signal::INT,
             "TERM" => Signal::TERM,
             "USR1" => Signal::USR1,

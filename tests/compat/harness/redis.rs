@@ -6,6 +6,7 @@ use std::{env, fs};
 
 use serde_json::Value;
 
+use super::process::Process;
 use super::{Cli, LIMIT, fits, wait_until};
 use crate::support::eventually;
 use crate::support::server::{Reply, Server};
@@ -109,6 +110,16 @@ impl Redis {
     /// `taskrunner` with these arguments, split at spaces, and with this server in `REDIS_URL`.
     pub(crate) fn cli(&self, args: impl AsRef<str>) -> Cli {
         Cli::new(args.as_ref(), self.server.dir()).env("REDIS_URL", &self.url())
+    }
+
+    /// Runs a command that is safe to repeat until it does not exit with status 1, and asserts its status.
+    #[track_caller]
+    pub(crate) fn answers(&self, args: &str, status: i32) -> Process {
+        let process = eventually(LIMIT, || {
+            let mut process = self.cli(args).spawn();
+            if process.wait() == 1 { Err(format!("{args}: {}", process.stderr())) } else { Ok(process) }
+        });
+        process.exits(status)
     }
 
     /// Repeats a command that only reads, with `--format json`, until a line matches the pattern. Returns that line.
