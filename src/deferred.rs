@@ -22,8 +22,16 @@ thread_local! {
 }
 
 /// Marks the calling thread as one that the logger and the destructors of users' errors must not hold up.
-pub(crate) fn defer_on_this_thread() {
-    MUST_DEFER.set(true);
+/// The mark lasts until the result is dropped.
+#[must_use]
+pub(crate) fn defer_on_this_thread() -> impl Drop {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            MUST_DEFER.set(self.0);
+        }
+    }
+    Restore(MUST_DEFER.replace(true))
 }
 
 pub(crate) fn must_defer() -> bool {

@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::deferred::{DeferredCalls, must_defer};
+use crate::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
 
 /// A process has one logger, so it has one queue for it.
 static MESSAGES: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-log"));
@@ -76,9 +76,13 @@ pub(crate) fn deliver(message: &str, write: fn(&str)) {
     }
 }
 
-/// Waits briefly for the queued messages, because the program may be about to exit.
-pub(crate) fn flush() {
+/// Runs a stop, which a blocked logger must not hold up. Then waits briefly for the queued messages, because the program may be
+/// about to exit.
+pub(crate) fn flushing<T>(stop: impl FnOnce() -> T) -> T {
+    let _defers = defer_on_this_thread();
+    let result = stop();
     MESSAGES.flush();
+    result
 }
 
 /// How many messages this process has dropped.

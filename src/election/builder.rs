@@ -211,7 +211,7 @@ impl Builder {
     ///
     /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
     /// from its first call of `alive()`, and in this instance's later terms from the promotion. Until that call the option
-    /// does nothing, which is logged once as a warning.
+    /// does nothing, which is logged once as a warning. To have `on_promote` watched, call `alive()` at its start.
     ///
     /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
     ///
@@ -376,7 +376,8 @@ impl Builder {
         let guard = self.callbacks.guard.clone().filter(|_| !self.callbacks.is_empty());
         let waits_for_callbacks = guard.is_some();
         let (reports, common) = (Reports::default(), Arc::<CommonState>::default());
-        let (mut senders, receivers) = EventSenders::new(guard, reports.clone());
+        let errors = self.report_callbacks.on_error.is_some().then(|| reports.clone());
+        let (mut senders, receivers) = EventSenders::new(guard, errors);
         // Closed without an election, the threads end.
         let close = |_: &Error| {
             driver.close();

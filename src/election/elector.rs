@@ -327,7 +327,7 @@ impl Elector {
     /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
     /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
     /// callback that is running. If the store answers, the call takes about one round trip after the work has returned.
-    /// On a very busy machine it can take 0.6 s longer.
+    /// On a very busy machine it can take 0.7 s longer, and a slow logger or waker can add 250 ms each.
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
@@ -351,9 +351,8 @@ impl Elector {
         let limit =
             if has_waited { Duration::ZERO } else { self.grace_period() + self.timing.release_limit() };
         let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
-        let mut running = self.join(Instant::now() + limit, is_callback);
+        let mut running = log::flushing(|| self.join(Instant::now() + limit, is_callback));
         self.common.wakers.flush();
-        log::flush();
         if !running.is_empty() {
             self.has_waited_in_vain.store(true, Ordering::Relaxed);
         }
@@ -386,13 +385,18 @@ impl Elector {
             driver.join();
         }
         // The callbacks' threads end after the driver. They get time for that even if the driver has used up all of it.
-        let until = until.max(Instant::now() + THREAD_END_LIMIT);
+        let until = || until.max(Instant::now() + THREAD_END_LIMIT);
         let callbacks: Vec<_> =
             self.threads().callbacks.iter().filter(|_| !is_called_by_callback).map(Thread::ended).collect();
-        let callbacks_left = callbacks.into_iter().filter(|ended| !has_ended(ended.clone(), until)).count();
+        let mut callbacks_left = 0;
+        for ended in callbacks.into_iter().rev() {
+            callbacks_left += usize::from(!has_ended(ended, until()));
+            // If the thread that closes the reports is stuck, theirs can still end.
+            self.reports.close();
+        }
         self.threads().callbacks.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
         let works = self.leader_work.ended();
-        let works_left = works.into_iter().filter(|work| !has_ended(work.clone(), until)).count();
+        let works_left = works.into_iter().filter(|work| !has_ended(work.clone(), until())).count();
         self.leader_work.join_ended();
         let left =
             [("the election", driver_left), ("a callback", callbacks_left), ("the leader work", works_left)];
@@ -467,7 +471,7 @@ impl Drop for Elector {
         if let Err(error) = self.stop()
             && !is_reported
         {
-            log::warn!("dropping an elector: {error}");
+            log::flushing(|| log::warn!("dropping an elector: {error}"));
         }
     }
 }

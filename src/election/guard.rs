@@ -67,7 +67,7 @@ impl ReleaseGuard {
 
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
-        if self.fails_on_panic && thread::panicking() && self.leadership.is_valid() {
+        if self.fails_on_panic && thread::panicking() {
             self.leadership.report_failure(Error::guard_panicked());
         }
         self.leadership.shared().remove_guard(self.leadership.token());

@@ -108,9 +108,7 @@ impl Leadership {
     /// ```
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        if let Some(term) = self.shared.lock().term_with(self.token) {
-            term.alive_at = term.alive_at.max(end);
-        }
+        self.alive_until(end);
         loop {
             self.check()?;
             let left = end.saturating_duration_since(Instant::now());
@@ -173,7 +171,7 @@ impl Leadership {
     ///
     /// This does what an error from [leader work](super::Builder::lead) does: the error is reported, the term ends with
     /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
-    /// one `wait`. The start of the error's text is [stored](super::GroupStatus::last_failure), so keep secrets out of it.
+    /// one `wait`. The start of the error's text is stored in Redis, so keep secrets out of it.
     ///
     /// Returns at once; [`lost`](Self::lost) disconnects when the term has ended. If it has ended already, this does
     /// nothing, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too.
@@ -239,7 +237,14 @@ impl Leadership {
         self.shared.link.as_ref().map(|link| &link.group)
     }
 
-    /// The failure that a job's error stands for. The end of its term is none.
+    /// A sign of life that, unlike [`alive`](Self::alive), does not make the heartbeat start watching.
+    pub(crate) fn alive_until(&self, end: Instant) {
+        if let Some(term) = self.shared.lock().term_with(self.token) {
+            term.alive_at = term.alive_at.max(end);
+        }
+    }
+
+    /// Turns a job's error into a failure. Returns `None` if it only says that the term has ended.
     pub(crate) fn as_failure(&self, error: Box<dyn std::error::Error + Send + Sync>) -> Option<Error> {
         let is_not_leading =
             error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);

@@ -28,7 +28,7 @@ impl Poller {
         let end = Deadline::new(Instant::NEVER, &Waker::new()?);
         let deadline = end.clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            defer_on_this_thread();
+            let _defers = defer_on_this_thread();
             while deadline.pause(pause).is_ok() {
                 pause = poll(&deadline);
             }

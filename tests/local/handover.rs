@@ -142,7 +142,9 @@ fn callbacks_that_have_missed_events_still_release_the_lease() {
     let one = start(job(&store).wait_for_callbacks(true).on_promote(move |_| _ = blocked.pass()));
     gate.hold(|| {
         // Every sixteenth subscription causes an event for all others.
+        let unread = one.events();
         (0..16 * 300).for_each(|_| drop(one.events()));
+        wait_until(|| unread.len() >= 256);
         leads(&one).step_down();
         keeps_lease(&one, &store);
     });

@@ -191,6 +191,11 @@ fn a_blocked_logger_delays_no_renewal_demotion_error_or_stop() {
         switch.mend();
         leads(&elector);
         elector.stop().expect("it does not wait for the logger");
+        // This one logs that it could not release its lease.
+        let dropped = steady(&store).ttl(200 * MS).start().expect("it starts");
+        leads(&dropped);
+        switch.cut();
+        drop(dropped);
         drop(blocked);
         assert_eq!(level_of("promoted, token"), Level::Info, "the messages have waited");
     });

@@ -147,7 +147,7 @@ impl Bug {
                     *deadline = *deadline + arrived_at.saturating_duration_since(sent_at);
                 }
                 (Self::PriorityForgotten, Effect::Send { action: Action::Acquire { rank, .. }, .. }) => {
-                    rank.priority = 0
+                    rank.priority = 0;
                 }
                 (Self::SeenTokensForgotten, Effect::Send { action: Action::Acquire { floor, .. }, .. }) => {
                     *floor = 0;

@@ -161,7 +161,7 @@ fn primary_of_queue(cluster: &Cluster) -> &Server {
 /// Calls `disturb` every 2 s, and replaces the processes that it ends. Returns how many runs a kill has repeated.
 fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(&mut Fleet)) -> u32 {
     const KEYS: usize = 1000;
-    let (count, mut fleet) = (rounds(20, 1), Fleet::new(url));
+    let (count, mut fleet) = (rounds(20, 2), Fleet::new(url));
     let per_key = 5 * count;
     fleet.fill();
     for round in 0..count {

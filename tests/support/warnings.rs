@@ -1,8 +1,12 @@
 //! Records what the library logs at WARN. A process has only one logger, so such a test runs in a process of its own.
 
-use std::sync::Mutex;
+use std::sync::{LockResult, Mutex, MutexGuard};
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use taskrunner::election::{Elector, MemoryStore};
+
+use super::procfs::our_threads;
+use super::wait_until;
 
 struct Warnings(Mutex<Vec<String>>);
 
@@ -20,10 +24,24 @@ impl Log for Warnings {
     fn flush(&self) {}
 }
 
+static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
+
+/// Has an elector only because its `stop()` flushes the library's log.
+pub(crate) struct Logged(Elector);
+
+impl Logged {
+    /// The warnings so far, including those that were still queued for the logger.
+    pub(crate) fn lock(&self) -> LockResult<MutexGuard<'static, Vec<String>>> {
+        wait_until(|| self.0.stop().is_ok() && !our_threads().contains(&"tr-log".to_owned()));
+        WARNINGS.0.lock()
+    }
+}
+
 /// Records all warnings from now on.
-pub(crate) fn warnings() -> &'static Mutex<Vec<String>> {
-    static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
+pub(crate) fn warnings() -> &'static Logged {
+    let elector = Elector::builder(MemoryStore::new(), "log").candidate(false).start().expect("it starts");
+    elector.stop().expect("it holds nothing");
     log::set_logger(&WARNINGS).expect("the process has no other logger");
     log::set_max_level(LevelFilter::Warn);
-    &WARNINGS.0
+    Box::leak(Box::new(Logged(elector)))
 }

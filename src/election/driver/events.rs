@@ -46,8 +46,8 @@ pub(crate) struct EventSenders {
 }
 
 impl EventSenders {
-    /// With a `guard`, each term holds its release back for the callbacks.
-    pub(crate) fn new(guard: Option<CallbackGuard>, reports: Reports) -> (Self, EventReceivers) {
+    /// With a `guard`, each term holds its release back for the callbacks. `errors` is the queue of `on_error`.
+    pub(crate) fn new(guard: Option<CallbackGuard>, errors: Option<Reports>) -> (Self, EventReceivers) {
         let (promote, demote, error) =
             (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
         let receivers = EventReceivers {
@@ -68,7 +68,7 @@ impl EventSenders {
             }
             Event::Error(reported) => {
                 error.push(reported.clone());
-                reports.error(None, reported.clone());
+                errors.iter().for_each(|errors| errors.error(None, reported.clone()));
             }
             _ => {}
         });
@@ -251,7 +251,7 @@ mod tests {
     }
 
     fn subscribed() -> (EventSenders, Receiver<Event>) {
-        let (mut senders, _) = EventSenders::new(None, Reports::default());
+        let (mut senders, _) = EventSenders::new(None, None);
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         senders.subscribe(sender);
         assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");

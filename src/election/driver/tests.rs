@@ -150,7 +150,7 @@ fn election(
 ) -> (Election, Arc<SharedState>, EventReceivers) {
     let id = InstanceId::random(None).expect("an id");
     let shared = Arc::new(SharedState::new(|_| {}));
-    let (senders, receivers) = EventSenders::new(None, Reports::default());
+    let (senders, receivers) = EventSenders::new(None, None);
     let no_work = LeaderWork::new(ElectorId::new(), driver.commands(number), None, None);
     let election = Election::new(number, group, id, timing, Arc::clone(&shared), senders, no_work);
     (election, shared, receivers)

@@ -62,6 +62,7 @@ impl ElectorId {
             }
         }
         let _restore = Restore(CURRENT.replace(Some((self, role))));
+        let _defers = defer_on_this_thread();
         body()
     }
 }
@@ -85,7 +86,6 @@ impl Thread {
         let (end, ended) = bounded(0);
         let spawned = thread::Builder::new().name(name.into()).spawn(move || {
             let _end = end;
-            defer_on_this_thread();
             owner.run_as(role, body);
         });
         let handle = spawned.map_err(|error| {

@@ -287,11 +287,14 @@ impl SharedState {
 
     pub(crate) fn update_status(&self, update: impl FnOnce(&mut Status)) {
         let mut state = self.lock();
-        let overrun = state.status.overrun;
+        let (overrun, last_error) = (state.status.overrun, state.status.last_error.clone());
         update(&mut state.status);
         if state.status.overrun != overrun {
             self.changed.notify_all();
         }
+        // An error that was replaced may hold a user's, which must not be dropped under the lock.
+        drop(state);
+        drop(last_error);
     }
 
     pub(crate) fn measure(&self, measure: impl FnOnce(&mut Measurements)) {

@@ -295,9 +295,8 @@ impl Shards {
         if self.would_wait_for_itself() {
             return Ok(());
         }
-        let running = self.join(until);
+        let running = log::flushing(|| self.join(until));
         self.common.wakers.flush();
-        log::flush();
         self.is_outcome_reported.store(true, Ordering::Relaxed);
         let state = self.state.lock();
         match state.outcome.clone() {
@@ -404,7 +403,7 @@ impl Drop for Shards {
         if let Err(error) = self.stop()
             && !is_reported
         {
-            log::warn!("dropping shards: {error}");
+            log::flushing(|| log::warn!("dropping shards: {error}"));
         }
     }
 }

@@ -358,8 +358,8 @@ fn spawn(
 ) -> Result<(), Error> {
     let guard = PanicReport { instance: Arc::clone(instance), name: name.to_owned(), is_vital };
     threads.spawn(name, move || {
+        let _defers = defer_on_this_thread();
         let guard = guard;
-        defer_on_this_thread();
         body(&guard.instance);
     })
 }

@@ -107,7 +107,7 @@ impl Client {
                 Err((_, error)) => return RelayPass { error: Some(error), is_cut_short: true, ..pass },
             }
         }
-        leadership.alive();
+        leadership.alive_until(Instant::now());
         pass
     }
 }

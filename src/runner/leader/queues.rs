@@ -217,7 +217,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
         let store = chores.store.sibling(queue)?;
         let (ended, alive) = (self.ended.0.clone(), self.alive.1.clone());
         let body = move || {
-            defer_on_this_thread();
+            let _defers = defer_on_this_thread();
             if let Err(panic) = caught(|| run(chores, &store, leadership, schedule_times, &alive)) {
                 let what = format!(
                     "the chores of queue {:?} panicked, so this instance steps down: {panic}",

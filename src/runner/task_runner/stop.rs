@@ -93,8 +93,7 @@ impl TaskRunner {
             }
         };
         let Some((periods, _is_running)) = begun else { return self.wait_for_stop() };
-        let result = self.stop_once(&periods);
-        log::flush();
+        let result = log::flushing(|| self.stop_once(&periods));
         self.stop_state().result = Some(result.clone());
         result
     }
@@ -318,7 +317,7 @@ impl Drop for TaskRunner {
         // An earlier call has returned its error already.
         let was_stopped = self.stop_state().result.is_some();
         if !was_stopped && let Err(error) = self.stop(Duration::ZERO) {
-            log::warn!("a task runner was dropped and could not stop cleanly: {error}");
+            log::flushing(|| log::warn!("a task runner was dropped and could not stop cleanly: {error}"));
         }
     }
 }
