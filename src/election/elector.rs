@@ -279,9 +279,16 @@ impl Elector {
     /// - Why the lease could not be released. It expires within ttl.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
+        self.step_down_after(None, pause)
+    }
+
+    /// For the command line: as [`step_down`](Self::step_down), and with a `failure` the term is recorded as failed.
+    #[doc(hidden)]
+    pub fn step_down_after(&self, failure: Option<&str>, pause: Duration) -> Result<(), Error> {
+        let failure = failure.map(|message| Error::new(ErrorKind::Failed, message));
         self.owner.check_process()?;
         let (done, answer) = bounded(1);
-        self.commands.send(Command::StepDown { pause, done });
+        self.commands.send(Command::StepDown { pause, failure, done });
         self.wait_for_release(&answer)
     }
 
@@ -326,7 +333,7 @@ impl Elector {
     ///
     /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
     /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
-    /// callback that is running. If the store answers, the call takes about one round trip after the work has returned.
+    /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
     /// On a very busy machine it can take 0.7 s longer, and a slow logger or waker can add 250 ms each.
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except

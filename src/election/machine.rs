@@ -85,6 +85,8 @@ pub(crate) enum Input {
     RenewedTooLate,
     /// The user gives up leadership and does not contend for `pause`.
     StepDown { pause: Duration },
+    /// The same because the job has failed. The pause may be shorter than `wait`.
+    StepDownFailed { pause: Duration },
     /// Switches contention on or off. Switching it off ends the present term.
     SetCandidate(bool),
     /// The user ends the election.
@@ -342,8 +344,7 @@ impl Machine {
                 }
             }
             Input::ReleaseNotified { token } => self.release_notified(now, token),
-            // A successor needs no jitter.
-            Input::NamedSuccessor { token } => self.release_notified(Moment { dice: 0.0, ..now }, token),
+            Input::NamedSuccessor { token } => self.named_successor(now, token),
             Input::NotificationsLost => self.notifications_lost(now),
             Input::NotificationsRestored => self.notifications_restored(now),
             Input::WorkStarted { token } => self.work_started(token),
@@ -351,6 +352,10 @@ impl Machine {
             Input::JobFailed { token } => self.job_failed(now, token, out),
             Input::RenewedTooLate => self.end_term(now, Reason::Expired, out),
             Input::StepDown { pause } => self.step_down(now, pause, out),
+            Input::StepDownFailed { pause } => {
+                self.end_term_with_pause(now, Reason::WorkFailed, pause, out);
+                self.step_down(now, pause, out);
+            }
             Input::SetCandidate(is_candidate) => self.set_candidate(now, is_candidate, out),
             Input::Stop => self.stop(now, out),
         }
@@ -512,6 +517,11 @@ impl Machine {
 
     /// Ends the present term, if this instance leads. The release follows.
     fn end_term(&mut self, now: Moment, reason: Reason, out: &mut Vec<Effect>) {
+        self.end_term_with_pause(now, reason, self.timing.wait, out);
+    }
+
+    /// `wait` is how long not to contend if the reason calls for a pause.
+    fn end_term_with_pause(&mut self, now: Moment, reason: Reason, wait: Duration, out: &mut Vec<Effect>) {
         let Phase::Leading(term) = &mut self.phase else { return };
         let (token, error) = (term.token, term.error.take());
         self.phase = Phase::Releasing(Releasing {
@@ -520,12 +530,15 @@ impl Machine {
             needs_verifying: term.verify_at != Instant::NEVER,
             lets_expire: reason == Reason::Silent,
             has_work: term.has_work,
-            pause: if reason.is_failure() { self.timing.wait } else { Duration::ZERO },
+            pause: if reason.is_failure() { wait } else { Duration::ZERO },
             overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
-        self.ranking.term_ended(now.at, reason.is_failure());
-        let after_wait = now.at + self.timing.wait;
+        // Trouble with the store says nothing about the job.
+        if !matches!(reason, Reason::Expired | Reason::RenewError | Reason::Lost) {
+            self.ranking.term_ended(now.at, reason.is_failure());
+        }
+        let after_wait = now.at + wait;
         match reason {
             Reason::Lost | Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {}
             // Its shorter cooldown counts from the release.
@@ -1070,9 +1083,18 @@ impl Machine {
 impl Machine {
     fn release_notified(&mut self, now: Moment, token: u64) {
         self.last_notified_token = token;
-        if self.is_outdated(token) {
-            return;
+        if !self.is_outdated(token) {
+            self.lease_is_free(now);
         }
+    }
+
+    /// A successor needs no jitter. The token can look outdated, because a Go leader has none of its own.
+    fn named_successor(&mut self, now: Moment, token: u64) {
+        self.last_notified_token = token;
+        self.lease_is_free(Moment { dice: 0.0, ..now });
+    }
+
+    fn lease_is_free(&mut self, now: Moment) {
         self.cooldown_until = now.at;
         self.ask_soon(now);
         self.notified_in_flight = self.asks_as_follower();

@@ -5,6 +5,9 @@
 //! - A release wakes the best standby that is listening. The others hear of the release after [`HEAD_START`].
 //! - An attempt on a free lease gives way to a better standby, and wakes it. After [`RESERVATION`] it gives way only to
 //!   those that have answered, and after twice that time to nobody.
+//!
+//! An instance lowers its own rank when its job fails, but a restart forgets that. So the store also ignores all ranks while the
+//! last [`UNSTABLE_TERMS`] terms have crashed or failed within [`UNSTABLE_PERIOD`], and chance decides.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -18,6 +21,11 @@ pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
 pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
 /// When an instance that has given way tries again. `attempt.lua` has the same number.
 pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
+/// `successors.lua` has the same two numbers.
+pub(crate) const UNSTABLE_TERMS: usize = 5;
+pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_secs(60 * 60);
+/// Long enough for a nightly job to get past several broken machines.
+const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a single failure lowers an instance's rank.
 const SHORTEST_PENALTY: Duration = Duration::from_secs(60);
 
@@ -33,6 +41,10 @@ impl Rank {
 
     pub(crate) const fn new(failures: u16, priority: i64) -> Self {
         Self { failures: Reverse(failures), priority }
+    }
+
+    pub(crate) fn has_failed(self) -> bool {
+        self.failures.0 > 0
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -71,7 +83,8 @@ impl Ranking {
     /// instance, and it ends soon after a short outage that made the job fail everywhere.
     pub(crate) fn term_ended(&mut self, now: Instant, has_failed: bool) {
         let (count, since) = self.failures.map_or((0, now), |it| (it.count, it.since));
-        let penalty_until = now + SHORTEST_PENALTY + now.saturating_duration_since(since);
+        let penalty_until =
+            now + LONGEST_PENALTY.min(SHORTEST_PENALTY + now.saturating_duration_since(since));
         self.failures =
             has_failed.then_some(FailureStreak { count: count.saturating_add(1), since, penalty_until });
     }

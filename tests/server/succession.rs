@@ -1,6 +1,6 @@
 //! Who leads next. A successor has a fixed time to answer, so a case is repeated if the machine may have stalled that long.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -85,10 +85,13 @@ fn the_highest_priority_succeeds_even_from_behind_a_full_list_and_deposes_nobody
 fn the_second_best_succeeds_if_the_best_does_not_answer() {
     fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
         let [leader, stopped, drained, second] = [0, 9, 8, 0].map(|priority| fleet.add(priority));
-        let others = [-1, -2, -3].map(|priority| fleet.add(priority));
+        let others = [-1, -2, -3].map(|priority| joined(fleet.builder(priority).wait(10 * MS)));
         stop(&stopped);
         drained.set_candidate(false).expect("drained");
-        succeeds(&second, &others, || stop(&leader))
+        let from = Instant::now();
+        let has_won = succeeds(&second, &others, || stop(&leader));
+        assert!(from.elapsed() >= RESERVATION - MS, "the best had no time to answer");
+        has_won
     }
     on_both_stores!(case);
 }
@@ -101,10 +104,53 @@ fn an_instance_whose_job_has_failed_comes_last() {
         broken.set_candidate(false).expect("released");
         leads(&substitute);
         broken.set_candidate(true).expect("it runs");
-        wait_until(|| group_status(&fleet.0, &fleet.1).expect("it answers").standbys.len() == 1);
+        wait_until(|| {
+            group_status(&fleet.0, &fleet.1).expect("it answers").standbys.iter().any(|it| it.has_failed)
+        });
         succeeds(&fleet.add(-1), &[broken], || stop(&substitute))
     }
     on_both_stores!(case);
+}
+
+#[test]
+fn a_better_standby_that_answers_but_never_wins_is_passed_over_after_two_reservations() {
+    let server = Server::start();
+    let fleet = Fleet::new(&as_user(&server, &rights()));
+    // By this time it has been seen since any reservation began.
+    let seen = (UNIX_EPOCH.elapsed().expect("after 1970") + 2 * CAP).as_millis();
+    let (entry, rank) = (format!("{seen} 600000 best"), format!("6553509223372036854775809 {seen} best"));
+    server.command(&["HSET", &term_of(&key_of(&fleet.1)), "standby:0", &entry, "standby:0:rank", &rank]);
+    let from = Instant::now();
+    leads(&fleet.add(0));
+    assert!(from.elapsed() >= 2 * RESERVATION - MS);
+}
+
+#[test]
+fn a_preferred_instance_that_fails_after_each_restart_does_not_keep_the_job_from_the_others() {
+    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
+        let (mut broken, healthy) = (fleet.add(1), fleet.add(0));
+        wait_until(|| {
+            let restarted = fleet.add(1);
+            leads(&broken).fail("as planned");
+            wait_until(|| restarted.is_leader() || healthy.is_leader());
+            broken = restarted;
+            healthy.is_leader()
+        });
+        true
+    }
+    on_both_stores!(case);
+}
+
+#[test]
+fn a_failed_command_counts_as_a_failed_term() {
+    let server = Server::start();
+    for mode in ["--priority=1", "--every=1s"] {
+        let (url, group) = (server.url(), unique_group("command"));
+        let _run = Process::capture(&mut taskrunner(&[
+            "run", "--group", &group, "--redis", &url, mode, "--", "false",
+        ]));
+        wait_until(|| group_status(&url, &group).expect("it answers").last_failure.is_some());
+    }
 }
 
 #[test]
@@ -112,12 +158,11 @@ fn after_an_expiry_the_first_to_notice_wakes_the_best() {
     let server = Server::start();
     wait_until(|| {
         let fleet = Fleet::new(&as_user(&server, &rights()));
-        let leader = fleet.add(0);
-        leader.set_candidate(false).expect("released");
-        server.command(&["SET", leader.key(), "crashed", "PX", "120000"]);
+        let key = key_of(&fleet.1);
+        server.command(&["SET", &key, "a Go instance", "PX", "120000"]);
         let (best, eager) = (fleet.add(1), joined(fleet.builder(0).wait(10 * MS)));
-        expect_listeners(&mut server.admin(), leader.key(), 3);
-        succeeds(&best, &[eager], || _ = server.command(&["PEXPIRE", leader.key(), "1"]))
+        expect_listeners(&mut server.admin(), &key, 2);
+        succeeds(&best, &[eager], || _ = server.command(&["PEXPIRE", &key, "1"]))
     });
 }
 
@@ -214,7 +259,7 @@ fn resign_hands_over_to_the_named_standby_or_says_who_has_won() {
 fn resign_refuses_an_unknown_or_ambiguous_name_and_lists_the_standbys() {
     let server = Server::start();
     let fleet = Fleet::new(&as_user(&server, &rights()));
-    let [leader, one, two] = ["old", "web", "web"].map(|name| joined(fleet.builder(0).name(name)));
+    let [leader, one, two] = ["web", "web", "other"].map(|name| joined(fleet.builder(0).name(name)));
     let resign = |name| taskrunner(&["resign", "--group", &fleet.1, "--redis", &server.url(), "--to", name]);
     for name in ["web", "we", ""] {
         let message = refused(resign(name));

@@ -23,6 +23,7 @@ pub(super) struct Checker {
     ended: HashMap<u64, Ended>,
     /// When the last lease ended, if nobody has won since.
     pub(super) vacant_since: Option<Nanos>,
+    pub(super) expiries_in_a_row: usize,
     /// When there was last more than one primary.
     pub(super) forked_at: Nanos,
 }
@@ -86,6 +87,7 @@ impl Checker {
             clock_back: false,
             ended: HashMap::new(),
             vacant_since: None,
+            expiries_in_a_row: 0,
             forked_at: 0,
         }
     }

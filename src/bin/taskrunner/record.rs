@@ -47,6 +47,7 @@ fn standby_json(standby: &Standby) -> JsonObject {
         .field("metadata", standby.metadata.as_deref())
         .field("last_seen_us", unix_us(standby.last_seen))
         .field("priority", standby.priority)
+        .field("failed", standby.has_failed)
 }
 
 /// The number of standbys. A full list may leave some out.

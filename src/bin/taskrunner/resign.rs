@@ -59,16 +59,16 @@ pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), C
     }
 }
 
-/// The id of the only standby with this name or id. If there is none, it may be the leader's.
+/// The id of the only standby or leader with this name or id.
 fn find_instance(status: &GroupStatus, name: &str) -> Result<String, CliError> {
     let is_named = |id: &&str| *id == name || id.rsplit_once('/').is_some_and(|(it, _)| it == name);
     let standbys: Vec<&str> = status.standbys.iter().map(|standby| standby.id.as_str()).collect();
     let leader = status.lease.leader.as_ref().map(|leader| leader.id.as_str());
     let problem =
         match (&Vec::from_iter(standbys.iter().copied().filter(is_named))[..], leader.filter(is_named)) {
-            (&[id], _) | ([], Some(id)) => return Ok(id.to_owned()),
-            ([], None) => format!("no standby is called {name:?}"),
-            _ => format!("several standbys are called {name:?}, so give an id"),
+            (&[id], None) | ([], Some(id)) => return Ok(id.to_owned()),
+            ([], None) => format!("no listed standby is called {name:?}"),
+            _ => format!("several instances are called {name:?}, so give an id"),
         };
     let list = if standbys.is_empty() { "none".to_owned() } else { standbys.join(", ") };
     Err(usage(format!("--to: {problem}; standbys: {list}")))

@@ -111,7 +111,8 @@ fn standby_text(standby: &Standby, now: SystemTime) -> String {
     let metadata = standby.metadata.as_ref().map(|metadata| format!(": {metadata}")).unwrap_or_default();
     let priority =
         if standby.priority == 0 { String::new() } else { format!("priority {}, ", standby.priority) };
-    format!("{} ({priority}seen {} ago){metadata}", standby.id, span(standby.last_seen, now))
+    let failed = if standby.has_failed { "failed recently, " } else { "" };
+    format!("{} ({priority}{failed}seen {} ago){metadata}", standby.id, span(standby.last_seen, now))
 }
 
 /// Rounds down, so that no lease is shown longer than it is.

@@ -21,8 +21,8 @@ pub(crate) type ElectionId = u64;
 pub(crate) enum Command {
     /// Send events there, beginning with the present state.
     Subscribe(Subscriber),
-    /// Give leadership up, and report when the lease is released.
-    StepDown { pause: Duration, done: Sender<Result<(), Error>> },
+    /// Give leadership up, and report when the lease is released. The caller has reported any `failure` itself.
+    StepDown { pause: Duration, failure: Option<Error>, done: Sender<Result<(), Error>> },
     /// Switch contention on or off, and report when that has taken effect.
     SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
     /// Give this term up, or release its lease if it has ended and no guard is left.

@@ -187,9 +187,14 @@ impl Election {
                 }
                 None
             }
-            Command::StepDown { pause, done } => {
+            Command::StepDown { pause, failure, done } => {
                 self.waiting.push(done);
-                Some(Input::StepDown { pause })
+                self.failure = failure.filter(|_| self.term.is_some());
+                Some(if self.failure.is_some() {
+                    Input::StepDownFailed { pause }
+                } else {
+                    Input::StepDown { pause }
+                })
             }
             Command::SetCandidate { is_candidate, done } => {
                 match done {

@@ -36,6 +36,8 @@ pub struct Standby {
     pub metadata: Option<String>,
     /// Its [priority](crate::election::Builder::priority).
     pub priority: i64,
+    /// Whether its job has failed recently, so that it comes after the others whatever its priority.
+    pub has_failed: bool,
     /// When it last tried to win the lease, by the store's clock.
     pub last_seen: SystemTime,
 }
@@ -56,10 +58,12 @@ pub(super) fn live_standbys(record: &RawRecord, now: SystemTime) -> Vec<Standby>
     let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let now_ms = u64::try_from(now_ms).unwrap_or(u64::MAX);
     let entries = slot_fields().filter_map(|[entry, rank]| {
-        Some((StandbyEntry::parse_live(record.fields.get(&entry)?, now_ms)?, record.fields.get(&rank)))
+        let entry = StandbyEntry::parse_live(record.fields.get(&entry)?, now_ms)?;
+        Some((entry.rank(record.fields.get(&rank).map(String::as_str)), entry))
     });
-    let standbys = entries.map(|(entry, rank)| Standby {
-        priority: entry.rank(rank.map(String::as_str)).priority,
+    let standbys = entries.map(|(rank, entry)| Standby {
+        priority: rank.priority,
+        has_failed: rank.has_failed(),
         id: entry.id.to_owned(),
         metadata: entry.metadata.map(str::to_owned),
         last_seen: UNIX_EPOCH + Duration::from_millis(entry.seen_ms),

@@ -57,8 +57,7 @@ fn status_prints_names_and_metadata_as_text() {
 
     let object: Value = serde_json::from_str(&status(&server, "--format json").1).expect("JSON");
     let seen = object["standbys"][0]["last_seen_us"].as_u64().expect("a time");
-    let expected =
-        json!([{"id": standby.id(), "name": "web 2", "metadata": ODD, "last_seen_us": seen, "priority": 0}]);
+    let expected = json!([{"id": standby.id(), "name": "web 2", "metadata": ODD, "last_seen_us": seen, "priority": 0, "failed": false}]);
     assert_eq!(object["standbys"], expected);
     assert!(
         (object["since_us"].as_u64().expect("a time") - 1000..=object["now_us"].as_u64().expect("a time"))

@@ -6,7 +6,7 @@ use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
 use crate::election::event::Reason;
-use crate::election::succession::RESERVATION;
+use crate::election::succession::{RESERVATION, UNSTABLE_TERMS};
 
 impl<C: Chance> World<'_, C> {
     /// Changes a server's data, checks what that did to the lease, and replicates the change.
@@ -40,6 +40,8 @@ impl<C: Chance> World<'_, C> {
         self.note(|| format!("server: the lease of {holder} ends: {cause:?}"));
         if after.is_none() {
             self.checker.vacant_since = Some(now);
+            let expiries = &mut self.checker.expiries_in_a_row;
+            *expiries = if cause == Cause::Expired { *expiries + 1 } else { 0 };
         }
         // In failovers there can be several leases, so only the leaders are checked.
         let Some(token) = token.filter(|_| self.plan.conditions != Conditions::Failover) else { return };
@@ -83,18 +85,28 @@ impl<C: Chance> World<'_, C> {
                     reason != Reason::Stopped && at + nanos(it.settings.timing.wait) * 2 > since
                 });
                 it.machine.is_some()
+                    && it.stopping.is_none()
                     && it.started_at.max(it.free_at) + 20 * MS < since
                     && it.work.is_none()
                     && !rests
             });
-            let best = able.clone().filter_map(|it| it.settings.priority).max();
+            let best = able
+                .clone()
+                .filter(|it| it.started_at + 2 * nanos(it.settings.timing.jitter) + 20 * MS < since)
+                .filter_map(|it| it.settings.priority)
+                .max();
             let winner =
                 self.instances.iter().find(|it| it.id == *holder).and_then(|it| it.settings.priority);
             // A jitter that outlasts the reservation can make the second best miss its turn.
             let is_prompt = able.clone().all(|it| it.settings.timing.jitter < RESERVATION / 2);
-            self.checker.holds(now, winner.is_none() || winner >= best || !is_prompt, || {
-                format!("{holder} wins beside a standby with priority {best:?}")
-            });
+            self.checker.holds(
+                now,
+                winner.is_none()
+                    || winner >= best
+                    || !is_prompt
+                    || self.checker.expiries_in_a_row >= UNSTABLE_TERMS,
+                || format!("{holder} wins beside a standby with priority {best:?}"),
+            );
             // Only an instance that another one outranks, dead or alive, may have to wait.
             let top = self.instances.iter().filter_map(|it| it.settings.priority).max();
             let delays = able.map(|it| match (it.settings.priority, it.settings.timing.jitter) {

@@ -107,17 +107,14 @@ impl<C: Chance> World<'_, C> {
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
             // The scripts of an older release neither name a successor nor give way to one.
-            let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys));
+            let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys.entries));
             result = match bug {
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
                 None => server.execute(now, id, *ttl, ask),
             };
-            if let Some(standbys) = hidden {
-                server.keys.standbys = standbys;
-                if let Ok(ScriptReply { answer: Answer::Won { .. }, .. }) = result {
-                    server.keys.standbys.term_began(id);
-                }
-            }
+            let standbys = &mut server.keys.standbys;
+            let own = std::mem::take(&mut standbys.entries);
+            standbys.entries = hidden.into_iter().flatten().filter(|it| it.id != *id).chain(own).collect();
         });
         self.note(|| format!("server {node}: {} {:?} -> {result:?}", packet.who, packet.ask));
         if let (
@@ -129,7 +126,9 @@ impl<C: Chance> World<'_, C> {
                 .for_each(|who| self.notify(who, node, Input::ReleaseNotified { token: *token }));
         }
         for (id, token) in self.servers.nodes[node].server.named.take() {
-            if let Some(who) = self.instances.iter().position(|it| it.id == id) {
+            if let Some(who) =
+                self.instances.iter().position(|it| it.id == id && it.settings.priority.is_some())
+            {
                 self.notify(who, node, Input::NamedSuccessor { token });
             }
         }

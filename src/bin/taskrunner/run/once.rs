@@ -33,6 +33,10 @@ pub(super) fn run(
                 report(&format!("the run is done, but another machine may do it again: {error}"));
             }
         })?;
+        // Otherwise broken machines that are restarted at once could pass the lease among themselves for ever.
+        if options.priority != 0 && ending.may_succeed_elsewhere() {
+            term.leadership.fail(format!("the command has ended ({ending})"));
+        }
         if ending != Ending::Demoted(Reason::Resigned) || options.tries_once() || options.try_for.is_some() {
             return Ok(ending);
         }

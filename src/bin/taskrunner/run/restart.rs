@@ -36,8 +36,7 @@ pub(super) fn run(
                     "the command has failed {} times in a row ({ending}); leaving it to other machines for {pause:?}",
                     failed_starts.0
                 ));
-                term.leadership.fail(format!("the command keeps failing: {ending}"));
-                term.hand_over(pause);
+                term.hand_over(&format!("the command keeps failing: {ending}"), pause);
                 break;
             }
             match ending {

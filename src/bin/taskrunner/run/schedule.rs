@@ -40,11 +40,8 @@ pub(super) fn run(
                     }
                 }
                 NextStep::HandOver(left) => {
-                    // A machine that is alone must be back in time for the next run, and a failed term pauses for `wait`.
-                    if wait <= left / 4 {
-                        term.leadership.fail("a scheduled run has failed");
-                    }
-                    term.hand_over(wait.min(left / 4));
+                    // A machine that is alone must be back in time for the next run.
+                    term.hand_over("a scheduled run has failed", wait.min(left / 4));
                     break;
                 }
             }

@@ -35,11 +35,11 @@ impl Term<'_> {
         elector.on_demote().recv_timeout(DEMOTION_LIMIT).map_or(Reason::Lost, |demotion| demotion.reason)
     }
 
-    /// Releases an elector's lease, and stays out of the election for `pause`.
-    pub(super) fn hand_over(self, pause: Duration) {
+    /// Releases an elector's lease because of this failure, and stays out of the election for `pause`.
+    pub(super) fn hand_over(self, failure: &str, pause: Duration) {
         let Holder::Elector(elector, work) = self.holder else { return };
         drop(work);
-        if let Err(error) = elector.step_down(pause) {
+        if let Err(error) = elector.step_down_after(Some(failure), pause) {
             report_unless_logged(&error);
         }
     }

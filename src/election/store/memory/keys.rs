@@ -112,6 +112,7 @@ impl GroupKeys {
                 }
                 if is_held {
                     self.lease = None;
+                    self.standbys.term_released();
                     let wake = server.wake.filter(|_| *notify);
                     let has_successor =
                         wake.is_some_and(|wake| self.standbys.wake_successor(*token, time, wake));
@@ -129,13 +130,15 @@ impl GroupKeys {
             ScriptCall::Resign => {
                 let answer = self.look(server.now);
                 if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
-                    (self.resign, self.standbys.requested) = (Some(*token), Some(id.clone()));
+                    (self.resign, self.standbys.requested) =
+                        (Some(*token), Some(id.clone()).filter(|id| !id.as_str().is_empty()));
                 }
                 return Ok(answer.into());
             }
             ScriptCall::RecordFailure { token } => {
                 let is_latest =
                     self.term.as_ref().is_some_and(|term| term.token == *token && term.holder == *id);
+                self.standbys.has_failed |= is_latest;
                 return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
             }
             ScriptCall::LastRun => {
@@ -216,7 +219,7 @@ impl GroupKeys {
             let (holder, remaining) = (PARKED_PREFIX.into(), Some(RESERVED_RETRY));
             return Ok(Answer::Held(HeldLease { holder, token: None, remaining, strict: None }).into());
         }
-        self.standbys.term_began(id);
+        self.standbys.term_began(caller);
         let expires = Some(server.now.saturating_add(ttl));
         self.lease = Some(Lease { holder: id.clone(), expires });
         self.term = Some(StoredTerm {

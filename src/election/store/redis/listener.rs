@@ -3,7 +3,7 @@
 use crate::election::key::Group;
 use crate::election::store::{Listener, ListenerEvent};
 use crate::election::term::parse_token;
-use crate::redis::{CallError, Deadline, Outcome, PubSubEvent, Subscription, Waker};
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome, PubSubEvent, Subscription, Waker};
 
 #[derive(Debug)]
 pub(super) struct RedisListener {
@@ -39,7 +39,10 @@ impl Listener for RedisListener {
                     }
                 }
                 // An ACL may allow only the release channel, which is enough.
-                Err(error) if error.outcome() == Outcome::Refused && self.channels.len() > groups.len() => {
+                Err(error)
+                    if (error.class(), error.outcome()) == (ErrorClass::Permanent, Outcome::Refused)
+                        && self.channels.len() > groups.len() =>
+                {
                     self.channels.truncate(groups.len());
                 }
                 Err(error) => {

@@ -5,7 +5,8 @@
 --#include "successors.lua"
 
 local function wake_successor(token)
-  for _, standby in ipairs((ranked(read_slots(server_millis())))) do
+  local now = server_millis()
+  for _, standby in ipairs((ranked(read_slots(now), now))) do
     if wake(standby.id, token) then return true end
   end
 end

@@ -20,8 +20,8 @@ local function update_standbys(caller, left)
   if not left then return end
   -- A Go leader records no name, and the dashboard needs it.
   if not redis.call('HMGET', term_key, 'name')[1] then redis.call('HSET', term_key, 'name', name, 'kind', kind) end
-  own = own or ranked(slots)[32]
-  if own.rank and own.rank >= caller.rank then return end
+  own = own or ranked(slots, now)[32]
+  if not own or own.rank and own.rank >= caller.rank then return end
   local lifetime = math.min(caller.wait, left < 0 and 86400000 or left) + caller.ttl
   redis.call('HSET', term_key, own.field,
     digits(now) .. ' ' .. digits(lifetime) .. ' ' .. caller.id .. (caller.metadata and '\n' .. caller.metadata or ''))
@@ -33,7 +33,7 @@ end
 -- Whether the lease, which is free after the term with this token, is reserved for a better standby than the caller.
 local function is_reserved(caller, token, now)
   if kind == 'shards' then return false end
-  local standbys, requested = ranked(read_slots(now))
+  local standbys, requested = ranked(read_slots(now), now)
   local after, recorded = (redis.call('HMGET', term_key, 'reserved')[1] or ''):match('^(%d+) (%d+)$')
   local since, has_better = after == token and tonumber(recorded) or now, false
   local age = math.abs(now - since)

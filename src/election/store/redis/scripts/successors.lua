@@ -15,21 +15,34 @@ local function read_slots(now)
   return slots
 end
 
--- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for.
-local function ranked(slots)
-  local standbys, fields = {}, {'token', 'successor'}
+-- Whether the last five terms have all crashed or failed, within an hour.
+local function is_unstable(terms, now)
+  for number = terms, terms - 4, -1 do
+    local since, reason = (redis.call('HMGET', term_key, 'term:' .. number % 50)[1] or ''):match(' (%d+) %S+ (%S+)')
+    local has_failed = reason == 'open' or reason == 'lead_ended' or reason == 'silent'
+    if not has_failed or now - since / 1000 >= 3600000 then return false end
+  end
+  return true
+end
+
+-- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
+-- orders equals. An unstable group has no successors, unless one was asked for.
+local function ranked(slots, now)
+  local standbys, fields = {}, {'token', 'successor', 'terms'}
   for _, slot in ipairs(slots) do
     if slot.id then standbys[#standbys + 1], fields[#fields + 1] = slot, slot.field .. ':rank' end
   end
   local found = redis.call('HMGET', term_key, unpack(fields))
   local token, requested = (found[2] or ''):match('^(%d+) (.+)')
   requested = token == found[1] and requested
+  if not requested and is_unstable(tonumber(found[3]) or 0, now) then return {} end
   for at, it in ipairs(standbys) do
-    local rank, seen, id = (found[at + 2] or ''):match('^(%d+) (%d+) (.+)')
+    local rank, seen, id = (found[at + 3] or ''):match('^(%d+) (%d+) (.+)')
     -- '9' sorts above every rank.
     it.rank = it.id == requested and '9' or seen == it.seen and id == it.id and rank or DEFAULT_RANK
+    it.order = it.rank .. redis.sha1hex(it.id .. now)
   end
-  table.sort(standbys, function(a, b) return a.rank > b.rank or a.rank == b.rank and a.seen > b.seen end)
+  table.sort(standbys, function(a, b) return a.order > b.order end)
   return standbys, requested
 end
 

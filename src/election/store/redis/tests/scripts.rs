@@ -275,10 +275,10 @@ fn whole_commands_stay_small() {
         (
             ACQUIRES,
             ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT, strict: None },
-            10_600,
+            11_100,
         ),
         (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
-        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 3866),
+        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4500),
         (Action::Look, ScriptCall::Look, 2987),
     ];
     for (action, call, limit) in calls {
