@@ -12,9 +12,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The releases that `upgrade` runs beside the current build: the last one, and the last without limits and workflows.
-release=9215a0f
-basic_release=4f39bc6
+# The last release, which `upgrade` runs beside the current build.
+release=e903b6a8
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -33,7 +32,7 @@ run         26  `taskrunner run` while its processes are killed, stopped and cut
 cron         4  `taskrunner cron` with 50 jobs on three machines that are killed, restarted and reloaded
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade      6  each of two releases and this build in one group, rolled forward and back; needs the git history
+upgrade      9  each of three releases and this build in one group, rolled forward and back; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
@@ -55,6 +54,15 @@ soak() { cargo test --test soak -- --test-threads=1 --show-output "$@"; }
 simulate() {
     cargo test --profile "$( ((short)) && echo test || echo simulation)" --lib -- \
         --include-ignored --test-threads=$((short ? 2 : 1)) --nocapture "$@"
+}
+
+# Takes a release, its data format, the program of its instances, and arguments for the tests.
+upgrade_from() {
+    local instance
+    instance=$(tests/release.sh "$1" "tests/soak/upgrade/$3.rs")
+    # These tests mostly wait and measure no time, so the server and the cluster run side by side.
+    UPGRADE_RELEASE=$1 UPGRADE_FORMAT=$2 UPGRADE_INSTANCE=$instance \
+        cargo test --test soak -- --test-threads=2 --show-output upgrade:: "${@:4}"
 }
 
 run() {
@@ -79,14 +87,10 @@ run() {
         SOAK_FULL=1 cargo test --test local --test server -- come_and_go lost_leases_leave nobody_reads_any_channel
         ;;
     upgrade)
-        # These tests mostly wait and measure no time, so the server and the cluster run side by side.
-        local instance tests=(cargo test --test soak -- --test-threads=2 --show-output upgrade::)
-        instance=$(tests/release.sh "$release" tests/soak/upgrade/instance.rs)
-        UPGRADE_RELEASE=$release UPGRADE_INSTANCE=$instance "${tests[@]}" --skip a_release_without_limits
+        upgrade_from "$release" 4 instance --skip a_release_without_limits --skip delays::
         ((!short)) || return 0
-        instance=$(tests/release.sh "$basic_release" tests/soak/upgrade/basic.rs)
-        UPGRADE_BASIC=1 UPGRADE_RELEASE=$basic_release UPGRADE_INSTANCE=$instance "${tests[@]}" \
-            --skip delays:: --skip coalescing::
+        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits
+        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing::
         ;;
     versions)
         local server servers skip only=() status=0

@@ -32,7 +32,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
 
 /// `extend` registers more tasks, and `produce` may dispatch some in each round.
 pub(crate) fn main_with(
-    extend: fn(Builder) -> Builder,
+    extend: impl FnOnce(Builder) -> Builder,
     mut produce: impl FnMut(&Client) -> Result<(), taskrunner::runner::Error>,
 ) -> Result<(), Box<dyn Error>> {
     env_logger::Builder::new().parse_filters("warn").init();

@@ -1,4 +1,4 @@
-//! Coalescing, idempotency keys and expiry beside a release that knows none of them, and after a rollback to it.
+//! Coalescing, idempotency keys and expiry beside instances that declare none of them, and after a rollback to those.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};

@@ -1,159 +1,104 @@
-//! The basic instance, with limits and workflows.
+//! The instance with workflows, plus coalescing, idempotency keys, expiry, and delays within a batch.
 //!
 //! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
 //! only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
-#[path = "basic.rs"]
-pub(crate) mod basic;
+#[path = "workflows.rs"]
+pub(crate) mod workflows;
 
 use std::error::Error as StdError;
-use std::time::Duration;
-use std::{process, thread};
+use std::time::{Duration, SystemTime};
+use std::{mem, process};
 
-use basic::{Payload, RECLAIM_DELAY, log, log_task, now};
-use taskrunner::runner::{
-    Builder, Client, Completion, Context, Error, Queue, Retry, Task, TaskResult, TaskWithResult,
-};
+use basic::{Payload, log, log_task, now};
+use taskrunner::runner::{Builder, Client, Context, Error, Task, TaskResult};
+pub(crate) use workflows::basic;
 
-#[allow(dead_code, reason = "only the test uses it")]
-pub(crate) const KINDS: [&str; 7] = ["ordered", "capped", "member", "follow-up", "import", "final", "reader"];
-/// How many `capped` tasks may run at once.
-pub(crate) const CONCURRENCY: u32 = 2;
-const PAGES: u32 = 4;
-const KEPT_FOR: Duration = Duration::from_secs(600);
+pub(crate) const COALESCING: [&str; 2] = ["coalesced", "debounced"];
+pub(crate) const KINDS: [&str; 4] = ["idempotent", "late-member", "late-follow-up", "late-final"];
+/// For how long all producers use the same key. It is also the quiet time of a debounced task.
+pub(crate) const PERIOD: Duration = Duration::from_millis(200);
+const DELAY: Duration = Duration::from_millis(50);
+const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// Each kind of work is dispatched again once its last round has ended. So limits always hold tasks back, and a slow
-/// machine builds up no backlog.
 pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
-    let (mut bursts, mut batch) = ([("ordered", None::<String>), ("capped", None)], None::<String>);
-    basic::main_with(register, move |client| {
-        for (kind, last) in &mut bursts {
-            if last.as_ref().map_or(Ok(true), |id| client.result_json(id).map(|result| result.is_some()))? {
-                *last = Some(dispatch_burst(client, kind)?);
-            }
-        }
-        let unfinished = batch.as_ref().map(|id| client.batch_info(id)).transpose()?.flatten();
-        if unfinished.is_none_or(|batch| batch.is_finished) {
-            batch = Some(dispatch_batch(client)?);
-        }
-        Ok(())
+    let mut last = Duration::ZERO;
+    workflows::main_with(register, move |client| {
+        let period = period_start(now());
+        if mem::replace(&mut last, period) == period { Ok(()) } else { dispatch(client, period) }
     })
 }
 
-/// The key of an `ordered` task. All producers share the keys.
-pub(crate) fn key(dispatched_at: Duration) -> u128 {
-    dispatched_at.as_millis() % 3
+/// The key of a coalescing or idempotent task. Keys go out of use, so no later dispatch hides a lost payload.
+pub(crate) fn period_start(time: Duration) -> Duration {
+    time - Duration::from_nanos((time.as_nanos() % PERIOD.as_nanos()) as u64)
 }
 
-fn register(builder: Builder) -> Builder {
-    builder
-        .add_queue(Queue::named("other").reclaim_delay(RECLAIM_DELAY))
-        .task(task("ordered"), run_limited)
-        .task(task("capped"), run_limited)
-        .task(task("member"), run_member)
-        .task(task("follow-up"), run_limited)
-        .task(task("import"), run_import)
-        .task_with_result(final_task(), run_final)
-        .task(reader(), run_reader)
+fn register(mut builder: Builder) -> Builder {
+    for kind in COALESCING {
+        builder = builder.task(task(kind), workflows::run_limited);
+    }
+    KINDS
+        .into_iter()
+        .fold(builder, |builder, kind| builder.task(task(kind), run))
+        .task(task("expired"), run_expired)
 }
 
 fn task(kind: &str) -> Task<Payload> {
-    let task = Task::new(kind).backoff(|_| Duration::from_millis(30));
+    let task = Task::new(kind).backoff(|_| DELAY);
+    let key = |(_, at): &Payload| period_start(*at).as_millis().to_string();
     match kind {
-        "ordered" => task.concurrency_by(1, |(_, at): &Payload| key(*at).to_string()),
-        "capped" => task.concurrency(CONCURRENCY).rate_limit(100, Duration::from_secs(1)),
-        // It and its count go through an outbox.
-        "follow-up" => task.queue("other").concurrency(3),
+        "coalesced" => task.coalesce_by(key),
+        "debounced" => task.coalesce_by(key).debounce(PERIOD, 2 * PERIOD),
+        "late-follow-up" => task.queue("other"),
         _ => task,
     }
 }
 
-fn final_task() -> TaskWithResult<Payload, Payload> {
-    task("final").returning(KEPT_FOR)
-}
-
-/// Its payload has the id of a final task.
-fn reader() -> Task<(Payload, String)> {
-    Task::new("reader")
-}
-
-/// Returns the id of the last task, which leaves a result.
-fn dispatch_burst(client: &Client, kind: &str) -> Result<String, Error> {
-    let dispatch = |task: &Task<Payload>| {
+fn dispatch(client: &Client, period: Duration) -> Result<(), Error> {
+    for kind in COALESCING.repeat(2) {
         let payload = (process::id(), now());
-        task.dispatch(client, &payload).inspect(|_| log_task("dispatched", kind, payload))
-    };
-    for _ in 0..3 {
-        dispatch(&task(kind))?;
-    }
-    dispatch(&task(kind).returning::<()>(KEPT_FOR))
-}
-
-/// All tasks of a batch have the same payload. Returns the batch's id.
-fn dispatch_batch(client: &Client) -> Result<String, Error> {
-    let payload = (process::id(), now());
-    let mut batch = client.batch(final_task(), &payload)?;
-    for kind in ["member", "import"] {
-        batch.add(task(kind), &payload)?;
-    }
-    batch.seal()?;
-    for kind in ["member", "import", "final"] {
+        task(kind).dispatch(client, &payload)?;
         log_task("dispatched", kind, payload);
     }
-    Ok(batch.id().to_owned())
+
+    // Every producer sends this same task, which must finish once.
+    let idempotent = task("idempotent").prepare(client).idempotency_key(period.as_millis().to_string(), HOUR);
+    client.send_text(&idempotent.expires_at(SystemTime::now() + HOUR).to_text(&(0, period))?)?;
+    log_task("dispatched", "idempotent", (0, period));
+
+    let payload = (process::id(), now());
+    let expired = || task("expired").prepare(client).expires_at(SystemTime::now() - HOUR);
+    expired().send(&payload)?;
+    expired().delay(DELAY).send(&payload)?;
+
+    let mut batch = client.batch(task("late-final"), &payload)?;
+    batch.add_after(task("late-member"), &payload, DELAY)?;
+    batch.seal()?;
+    for kind in ["late-member", "late-final"] {
+        log_task("dispatched", kind, payload);
+    }
+    Ok(())
 }
 
-fn run_limited(context: &Context, payload: Payload) -> TaskResult {
-    log_task("began", context.task(), payload);
-    // Long enough for a stop or a kill to find one running.
-    thread::sleep(Duration::from_millis(20));
-    if context.attempt() == 1 && payload.1.as_micros().is_multiple_of(8) {
-        log_task("failed", context.task(), payload);
-        return Err("planned failure".into());
+fn run(context: &Context, payload: Payload) -> TaskResult {
+    match (context.task(), context.finished_batch().map(|batch| (batch.total, batch.succeeded))) {
+        ("late-member", _) => {
+            context.then_after(task("late-follow-up"), &payload, DELAY)?;
+            log_task("dispatched", "late-follow-up", payload);
+        }
+        ("late-final", counts) if counts != Some((Some(2), 2)) => log(format!("wrong counts: {counts:?}")),
+        _ => {}
     }
     log_task("finished", context.task(), payload);
     Ok(())
 }
 
-fn run_member(context: &Context, payload: Payload) -> TaskResult {
-    context.then(task("follow-up"), &payload)?;
-    log_task("dispatched", "follow-up", payload);
-    log_task("finished", "member", payload);
-    Ok(())
-}
-
-/// Does one page in each run, so that its checkpoint passes from instance to instance.
-fn run_import(context: &Context, payload @ (process, at): Payload) -> TaskResult {
-    let log_page = |page| log(format!("page {page} {process}-{} {}", at.as_nanos(), now().as_nanos()));
-    let page = context.checkpoint()?.unwrap_or(0);
-    log_page(page);
-    if page == PAGES {
-        log_task("finished", "import", payload);
-        return Ok(());
-    }
-    context.save_checkpoint(&(page + 1))?;
-    log_page(page + 1);
-    Err(Retry::postpone(Duration::from_millis(10)).into())
-}
-
-fn run_final(context: &Context, payload: Payload) -> Result<Payload, Error> {
-    log_task("began", "final", payload);
-    let batch = context.finished_batch();
-    if batch.as_ref().is_none_or(|batch| (batch.total, batch.succeeded) != (Some(3), 3)) {
-        log(format!("wrong counts: {batch:?}"));
-    }
-    context.then(reader(), &(payload, context.id().to_owned()))?;
-    log_task("dispatched", "reader", payload);
-    log_task("finished", "final", payload);
-    Ok(payload)
-}
-
-/// The script that enqueued this task has also stored the result.
-fn run_reader(context: &Context, (payload, id): (Payload, String)) -> TaskResult {
-    match final_task().wait(context.client(), &id, Duration::ZERO)? {
-        Some(Completion::Succeeded(result)) if result == payload => log_task("finished", "reader", payload),
-        result => log(format!("wrong result of {id}: {result:?}")),
+/// A task that a killed instance had fetched may have started, so it may run again.
+fn run_expired(context: &Context, payload: Payload) -> TaskResult {
+    if context.attempt() == 1 {
+        log(format!("wrong start after the expiry: {payload:?}"));
     }
     Ok(())
 }

@@ -62,7 +62,7 @@ impl Ledger {
                 panic!("{by:?}: {line}")
             }
             _ if line.contains("NOPERM") => panic!("{by:?}: {line}"),
-            _ if line.contains("planned failure") => {}
+            _ if line.contains("planned failure") || line.contains("task \"expired\"") => {}
             _ => println!("{by:?}: {line}"),
         }
     }
@@ -76,8 +76,9 @@ impl Ledger {
         self.finished.values().flatten().any(|by| *by == instance)
     }
 
+    /// A coalescing task also counts once a newer one has finished.
     pub(super) fn is_finished(&self, task: &TaskId) -> bool {
-        self.finished.contains_key(task)
+        self.finished.contains_key(task) || self.timeline.is_superseded(task)
     }
 
     /// The tasks that have yet to finish: those that were dispatched, and the schedule's runs up to the next one.

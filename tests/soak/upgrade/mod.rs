@@ -1,7 +1,7 @@
 //! A release and the current build in one group, rolled forward and back under load, with the ACL permissions that the
 //! release documents.
 //!
-//! `tests/soak.sh` runs these tests once for each release. It sets `UPGRADE_BASIC` for one without limits and workflows.
+//! `tests/soak.sh` runs these tests once for each release. The instances use the features of its `UPGRADE_FORMAT`.
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
@@ -20,8 +20,9 @@ use std::time::Duration;
 
 use fleet::Fleet;
 use instance::basic::{self, GROUP};
+use instance::workflows;
 use ledger::{Build, Ledger};
-use taskrunner::election::{RedisStore, resign};
+use taskrunner::election::{RedisStore, group_status, resign};
 use taskrunner::runner::{Client, Task};
 
 use crate::support::{Server, cluster, rounds, run};
@@ -47,7 +48,7 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
 
 #[test]
 fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
-    assert!(is_basic(), "this test needs a release without limits");
+    assert_eq!(format(), 2, "this test needs a release without limits");
     let server = Server::start();
     create_users(&server, "");
     let mut fleet = Fleet::new(&server.url());
@@ -83,12 +84,16 @@ fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
 /// The entry point of the current build's instances. Does nothing in any other process.
 #[test]
 fn run_instance() -> Result<(), Box<dyn Error>> {
-    env::var_os(fleet::IS_INSTANCE)
-        .map_or(Ok(()), |_| if is_basic() { basic::main() } else { instance::main() })
+    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match format() {
+        2 => basic::main(),
+        3 => workflows::main(),
+        _ => instance::main(),
+    })
 }
 
-fn is_basic() -> bool {
-    env::var_os("UPGRADE_BASIC").is_some()
+/// The data format of the release.
+fn format() -> u32 {
+    env::var("UPGRADE_FORMAT").ok().and_then(|it| it.parse().ok()).expect("run `tests/soak.sh upgrade`")
 }
 
 /// Creates `tasks` with the ACL line of the release's guide and a second queue's keys, and `operator`, who may also
@@ -116,6 +121,9 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
                 fleet.add(to);
                 // Halfway, each build leads the mixed group and takes over from the other.
                 if replaced == INSTANCES / 2 {
+                    if format() >= 4 {
+                        wait_for_standbys(&mut fleet, &store);
+                    }
                     for build in [to, from] {
                         hand_over(&mut fleet, &store, build);
                         wait_for_backlog(&mut fleet);
@@ -124,7 +132,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
                 }
                 // One instance of each rollout crashes. In the first round it is the last of its build.
                 if (replaced + 1 + round) % INSTANCES == 0 {
-                    fleet.kill_oldest(|ledger, id| is_basic() || ledger.timeline.is_running("ordered", id));
+                    fleet.kill_oldest(|ledger, id| format() < 3 || ledger.timeline.is_running("ordered", id));
                 } else {
                     fleet.stop_oldest();
                 }
@@ -136,10 +144,23 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
     fleet.ledger.check_terms();
     fleet.ledger.check_duplicates(is_cluster);
-    if !is_basic() {
+    if format() >= 3 {
         println!("{}", fleet.ledger.timeline.check());
     }
+    if format() >= 4 {
+        instance::COALESCING
+            .into_iter()
+            .for_each(|kind| println!("{}", fleet.ledger.timeline.check_coalescing(kind)));
+    }
     println!("{}", fleet.ledger.summary());
+}
+
+/// Waits until all instances but the leader are listed, while the group has one more than usual.
+fn wait_for_standbys(fleet: &mut Fleet, store: &RedisStore) {
+    fleet.wait(|_| match group_status(store, GROUP).map(|status| status.standbys) {
+        Ok(standbys) if standbys.len() == INSTANCES => Ok(()),
+        standbys => Err(standbys),
+    });
 }
 
 /// Asks leaders to resign until an instance of this build begins a term.
@@ -161,10 +182,15 @@ fn hand_over(fleet: &mut Fleet, store: &RedisStore, build: Build) {
 /// Waits until this build has continued each kind of work that the other one began.
 fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
     fleet.wait(|ledger| ledger.has_shared_tasks(build, &basic::KINDS));
-    if !is_basic() {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &instance::KINDS));
+    if format() >= 3 {
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &workflows::KINDS));
         fleet.wait(|ledger| {
             ledger.timeline.has_resumed(build).then_some(()).ok_or("no checkpoint was resumed")
+        });
+    }
+    if format() >= 4 {
+        fleet.wait(|ledger| {
+            ledger.has_shared_tasks(build, &[&instance::COALESCING[..], &instance::KINDS].concat())
         });
     }
 }

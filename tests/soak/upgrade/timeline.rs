@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::instance::{CONCURRENCY, key};
+use super::instance::workflows::{CONCURRENCY, key};
+use super::instance::{COALESCING, PERIOD, period_start};
 use super::ledger::{Build, InstanceId, TaskId};
 
 #[derive(Default)]
 pub(super) struct Timeline {
     tasks: BTreeMap<TaskId, TaskTimes>,
+    /// The coalescing tasks that have finished, by key.
+    versions: BTreeMap<Duration, Vec<TaskId>>,
     /// For each import by time: the checkpoints that it has read or saved.
     pages: BTreeMap<String, BTreeMap<u64, (u64, Build)>>,
 }
@@ -31,6 +34,9 @@ struct Run {
 
 impl Timeline {
     pub(super) fn record(&mut self, by: InstanceId, event: &str, task: &TaskId, at: u64) {
+        if event == "finished" && COALESCING.contains(&&*task.0) {
+            self.versions.entry(coalescing_key(&task.1)).or_default().push(task.clone());
+        }
         let times = self.tasks.entry(task.clone()).or_default();
         match event {
             "dispatched" => times.dispatched = Some(at),
@@ -58,7 +64,36 @@ impl Timeline {
         steps.any(|(saved, read)| saved.0 > 0 && saved.0 == read.0 && saved.1 != build && read.1 == build)
     }
 
-    /// Makes all checks, and returns a summary. Every instance must have ended, so that its log is complete.
+    /// Whether a task with the same coalescing key has finished that was not dispatched before this one.
+    pub(super) fn is_superseded(&self, (kind, id): &TaskId) -> bool {
+        let is_newer = |other: &TaskId| {
+            other.0 == *kind && self.tasks[other].dispatched.is_none_or(|at| at > sent_at(id))
+        };
+        COALESCING.contains(&&**kind)
+            && self.versions.get(&coalescing_key(id)).is_some_and(|all| all.iter().any(is_newer))
+    }
+
+    /// Some tasks were replaced, and the others of a key ran one at a time, none after a newer one. Returns a summary.
+    pub(super) fn check_coalescing(&self, kind: &str) -> String {
+        let (runs, mut last_runs) = (self.runs(kind), BTreeMap::new());
+        for &(id, times, run) in &runs {
+            let key = coalescing_key(id);
+            // The margin is for the server's clock, which is not the monotonic one.
+            let is_early = kind == "debounced" && Duration::from_nanos(run.began) < key + PERIOD / 2;
+            assert!(!is_early, "{id} had no quiet time: {times:?}");
+            if let Some((last_id, last_run)) = last_runs.insert(key, (id, run)) {
+                let both = || format!("{kind} {id} {times:?} after {last_id} {last_run:?}");
+                assert!(last_run.ended < Some(run.began), "two ran at once: {}", both());
+                assert!(times.dispatched.is_none_or(|at| at > sent_at(last_id)), "out of order: {}", both());
+            }
+        }
+        let unstarted = self.tasks.iter().filter(|(task, times)| task.0 == kind && times.runs.is_empty());
+        let replaced = unstarted.filter(|(task, _)| self.is_superseded(task)).count();
+        assert!(replaced > 0, "no {kind} task was replaced");
+        format!("{} {kind} runs, and {replaced} tasks replaced", runs.len())
+    }
+
+    /// Checks the limits and workflows, and returns a summary. Every instance must have ended, so that its log is complete.
     pub(super) fn check(&self) -> String {
         self.check_order();
         self.check_concurrency();
@@ -80,8 +115,7 @@ impl Timeline {
         // For each key: its last run, and the latest start of a dispatch among the tasks that have run.
         let mut keys = BTreeMap::<_, (&str, &TaskTimes, &Run, u64)>::new();
         for (id, times, run) in self.runs("ordered") {
-            let (_, sent) = id.split_once('-').expect("a payload has a process and a time");
-            let sent: u64 = sent.parse().expect("a time");
+            let sent = sent_at(id);
             let (key, mut latest_sent) = (key(Duration::from_nanos(sent)), sent);
             if let Some(&(last_id, last_times, last_run, last_sent)) = keys.get(&key) {
                 let both = || format!("{id} {times:?} after {last_id} {last_times:?}");
@@ -130,4 +164,13 @@ impl Timeline {
         runs.sort_by_key(|(_, _, run)| run.began);
         runs
     }
+}
+
+/// When the dispatch of this payload began.
+fn sent_at(id: &str) -> u64 {
+    id.split_once('-').and_then(|(_, at)| at.parse().ok()).expect("a payload has a process and a time")
+}
+
+fn coalescing_key(id: &str) -> Duration {
+    period_start(Duration::from_nanos(sent_at(id)))
 }
