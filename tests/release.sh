@@ -4,7 +4,7 @@
 #   tests/release.sh COMMIT PROGRAM.rs [release]
 #
 # The program is built as an example of that release, so it can use the release's dependencies. With `release`
-# it is optimized.
+# it is optimized. The program `taskrunner` is the release's own command line.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -14,12 +14,14 @@ fail() {
     exit 2
 }
 
-[ "$#" -ge 2 ] && [ -f "$2" ] || fail "expected a commit and a source file; see the head of this file"
+[[ $# -ge 2 && (-f $2 || $2 = taskrunner) ]] || fail "expected a commit and a source file; see the head of this file"
 commit=$(git rev-parse --quiet --verify --short "$1^{commit}") ||
     fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
 name=$(basename "$2" .rs)-$commit
 target=${CARGO_TARGET_DIR:-$PWD/target}
 source=$target/releases/$commit
+program=$2
+[ "$program" != taskrunner ] || program=$source/src/bin/taskrunner/main.rs
 
 mkdir -p "$source"
 git archive "$commit" | tar -x -C "$source"
@@ -32,7 +34,7 @@ cat >>"$source/Cargo.toml" <<TOML
 
 [[example]]
 name = "$name"
-path = '$(realpath "$2")'
+path = '$(realpath "$program")'
 
 [workspace]
 TOML

@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use taskrunner::election::{
-    Elector, GroupKind, Reason, RunLog, RunOutcome, Shards, Strict, TermEnd, groups, history, inspect,
-    inspect_shards, once_per,
+    Elector, GroupKind, Reason, RunLog, RunOutcome, Shards, Strict, TermEnd, group_status, groups, history,
+    inspect, inspect_shards, once_per,
 };
 
 use super::{CAP, Fixture, HOUR};
@@ -111,4 +111,42 @@ pub(super) fn shards_are_listed_and_their_next_tokens_are_greater(fixture: Fixtu
         let token = shard.leader.and_then(|leader| leader.token).expect("the lease had a token");
         assert!(held[&shard.name].token() > token, "{}", shard.name);
     }
+}
+
+pub(super) fn standbys_are_listed_and_dead_ones_block_no_successor(fixture: Fixture) {
+    let redis = fixture.load_as_written_at(SystemTime::now());
+    let start =
+        |name| Elector::builder(redis.store(), "api").name(name).ttl(HOUR).start().expect("valid options");
+    let follower = start("web-3");
+    eventually(CAP, || follower.status().leader.ok_or("no leader is known"));
+    let standbys = group_status(&redis.store(), "api").expect("the server answers").standbys;
+    assert_eq!(
+        Vec::from_iter(standbys.iter().map(|it| (it.name(), it.metadata.as_deref()))),
+        [(Some("web-1"), None), (Some("web-2"), Some("10.0.0.8:80 eu")), (Some("web-3"), None)]
+    );
+    follower.stop().expect("a clean stop");
+
+    assert_eq!(redis.server.command(&["DEL", follower.key()]).int(), 1);
+    let leader = start("web-4");
+    leader.wait_for_leadership(CAP).expect("the lease is free");
+    let successor = start("web-5");
+    leader.stop().expect("a clean stop");
+    successor.wait_for_leadership(CAP).expect("the lease was released");
+}
+
+pub(super) fn terms_whose_work_failed_are_listed(fixture: Fixture) {
+    let redis = fixture.load();
+    let terms = history(&redis.store(), "relay").expect("a history").terms;
+    assert_eq!(
+        Vec::from_iter(terms.iter().map(|term| term.end)),
+        [Some(TermEnd::Released(Reason::WorkFailed)); 3]
+    );
+}
+
+pub(super) fn a_new_member_learns_the_metadata_of_a_holder(fixture: Fixture) {
+    let redis = fixture.load_as_written_at(SystemTime::now());
+    let shards =
+        Shards::builder(redis.store(), "feeds", ["acme"]).candidate(false).start().expect("valid options");
+    let holder = eventually(CAP, || shards.holder("acme").ok_or("no holder is known"));
+    assert_eq!((holder.name(), holder.metadata.as_deref()), (Some("writer"), Some("10.0.0.7:80")));
 }

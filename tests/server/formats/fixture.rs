@@ -79,7 +79,7 @@ impl Loaded {
         Client::builder(self.store(), group).call_limit(CAP).connect().expect("valid options")
     }
 
-    /// The id that the writer has left under this name.
+    /// The id or text that the writer has left under this name.
     pub(super) fn id(&self, name: &str) -> String {
         self.server.command(&["HGET", super::tasks::IDS, name]).text().to_owned()
     }

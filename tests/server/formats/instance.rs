@@ -14,9 +14,11 @@ use taskrunner::runner::{
 use super::fixture::Loaded;
 use super::tasks::TRACE;
 use super::{CAP, sorted};
+use crate::support::wait_until;
 
 pub(super) struct Instance {
     pub(super) runner: TaskRunner,
+    group: &'static str,
     runs: Receiver<Run>,
 }
 
@@ -74,7 +76,7 @@ impl Instance {
             let reporter = reporter.clone();
             builder = builder.task(task, move |context, payload| reporter.report(context, &payload));
         }
-        Self { runner: configure(builder, reporter).start().expect("valid options"), runs }
+        Self { runner: configure(builder, reporter).start().expect("valid options"), group, runs }
     }
 
     /// Checks that these are the next runs, in any order, and returns them in the order in which they started.
@@ -83,6 +85,24 @@ impl Instance {
         let runs: Vec<_> = labels.iter().map_while(|_| self.runs.recv_timeout(CAP).ok()).collect();
         assert_eq!(sorted(runs.iter().map(|run| run.label.as_str())), sorted(labels.iter().copied()));
         runs.iter().for_each(|run| check_headers(&run.label, &run.headers));
+        runs
+    }
+
+    /// Stops the runner once the default queue is empty. Checks that no task ran twice, and returns the runs.
+    #[track_caller]
+    pub(super) fn drain(self, redis: &Loaded) -> Vec<Run> {
+        let is_stream_empty = || redis.server.command(&["XLEN", &format!("{}:queue", self.group)]).int() == 0;
+        // In the order in which tasks move: a worker can hold one back, and that one can finish a batch.
+        wait_until(|| self.runner.client().stats().is_ok_and(|stats| stats.delayed + stats.failing == 0));
+        wait_until(is_stream_empty);
+        redis.expect_no_keys(&format!("*:limit-tasks:{}", self.group));
+        wait_until(is_stream_empty);
+        self.runner.stop(CAP).expect("a clean stop");
+        let runs = Vec::from_iter(self.runs.try_iter());
+        for (position, run) in runs.iter().enumerate() {
+            assert_eq!(find(&runs, &run.label).0, position, "{run:?} is a repeat");
+            check_headers(&run.label, &run.headers);
+        }
         runs
     }
 
@@ -113,7 +133,9 @@ impl Listing {
         }
         assert_eq!(sorted(listed.iter().map(|(label, _)| label.as_str())), sorted(labels.iter().copied()));
         for (name, task) in &mut listed {
-            assert!(name.ends_with(task.state.as_str()), "{task:?}");
+            // A final task gets its payload before anybody knows whether a limit will hold it back.
+            let is_held_final = name.ends_with("final waiting") && task.state == TaskState::Limited;
+            assert!(name.ends_with(task.state.as_str()) || is_held_final, "{task:?}");
             check_headers(name, &task.headers);
             let found = inspector.task(&task.queue, &task.id).expect("a lookup");
             let found = found.unwrap_or_else(|| panic!("{task:?} is not found by its id"));

@@ -3,7 +3,7 @@
 use taskrunner::runner::Cancellation;
 
 use super::instance::{Instance, Listing};
-use super::tasks::{export, geocode, hook, key, long_key, sms};
+use super::tasks::{CRAWLS, crawl, export, geocode, hook, key, long_key, sms};
 use super::{CAP, Fixture, HOUR};
 use crate::support::eventually;
 
@@ -85,4 +85,15 @@ pub(super) fn held_back_tasks_run_once_in_the_order_of_their_key(fixture: Fixtur
         limits => Err(limits),
     });
     redis.expect_no_keys("*:limit-tasks:hooks");
+}
+
+pub(super) fn tasks_that_wait_for_two_keyed_limits_run_once(fixture: Fixture) {
+    let redis = fixture.load();
+    let labels = CRAWLS.map(|payload| format!("crawl {payload}"));
+    let labels = labels.each_ref().map(String::as_str);
+    let listing = Listing::expect(&redis.client("crawler"), &labels);
+    let instance = Instance::start(&redis, "crawler", [crawl()], |builder, _| builder);
+    listing.check_runs(&instance.expect_runs(&labels));
+    redis.expect_no_keys("*:limit-tasks:crawler");
+    instance.stop();
 }

@@ -136,6 +136,20 @@ pub(super) fn the_history_of_a_queue_is_listed(fixture: Fixture) {
     }
 }
 
+pub(super) fn the_runs_of_each_task_are_listed(fixture: Fixture) {
+    // The report of a run in progress counts for 15 s on either side of its time.
+    let written_at = SystemTime::now() + Duration::from_secs(14);
+    let redis = fixture.load_as_written_at(written_at);
+    let running = redis.client("payments").inspector().task("queue", &redis.id("charge card running"));
+    let running = running.expect("a lookup").expect("the task exists");
+    assert!(running.started.is_some_and(|at| (written_at - HOUR..written_at).contains(&at)), "{running:?}");
+
+    let redis = fixture.load_as_written_at(SystemTime::now() - HOUR / 2);
+    let tasks = redis.client("payments").history(HistorySpan::Hour).expect("a history").tasks;
+    let counts = tasks.iter().map(|it| (&*it.task, it.succeeded, it.failed, it.last_success.is_some()));
+    assert_eq!(Vec::from_iter(counts), [("charge", 2, 2, true)]);
+}
+
 pub(super) fn a_migration_is_finished(fixture: Fixture) {
     let redis = fixture.load();
     let client = redis.client("legacy");

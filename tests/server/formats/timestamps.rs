@@ -21,7 +21,7 @@ impl Shift {
         let mut moved = Vec::from_iter(command.iter().map(|argument| self.uuids(self.numbers(argument))));
         if let [name, _, field, value] = &mut moved[..]
             && name == b"HSET"
-            && let Some(point) = align_history_point(field, value)
+            && let Some(point) = align_history_point(field, value).or_else(|| align_task_steps(field, value))
         {
             (*field, *value) = point;
         }
@@ -42,7 +42,13 @@ impl Shift {
         };
         let mut result = Vec::new();
         for run in bytes.chunk_by(|left, right| left.is_ascii_digit() == right.is_ascii_digit()) {
-            result.extend_from_slice(moved(run).as_deref().unwrap_or(run));
+            // In MessagePack, the byte after 0xD9 is the length of a string, which can look like a digit.
+            let is_length = result.last() == Some(&0xD9);
+            let (length, run) = run.split_at(usize::from(is_length));
+            result.extend_from_slice(length);
+            // The random part of an id can look like a time.
+            let is_random = run.len() == 10 && result.ends_with(b"-");
+            result.extend_from_slice(moved(run).filter(|_| !is_random).as_deref().unwrap_or(run));
         }
         result
     }
@@ -76,6 +82,16 @@ fn align_history_point(field: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)>
     let (start, counts) = str::from_utf8(value).ok()?.split_once(' ')?;
     let number = start.parse::<i64>().ok()? / step;
     Some((format!("{ring}:{}", number % length).into(), format!("{} {counts}", number * step).into()))
+}
+
+/// Each step of a task's history starts at a multiple of ten minutes.
+fn align_task_steps(field: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let align = |step: &str| {
+        let (start, counts) = step.split_once(' ')?;
+        Some(format!("{} {counts}", start.parse::<i64>().ok()? / 600 * 600))
+    };
+    let steps = str::from_utf8(value).ok().filter(|_| field.starts_with(b"task:"))?;
+    Some((field.into(), steps.split(',').map(align).collect::<Option<Vec<_>>>()?.join(",").into()))
 }
 
 /// Makes the consumers in the `DUMP` of a stream idle since this Unix second. A dump has their times as Unix ms in eight
@@ -130,6 +146,7 @@ fn timestamps_of_every_form_are_moved_and_other_numbers_are_not() {
         "%AF1800000001234-0 1800003600.5\t{a}:1799999999000001 31536000 1000000000",
         "%AF2100000091234-0 2100003690.5\t{a}:2100000089000001 31536000 1000000000",
     );
+    check("%D911800000001234-1821739105", "%D912100000091234-1821739105");
     // Only version 8 has a time.
     check(
         "%D9$01a3185c-5007-8253-bbea-5b40e4173caf 01a3185c-5007-4253-bbea-5b40e4173caf",
@@ -137,4 +154,8 @@ fn timestamps_of_every_form_are_moved_and_other_numbers_are_not() {
     );
     check("HSET\thistory\thour:0\t1800000000 5 1", "HSET\thistory\thour:21\t2100000060 5 1");
     check("HSET\thistory\tday:48\t1800000000 5 1 9", "HSET\thistory\tday:80\t2100000000 5 1 9");
+    check(
+        "HSET\thistory\ttask:mail\t1800000000 5 1800000007,1799999400 2 0",
+        "HSET\thistory\ttask:mail\t2100000000 5 2100000097,2099999400 2 0",
+    );
 }

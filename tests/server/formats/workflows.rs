@@ -6,8 +6,9 @@ use std::time::Duration;
 use taskrunner::runner::{BatchInfo, Completion, Context, ErrorKind, Task};
 
 use super::instance::{Instance, Listing, Reporter, find};
-use super::tasks::{hook, label, pack, quote, ship, zip};
+use super::tasks::{hook, invoice, label, pack, quote, ship, zip};
 use super::{CAP, Fixture, sorted};
+use crate::support::eventually;
 
 pub(super) fn batches_finish_and_results_and_checkpoints_are_read(fixture: Fixture) {
     let members = [
@@ -21,15 +22,22 @@ pub(super) fn batches_finish_and_results_and_checkpoints_are_read(fixture: Fixtu
     let quotes = ["quote cart waiting", "quote cart failing", "quote cart delayed"];
     let others = ["resize unsealed waiting", "zip finished final waiting"];
     let unfinished = [&members[..], &imports, &quotes, &others].concat();
-    let skipped = ["resize cancelled waiting", "resize abandoned waiting"];
+    let mut open = vec!["sealed traced", "unsealed"];
+    let cancelled = if fixture.format == 3 {
+        open.extend(["cancelled", "abandoned"]);
+        &["resize cancelled waiting", "resize abandoned waiting"][..]
+    } else {
+        // The leader has ended those members without waiting for their turn.
+        &["zip cancelled final waiting"]
+    };
     let dead = ["resize sealed traced dead", "quote cart dead"];
 
     let redis = fixture.load();
     let client = redis.client("photos");
-    let listing = Listing::expect(&client, &[&unfinished[..], &skipped, &dead].concat());
+    let listing = Listing::expect(&client, &[&unfinished[..], cancelled, &dead].concat());
     assert_eq!(
         sorted(client.unfinished_batches(10).expect("a list").into_iter().map(|batch| batch.id)),
-        sorted(["sealed traced", "unsealed", "cancelled", "abandoned"].map(|name| redis.id(name)))
+        sorted(open.iter().map(|name| redis.id(name)))
     );
     for label in imports {
         assert_eq!(listing.0[label].progress.map(|progress| (progress.done, progress.total)), Some((3, 10)));
@@ -120,6 +128,40 @@ pub(super) fn an_outbox_is_forwarded_once(fixture: Fixture) {
 
     Listing::expect(&client, &[]);
     dispatch_label().expect("a finished task has released its lock");
+}
+
+pub(super) fn delayed_steps_and_cancellations_are_finished(fixture: Fixture) {
+    let members = [
+        "remind member traced delayed",
+        "remind follow-up traced delayed",
+        "invoice follow-up traced delayed",
+        "ship follow-up traced delayed",
+    ];
+    let finals =
+        ["remind trip traced final waiting", "ship swept final waiting", "remind unswept final waiting"];
+    let redis = fixture.load();
+    let client = redis.client("trips");
+    let listing = Listing::expect(&client, &[&members[..], &["remind unswept delayed"]].concat());
+
+    let tasks = [Task::new("remind"), invoice(), ship()];
+    let instance = Instance::start(&redis, "trips", tasks, |builder, _| builder.add_queue("shipping"));
+    let runs = instance.expect_runs(&[&members[..], &finals].concat());
+    for label in members {
+        let (position, run) = find(&runs, label);
+        assert_eq!((&run.id, run.queue == "shipping"), (&listing.0[label].id, label.starts_with("ship")));
+        assert!(position < find(&runs, finals[0]).0, "{runs:?}");
+    }
+    assert_eq!(
+        finals.map(|label| counts(find(&runs, label).1.finished_batch.as_ref().expect("a final task"))),
+        ["5 + 0 + 0 of 5", "0 + 0 + 1 of 1, cancelled", "0 + 0 + 1 of 1, cancelled"]
+    );
+    let unwanted = ship().returning::<()>(CAP).wait(&client, &redis.id("unwanted follow-up"), CAP);
+    assert_eq!(unwanted.expect("an answer"), Some(Completion::Cancelled));
+    // The release has ended a task with this key, and only listed its lock.
+    eventually(CAP, || invoice().dispatch(&client, "ended"));
+    instance.expect_runs(&["invoice ended"]);
+    instance.stop();
+    Listing::expect(&client, &[]);
 }
 
 fn returning(

@@ -1,0 +1,143 @@
+//! Coalescing and debounced tasks. A label has the task, its key, its version and its state.
+
+use std::collections::BTreeMap;
+
+use taskrunner::runner::{Cancellation, DeadLetterFilter, Task};
+
+use super::fixture::Loaded;
+use super::instance::{Instance, Listing, Run, find};
+use super::tasks::{digest, index, long_key, preview, render, sync};
+use super::{CAP, Fixture, sorted};
+use crate::support::wait_until;
+
+/// The only or the waiting task of each key, which a dispatch replaces.
+const REPLACEABLE: [&str; 13] = [
+    "sync queued 1 waiting",
+    "sync replaced 2 traced waiting",
+    "sync corrected 2 waiting",
+    "sync recovered 2 waiting",
+    "sync returned 1 waiting",
+    "sync member 2 waiting",
+    "sync busy 3 traced limited",
+    "sync held 2 limited",
+    "render second 2 limited",
+    "preview admitted 1 waiting",
+    "preview shown 2 limited",
+    "index quiet 1 limited",
+    "index extended 2 traced limited",
+];
+const OTHERS: [&str; 19] = [
+    "sync alone 1 running",
+    "sync busy 1 running",
+    "sync held 1 running",
+    "sync failed 1 failing",
+    "sync postponed 1 failing",
+    "sync open 2 waiting",
+    "sync later 1 delayed",
+    "sync overtaken 1 delayed",
+    "sync overtaken 2 waiting",
+    "sync tied 1 delayed",
+    "sync tied 2 delayed",
+    "sync tied 3 delayed",
+    "sync undeclared 1 waiting",
+    "sync undeclared 2 waiting",
+    "render first 1 running",
+    "render requeued 1 waiting",
+    "preview shown 1 running",
+    "preview broken 1 failing",
+    "preview scheduled 1 delayed",
+];
+const DEAD: [&str; 6] = [
+    "sync outage 1 dead",
+    "sync outage 2 dead",
+    "sync outage 3 dead",
+    "sync outage 4 dead",
+    "sync recovered 1 dead",
+    "preview lost 1 dead",
+];
+const STILL_QUIET: &str = "digest daily 1 limited";
+const FINAL: &str = "close coalesced final waiting";
+/// The versions of these keys are in no line, so any of them may run last.
+const UNORDERED: [&str; 4] = ["overtaken", "tied", "undeclared", "outage"];
+
+pub(super) fn the_newest_version_of_each_key_runs_last(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("search");
+    let long = ["1 running", "2 limited"].map(|rest| format!("sync {} {rest}", long_key()));
+    let unfinished = [&REPLACEABLE[..], &OTHERS, &[&long[0], &long[1]]].concat();
+    let listing = Listing::expect(&client, &[&unfinished[..], &DEAD, &[STILL_QUIET]].concat());
+
+    let runs = finish(&redis, Some(&listing.0[STILL_QUIET].id));
+    listing.check_runs(&runs);
+    check_versions(&runs, &unfinished);
+    let batch = find(&runs, FINAL).1.finished_batch.as_ref().expect("a final task");
+    assert_eq!((batch.succeeded, batch.cancelled), (1, 1));
+
+    assert_eq!(client.requeue(&DeadLetterFilter::all()).expect("a requeue").tasks, DEAD.len() as u64);
+    // A newer version of `recovered` has run, so its dead letter need not.
+    let expected = Vec::from_iter(DEAD.into_iter().filter(|label| key_of(label) != "recovered"));
+    check_versions(&finish(&redis, None), &expected);
+    Listing::expect(&client, &[]);
+}
+
+pub(super) fn a_dispatch_replaces_the_stored_task_of_its_key(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("search");
+    let dispatch = |label: &str| {
+        let (name, task) =
+            tasks().into_iter().find(|(name, _)| label.starts_with(name)).expect("a known task");
+        let payload = format!("{} 9", key_of(label));
+        (format!("{name} {payload}"), task.dispatch(&client, &payload).expect("a dispatch"))
+    };
+    let started = ["sync alone 1 running", "sync failed 1 failing"];
+    let new = Vec::from_iter(REPLACEABLE.into_iter().chain(started).map(|label| dispatch(label).0));
+
+    // The stored maximum of `index` has passed, so its replacements do not wait for another hour.
+    let runs = finish(&redis, Some(&dispatch(STILL_QUIET).1));
+    check_versions(&runs, &Vec::from_iter(new.iter().map(String::as_str)));
+    let replaced = Vec::from_iter(runs.iter().filter(|run| REPLACEABLE.contains(&&*run.label)));
+    assert!(replaced.is_empty(), "{replaced:?}");
+    let batch = client.wait_for_batch(&redis.id("coalesced"), CAP).expect("an answer").expect("it finishes");
+    assert_eq!((batch.succeeded, batch.cancelled), (0, 2));
+}
+
+fn tasks() -> [(&'static str, Task<String>); 6] {
+    [
+        ("sync", sync()),
+        ("render", render()),
+        ("index", index()),
+        ("digest", digest()),
+        ("preview", preview()),
+        ("close", Task::new("close")),
+    ]
+}
+
+/// Runs all tasks. The one that is `still_quiet` must outlast the others that are held back, and is then cancelled.
+fn finish(redis: &Loaded, still_quiet: Option<&str>) -> Vec<Run> {
+    let instance = Instance::start(redis, "search", tasks().map(|(_, task)| task), |builder, _| builder);
+    if let Some(id) = still_quiet {
+        let client = instance.runner.client();
+        wait_until(|| client.stats().is_ok_and(|stats| stats.length == 0 && stats.limited <= 1));
+        assert_eq!(client.cancel(id).expect("an answer"), Cancellation::Removed);
+    }
+    instance.drain(redis)
+}
+
+/// Checks that each key of these labels has run, with rising versions that end with its newest.
+#[track_caller]
+fn check_versions(runs: &[Run], labels: &[&str]) {
+    let newest = BTreeMap::from_iter(sorted(labels).into_iter().map(|label| (key_of(label), *label)));
+    for (key, newest) in newest {
+        let versions =
+            Vec::from_iter(runs.iter().map(|run| &*run.label).filter(|label| key_of(label) == key));
+        assert!(!versions.is_empty(), "no version of {key} has run");
+        assert!(
+            UNORDERED.contains(&key) || versions.is_sorted() && versions.ends_with(&[newest]),
+            "{versions:?}"
+        );
+    }
+}
+
+fn key_of(label: &str) -> &str {
+    label.split(' ').nth(1).expect("a label has a key")
+}

@@ -1,0 +1,102 @@
+//! The jobs of a crontab, and a scheduled command. A job's name says how the release left it.
+
+use std::fs;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use taskrunner::election::{History, JobControl, RunOutcome, control_job, groups, history};
+
+use super::fixture::Loaded;
+use super::tasks::CRONTAB;
+use super::{CAP, Fixture, HOUR};
+use crate::support::command_line::taskrunner;
+use crate::support::{Process, eventually};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The release has derived this name from the command.
+const UNNAMED: &str = "cron/sh-8913bf";
+
+pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
+    // A disagreement lasts 30 s, and the writer has spent 12 of them before its dump.
+    let redis = fixture.load_as_written_at(SystemTime::now() + Duration::from_secs(12));
+    let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
+    assert_eq!(text, "a standby has another command than writer");
+
+    let listed = groups(&redis.store()).expect("a list");
+    for (group, outcome) in [
+        ("mirror", RunOutcome::Succeeded),
+        (UNNAMED, RunOutcome::Succeeded),
+        ("cron/paused", RunOutcome::Succeeded),
+        ("cron/failed", RunOutcome::Failed),
+        ("cron/running", RunOutcome::Running),
+        ("cron/resumed", RunOutcome::Skipped),
+    ] {
+        let status = listed.iter().find(|it| it.name.as_deref() == Some(group)).expect(group);
+        assert_eq!(status.schedule.as_deref(), Some("every 10s"), "{group}");
+        assert_eq!(status.paused_since.is_some(), group == "cron/paused", "{group}");
+        assert_eq!(
+            Vec::from_iter(read(&redis, group).runs.iter().map(|run| run.outcome)),
+            [outcome],
+            "{group}"
+        );
+    }
+    let failed = read(&redis, "cron/failed");
+    assert_eq!(
+        (&*failed.runs[0].detail, failed.runs[0].output.trim_end()),
+        ("exit status 2", "copying\nno disk")
+    );
+    assert_eq!(failed.status.last_run.as_ref(), failed.runs.first());
+    assert_eq!(read(&redis, "cron/timed-out").runs[0].outcome, RunOutcome::TimedOut);
+    assert_eq!(read(&redis, "cron/nightly").status.schedule.as_deref(), Some("0 3 * * * Asia/Tokyo"));
+    assert!(read(&redis, "cron/aborted").status.job.is_abort_requested);
+}
+
+pub(super) fn each_job_continues_with_its_first_open_due_time(fixture: Fixture) {
+    // A shift by whole days keeps the due times on their schedules. After a day, every job has missed one.
+    let (recorded, day) = (fixture.read().0.cast_unsigned(), 24 * HOUR.as_secs());
+    let today = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() / day;
+    let redis =
+        fixture.load_as_written_at(UNIX_EPOCH + Duration::from_secs((today - 2) * day + recorded % day));
+    let due = read(&redis, "cron/succeeded").runs[0].due.expect("a scheduled run");
+    let expected = [
+        ("mirror", Some(due + INTERVAL)),
+        (UNNAMED, Some(due + INTERVAL)),
+        ("cron/succeeded", Some(due + INTERVAL)),
+        ("cron/failed", Some(due + INTERVAL)),
+        ("cron/resumed", Some(due + INTERVAL)),
+        ("cron/retried", Some(due)),
+        ("cron/running", Some(due)),
+        ("cron/requested", None),
+        ("cron/nightly", read(&redis, "cron/nightly").status.next_due),
+    ]
+    .map(|(group, due)| (group, due, read(&redis, group).runs));
+    let paused = read(&redis, "cron/paused");
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    for (name, text) in [("crontab", CRONTAB), ("job.sh", "")] {
+        fs::write(dir.path().join(name), text).expect("a writable directory");
+    }
+    let _machines =
+        ["cron --group cron crontab", "run --group mirror --every 10s -- sh job.sh mirror"].map(|line| {
+            let mut command = taskrunner(&Vec::from_iter(line.split(' ')));
+            Process::capture(command.env("REDIS_URL", &redis.url).current_dir(&dir))
+        });
+    let next_run = |group: &str, stored: &[_]| {
+        eventually(CAP, || {
+            let runs = read(&redis, group).runs;
+            let new = runs.strip_suffix(stored).expect("the stored runs are kept");
+            let first = new.last().filter(|run| run.outcome != RunOutcome::Running);
+            first.map(|run| (run.outcome, run.due)).ok_or(group.to_owned())
+        })
+    };
+    for (group, due, stored) in expected {
+        assert_eq!(next_run(group, &stored), (RunOutcome::Succeeded, due), "{group}");
+    }
+
+    assert_eq!(read(&redis, "cron/paused").status.paused_since, paused.status.paused_since);
+    assert!(control_job(&redis.store(), "cron/paused", JobControl::Resume).expect("the server answers"));
+    assert_eq!(next_run("cron/paused", &paused.runs), (RunOutcome::Skipped, Some(due + INTERVAL)));
+}
+
+fn read(redis: &Loaded, group: &str) -> History {
+    history(&redis.store(), group).expect("a history")
+}
