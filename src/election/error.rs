@@ -164,7 +164,7 @@ impl Error {
     }
 
     pub(crate) fn forked() -> Self {
-        let message = "this process has forked since start(), and a fork copies no threads, so this instance never leads; \
+        let message = "this process has forked since start(), and a fork copies no threads, so this instance cannot win or renew a lease; \
              call start() after forking or daemonizing";
         Self::new(ErrorKind::Crashed, message)
     }

@@ -861,6 +861,8 @@ impl Machine {
                     _ if may_be_outdated => self.soon_after_release(now),
                     Answer::Held(holding) => self.expiry(now, sent_at, holding) + self.jitter(now),
                     _ if !self.is_candidate => now.at + self.pause_while_vacant(),
+                    // The pause has ended during the look.
+                    _ if now.at >= self.contends_from() => now.at,
                     _ => now.at + self.timing.wait,
                 };
                 self.failures = 0;

@@ -9,6 +9,7 @@ use taskrunner::election::{Error, GroupStatus, Inspection, group_status, inspect
 use crate::args::ResignOptions;
 use crate::lines::one_line;
 use crate::output::{CliError, election_error, print, usage};
+use crate::text::span;
 
 /// How long the leader's work may take to stop, by default.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
@@ -51,10 +52,13 @@ pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), C
     }
     let outcome = match &found.leader {
         Some(leader) => format!("{} leads now", leader.id),
+        None if successor.is_some() => {
+            "nobody does; `taskrunner history` shows whether it has tried".to_owned()
+        }
         None => "nobody leads now; no other instance has taken over".to_owned(),
     };
     match successor.filter(|id| found.leader.is_none_or(|leader| leader.id != *id)) {
-        Some(id) => Err(CliError::Runtime(format!("{id} did not take over: {outcome}"))),
+        Some(id) => Err(CliError::Runtime(format!("{id} does not lead: {outcome}"))),
         None => say(&outcome),
     }
 }
@@ -70,7 +74,9 @@ fn find_instance(status: &GroupStatus, name: &str) -> Result<String, CliError> {
             ([], None) => format!("no listed standby is called {name:?}"),
             _ => format!("several instances are called {name:?}, so give an id"),
         };
-    let list = if standbys.is_empty() { "none".to_owned() } else { standbys.join(", ") };
+    let seen =
+        status.standbys.iter().map(|it| format!("{} (seen {} ago)", it.id, span(it.last_seen, status.now)));
+    let list = if standbys.is_empty() { "none".to_owned() } else { Vec::from_iter(seen).join(", ") };
     Err(usage(format!("--to: {problem}; standbys: {list}")))
 }
 

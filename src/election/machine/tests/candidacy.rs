@@ -31,3 +31,11 @@ fn a_successor_tries_without_jitter() {
     scene.dice = 0.9;
     scene.at(100, Input::NamedSuccessor { token: 5 }, &["acquire attempt 2 floor 5 by 600"]);
 }
+
+#[test]
+fn a_pause_that_ends_during_a_look_is_followed_by_an_attempt() {
+    let mut scene = leading(TIMING);
+    scene.at(100, step_down(100), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+    scene.answer(110, Ok(Answer::Released), &["done"]).wakes(135, &["look"]);
+    scene.answer(210, Ok(Answer::Vacant), &["acquire attempt 2 floor 7 by 710"]);
+}

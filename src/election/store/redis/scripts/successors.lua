@@ -18,8 +18,8 @@ end
 -- Whether the last five terms have all crashed or failed, within an hour.
 local function is_unstable(terms, now)
   for number = terms, terms - 4, -1 do
-    local since, reason = (redis.call('HMGET', term_key, 'term:' .. number % 50)[1] or ''):match(' (%d+) %S+ (%S+)')
-    local has_failed = reason == 'open' or reason == 'lead_ended' or reason == 'silent'
+    local since, ending = (redis.call('HMGET', term_key, 'term:' .. number % 50)[1] or ''):match(' (%d+) %S+ (%S+)')
+    local has_failed = ending == 'open' or ending == 'lead_ended' or ending == 'silent'
     if not has_failed or now - since / 1000 >= 3600000 then return false end
   end
   return true
