@@ -60,9 +60,9 @@ simulate() {
 upgrade_from() {
     local instance
     instance=$(tests/release.sh "$1" "tests/soak/upgrade/$3.rs")
-    # These tests mostly wait and measure no time, so the server and the cluster run side by side.
+    # These tests mostly wait and measure no time, so they run side by side.
     UPGRADE_RELEASE=$1 UPGRADE_FORMAT=$2 UPGRADE_INSTANCE=$instance \
-        cargo test --test soak -- --test-threads=2 --show-output upgrade:: "${@:4}"
+        cargo test --test soak -- --test-threads=3 --show-output upgrade:: "${@:4}"
 }
 
 run() {

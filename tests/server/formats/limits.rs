@@ -92,6 +92,10 @@ pub(super) fn tasks_that_wait_for_two_keyed_limits_run_once(fixture: Fixture) {
     let labels = CRAWLS.map(|payload| format!("crawl {payload}"));
     let labels = labels.each_ref().map(String::as_str);
     let listing = Listing::expect(&redis.client("crawler"), &labels);
+    assert_eq!(
+        labels.map(|label| listing.0[label].limit_key.as_deref()),
+        [None, None, Some("acme"), Some("acme"), Some("acme"), Some("news")]
+    );
     let instance = Instance::start(&redis, "crawler", [crawl()], |builder, _| builder);
     listing.check_runs(&instance.expect_runs(&labels));
     redis.expect_no_keys("*:limit-tasks:crawler");

@@ -17,8 +17,9 @@ pub(crate) use workflows::basic;
 
 pub(crate) const COALESCING: [&str; 2] = ["coalesced", "debounced"];
 pub(crate) const KINDS: [&str; 4] = ["idempotent", "late-member", "late-follow-up", "late-final"];
-/// For how long all producers use the same key. It is also the quiet time of a debounced task.
-pub(crate) const PERIOD: Duration = Duration::from_millis(200);
+/// For how long all producers use the same key.
+pub(crate) const PERIOD: Duration = Duration::from_millis(400);
+pub(crate) const QUIET: Duration = Duration::from_millis(200);
 const DELAY: Duration = Duration::from_millis(50);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -50,7 +51,7 @@ fn task(kind: &str) -> Task<Payload> {
     let key = |(_, at): &Payload| period_start(*at).as_millis().to_string();
     match kind {
         "coalesced" => task.coalesce_by(key),
-        "debounced" => task.coalesce_by(key).debounce(PERIOD, 2 * PERIOD),
+        "debounced" => task.coalesce_by(key).debounce(QUIET, 2 * QUIET),
         "late-follow-up" => task.queue("other"),
         _ => task,
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::instance::workflows::{CONCURRENCY, key};
-use super::instance::{COALESCING, PERIOD, period_start};
+use super::instance::{COALESCING, QUIET, period_start};
 use super::ledger::{Build, InstanceId, TaskId};
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl Timeline {
         for &(id, times, run) in &runs {
             let key = coalescing_key(id);
             // The margin is for the server's clock, which is not the monotonic one.
-            let is_early = kind == "debounced" && Duration::from_nanos(run.began) < key + PERIOD / 2;
+            let is_early = kind == "debounced" && Duration::from_nanos(run.began) < key + QUIET / 2;
             assert!(!is_early, "{id} had no quiet time: {times:?}");
             if let Some((last_id, last_run)) = last_runs.insert(key, (id, run)) {
                 let both = || format!("{kind} {id} {times:?} after {last_id} {last_run:?}");
