@@ -177,6 +177,8 @@ impl Checker {
         // A clock that is slow by a hundredth delays the attempt by a hundredth of the remaining time. Threads and network
         // add up to 7 ms.
         let bound = jitter + (jitter + ttl) / 100 + 10 * MS;
+        // After a release, a dead successor costs its head start and a round trip.
+        let bound = bound + if self.expiries_in_a_row == 0 { 4 * MS } else { 0 };
         self.holds(now, late <= bound, || format!("the takeover came {:.6} ms late", millis(late)));
     }
 }
