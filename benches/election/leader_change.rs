@@ -13,6 +13,9 @@ use crate::server::Server;
 const FULL: [(usize, u32, u32); 3] = [(1, 100, 1), (10, 25, 4), (100, 5, 20)];
 const QUICK: [(usize, u32, u32); 3] = [(1, 3, 1), (10, 2, 1), (100, 1, 2)];
 
+/// How many short handovers are measured. The release's jitter makes its median vary with fewer.
+const TURNS: usize = 300;
+
 /// Lets the followers that lost an election finish their attempts, and a new one subscribe.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -30,7 +33,7 @@ pub(crate) fn measure_handovers(quick: bool) {
         let mut electors = [Kind::Elector, Kind::Released].map(|kind| Group::start(&server, kind, followers));
         let mut peer = etcd.as_ref().map(|_| EtcdGroup::start(followers));
         let mut times: [Vec<f64>; 4] = Default::default();
-        for turn in 0..(groups * rounds) as usize {
+        for turn in 0..if quick { 3 } else { TURNS } {
             for at in [turn % 2, 1 - turn % 2] {
                 thread::sleep(PAUSE);
                 times[at].push(electors[at].stop_leader());

@@ -8,7 +8,9 @@ use std::process::{Command, Stdio};
 pub(crate) fn build(commit: &str, source: &str) -> PathBuf {
     let mut build = Command::new("tests/release.sh");
     // With the variables that cargo sets for this program, the nested build would compile some dependencies again.
-    let is_inherited = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    let is_inherited = |name: &str| {
+        name == "OUT_DIR" || name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
+    };
     env::vars().filter(|(name, _)| is_inherited(name)).for_each(|(name, _)| _ = build.env_remove(name));
     let output =
         build.args([commit, source, "release"]).stderr(Stdio::inherit()).output().expect("the script runs");

@@ -119,7 +119,16 @@ fn a_better_standby_that_answers_but_never_wins_is_passed_over_after_two_reserva
     // By this time it has been seen since any reservation began.
     let seen = (UNIX_EPOCH.elapsed().expect("after 1970") + 2 * CAP).as_millis();
     let (entry, rank) = (format!("{seen} 600000 best"), format!("6553509223372036854775809 {seen} best"));
-    server.command(&["HSET", &term_of(&key_of(&fleet.1)), "standby:0", &entry, "standby:0:rank", &rank]);
+    server.command(&[
+        "HSET",
+        &term_of(&key_of(&fleet.1)),
+        "standby:0",
+        &entry,
+        "standby:0:rank",
+        &rank,
+        "ranked",
+        "1",
+    ]);
     let from = Instant::now();
     leads(&fleet.add(0));
     assert!(from.elapsed() >= 2 * RESERVATION - MS);

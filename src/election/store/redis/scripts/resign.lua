@@ -10,5 +10,7 @@ local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
 local answer = held(holder)
 local token = answer[4]
-if token ~= '' then redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor) end
+if token == '' then return answer end
+redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor)
+if successor ~= '' then redis.call('HSET', term_key, 'ranked', 1) end
 return answer

@@ -3,6 +3,11 @@
 --#include "term_began.lua"
 --#include "successors.lua"
 
+-- Whether all instances are equal, so that an attempt need not rank the standbys.
+local function are_all_equal(caller)
+  return caller.rank == DEFAULT_RANK and not redis.call('HMGET', term_key, 'ranked')[1]
+end
+
 -- Deletes the caller's entry and those that are expired or damaged. With `left`, the lease's PTTL, it writes the
 -- caller's new entry to the first free slot, or else in place of the last standby if that ranks lower.
 local function update_standbys(caller, left)
@@ -20,19 +25,20 @@ local function update_standbys(caller, left)
   if not left then return end
   -- A Go leader records no name, and the dashboard needs it.
   if not redis.call('HMGET', term_key, 'name')[1] then redis.call('HSET', term_key, 'name', name, 'kind', kind) end
-  own = own or ranked(slots, now)[32]
+  own = own or not are_all_equal(caller) and ranked(slots, now)[32]
   if not own or own.rank and own.rank >= caller.rank then return end
   local lifetime = math.min(caller.wait, left < 0 and 86400000 or left) + caller.ttl
   redis.call('HSET', term_key, own.field,
     digits(now) .. ' ' .. digits(lifetime) .. ' ' .. caller.id .. (caller.metadata and '\n' .. caller.metadata or ''))
   if caller.rank ~= DEFAULT_RANK then
-    redis.call('HSET', term_key, own.field .. ':rank', caller.rank .. ' ' .. digits(now) .. ' ' .. caller.id)
+    redis.call('HSET', term_key, 'ranked', 1,
+      own.field .. ':rank', caller.rank .. ' ' .. digits(now) .. ' ' .. caller.id)
   end
 end
 
 -- Whether the lease, which is free after the term with this token, is reserved for a better standby than the caller.
 local function is_reserved(caller, token, now)
-  if kind == 'shards' then return false end
+  if kind == 'shards' or are_all_equal(caller) then return false end
   local standbys, requested = ranked(read_slots(now), now)
   local after, recorded = (redis.call('HMGET', term_key, 'reserved')[1] or ''):match('^(%d+) (%d+)$')
   local since, has_better = after == token and tonumber(recorded) or now, false

@@ -275,7 +275,7 @@ fn whole_commands_stay_small() {
         (
             ACQUIRES,
             ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT, strict: None },
-            11_100,
+            11_300,
         ),
         (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
         (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4500),
