@@ -150,15 +150,17 @@ impl Shared {
                     return self.attack(&mut stream, "");
                 }
                 ("EVAL", Stage::Renewal) if renews => return self.attack(&mut stream, ""),
-                ("EVAL", Stage::Renewal) if words.len() == 13 => {
+                ("EVAL", Stage::Renewal) if words.len() == 14 => {
                     let token = words[7].parse::<u64>().map_err(io::Error::other)? + 1;
                     let token = format!("${}\r\n{token}\r\n", token.to_string().len());
                     stream.write_all(format!("*3\r\n$3\r\nwon\r\n{token}{token}").as_bytes())?;
                 }
                 ("SUBSCRIBE", Stage::Subscription) => return self.attack(&mut stream, &words[1]),
                 ("SUBSCRIBE", stage) => {
-                    let channel = format!("${}\r\n{}\r\n", words[1].len(), words[1]);
-                    stream.write_all(format!(">3\r\n$9\r\nsubscribe\r\n{channel}:1\r\n").as_bytes())?;
+                    for name in &words[1..] {
+                        let channel = format!("${}\r\n{name}\r\n", name.len());
+                        stream.write_all(format!(">3\r\n$9\r\nsubscribe\r\n{channel}:1\r\n").as_bytes())?;
+                    }
                     if stage == Stage::Listening {
                         return self.attack(&mut stream, &words[1]);
                     }
