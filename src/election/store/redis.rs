@@ -406,7 +406,9 @@ impl Session for RedisSession {
 }
 
 const ACQUIRE: &str = script!("acquire.lua");
+const ACQUIRE_STRICT: &str = script!("acquire_strict.lua");
 const RENEW: &str = script!("renew.lua");
+const RENEW_STRICT: &str = script!("renew_strict.lua");
 const RELEASE: &str = script!("release.lua");
 const ANNOUNCE: &str = script!("announce.lua");
 const LOOK: &str = script!("look.lua");
@@ -429,8 +431,10 @@ thread_local! {
 /// forgotten its scripts, and the user needs no right to load scripts.
 pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
     let script = match call {
-        ScriptCall::Acquire { .. } => ACQUIRE,
-        ScriptCall::Renew { .. } => RENEW,
+        ScriptCall::Acquire { strict: None, .. } => ACQUIRE,
+        ScriptCall::Acquire { .. } => ACQUIRE_STRICT,
+        ScriptCall::Renew { strict: None, .. } => RENEW,
+        ScriptCall::Renew { .. } => RENEW_STRICT,
         ScriptCall::Release { .. } => RELEASE,
         ScriptCall::Announce { .. } => ANNOUNCE,
         ScriptCall::Look => LOOK,

@@ -9,7 +9,8 @@ use crate::log;
 use crate::panics::locked;
 use crate::redis::{Reply, shortened};
 
-const ACQUIRE_AND_READ_POLICY: &str = script!("eviction.lua");
+const FIRST_ACQUIRE: &str = script!("first_acquire.lua");
+const FIRST_ACQUIRE_STRICT: &str = script!("first_acquire_strict.lua");
 
 /// Reads the policy within a session's first acquire, so that it costs no round trip.
 #[derive(Debug, Default)]
@@ -22,17 +23,22 @@ pub(super) struct EvictionCheck {
 impl EvictionCheck {
     /// Extends the script of the command at this position of a batch, if the policy is still unknown.
     pub(super) fn extend(&mut self, position: usize, call: &ScriptCall, command: Cmd) -> Cmd {
-        if self.is_done || self.asking.is_some() || !matches!(call, ScriptCall::Acquire { .. }) {
+        if self.is_done || self.asking.is_some() {
             return command;
         }
+        let (usual, first) = match call {
+            ScriptCall::Acquire { strict: None, .. } => (super::ACQUIRE, FIRST_ACQUIRE),
+            ScriptCall::Acquire { .. } => (super::ACQUIRE_STRICT, FIRST_ACQUIRE_STRICT),
+            _ => return command,
+        };
         self.asking = Some(position);
         let mut extended = Cmd::new();
         for (index, argument) in command.args_iter().enumerate() {
             let Arg::Simple(argument) = argument else { continue };
             if index == 1 {
                 // A test may have put a planted bug before the script.
-                let planted = argument.strip_suffix(super::ACQUIRE.as_bytes()).unwrap_or_default();
-                extended.arg([planted, ACQUIRE_AND_READ_POLICY.as_bytes()].concat());
+                let planted = argument.strip_suffix(usual.as_bytes()).unwrap_or_default();
+                extended.arg([planted, first.as_bytes()].concat());
             } else {
                 extended.arg(argument);
             }

@@ -1,2 +1,10 @@
--- Tries to win the lease. attempt.lua is a file of its own because eviction.lua includes it, too.
---#include "attempt.lua"
+-- Tries to win the lease.
+-- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+--#include "includes/attempt.lua"
+
+local lease, term_key = unpack(KEYS)
+local id, ttl, floor, attempt, rank, wait, metadata, name, kind = unpack(ARGV)
+
+local caller = {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank, wait = wait, metadata = metadata,
+  name = name, kind = kind}
+return acquire(lease, term_key, caller)

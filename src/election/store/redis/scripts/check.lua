@@ -2,9 +2,11 @@
 -- without and that were refused, whether it can publish, and what the server says about itself: nothing without the
 -- right to INFO.
 -- KEYS: a lease and a term that belong to no group.
---#include "prelude.lua"
+--#include "includes/check_write.lua"
 
-local refused = check_write()
+local lease, term_key = unpack(KEYS)
+
+local refused = check_write(term_key)
 if refused then return refused end
 
 local lacking = {}

@@ -1,22 +1,26 @@
 -- Records that enough replicas have acknowledged the lease that this instance has parked, and parks it for the
 -- longest ttl from now on: until now, replicas could still acknowledge a lease in an earlier data set.
 -- KEYS: lease, term. ARGV: id, the data set that acknowledged it, the longest ttl (ms), the number of replicas.
---#include "prelude.lua"
---#include "data_set.lua"
+--#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
+--#include "includes/held.lua"
+--#include "includes/data_set.lua"
 
-local refused = check_write()
+local lease, term_key = unpack(KEYS)
+local id, acknowledged, longest, replicas = unpack(ARGV)
+
+local refused = check_write(term_key)
 if refused then return refused end
 
-local id, acknowledged, longest, replicas = unpack(ARGV)
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
 local data_set = read_data_set(replicas)
 if type(data_set) == 'table' then return data_set end
-if holder ~= 'hold/' .. id or data_set ~= acknowledged then return held(holder) end
+if holder ~= 'hold/' .. id or data_set ~= acknowledged then return held(lease, term_key, holder) end
 
 local recorded = redis.call('HMGET', term_key, 'longest')[1]
 longest = math.max(tonumber(longest), tonumber(recorded) or 0)
 local expires_at = server_millis() + longest
 redis.call('PEXPIRE', lease, digits(longest))
 redis.call('HSET', term_key, 'lineage', data_set, 'until', digits(expires_at))
-return held(holder)
+return held(lease, term_key, holder)

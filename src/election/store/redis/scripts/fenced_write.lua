@@ -8,9 +8,12 @@
 --   NO_GROUP    the same, and no term ever did
 --   a number    the lease's remaining time (ms), which is shorter than the leader's
 
+local lease, term_key = KEYS[1], KEYS[2]
+local fence_key = KEYS[1]
 local is_by_lease, token, leads_for = ARGV[1] == 'lease', ARGV[2], tonumber(ARGV[3])
+local words, first_command = ARGV, 4
+
 if is_by_lease then
-  local lease, term_key = KEYS[1], KEYS[2]
   local term = redis.call('HMGET', term_key, 'token', 'holder')
   local holder = redis.call('GET', lease)
   -- Parking a lease changes the holder and keeps the token.
@@ -25,7 +28,6 @@ if is_by_lease then
   local left = redis.pcall('PTTL', lease)
   if type(left) == 'number' and left >= 0 and left < leads_for then return left end
 else
-  local fence_key = KEYS[1]
   local highest = redis.call('GET', fence_key) or '0'
   if not highest:match('^%d+$') then
     return redis.error_reply('ERR the fence key holds something other than a token; give the fence a key of its own')
@@ -34,10 +36,10 @@ else
   if highest ~= token then redis.call('SET', fence_key, token) end
 end
 
-local replies, at = {}, 4
-while at <= #ARGV do
-  local last = at + ARGV[at]
-  replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, last))
+local replies, at = {}, first_command
+while at <= #words do
+  local last = at + words[at]
+  replies[#replies + 1] = redis.call(unpack(words, at + 1, last))
   at = last + 1
 end
 return replies

@@ -1,8 +1,11 @@
 -- Reads the server's time, and the last run that was recorded. KEYS: lease, term.
---#include "prelude.lua"
+--#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
+
+local lease, term_key = unpack(KEYS)
 
 -- A replica may not have heard of the last run yet.
-local refused = check_write()
+local refused = check_write(term_key)
 if refused then return refused end
 
 local now = server_micros()

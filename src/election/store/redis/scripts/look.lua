@@ -1,7 +1,9 @@
 -- Reads who holds the lease. Writes nothing, so it also works for a user without the right to write.
 -- KEYS: lease, term.
---#include "prelude.lua"
+--#include "includes/held.lua"
+
+local lease, term_key = unpack(KEYS)
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-return held(holder)
+return held(lease, term_key, holder)

@@ -4,7 +4,8 @@
 --#include "../../../../lua/time.lua"
 
 local key = KEYS[1]
-local known, name, channel, id, lifetime, own_names, own_state = unpack(ARGV, 1, 7)
+local known, name, channel, id, lifetime, own_names, own_state, names_text, state_text = unpack(ARGV)
+
 -- A harmless write: a replica answers READONLY, and a full server lets the script finish.
 local refused = id and redis.pcall('HDEL', key, '')
 if type(refused) == 'table' then return refused end
@@ -29,12 +30,9 @@ if id then
   if lifetime == '0' then
     changed = changed or own ~= nil
   else
-    for at = 6, 7 do
-      if ARGV[at + 2] == '' and not unused[ARGV[at]] then return {} end
-    end
-    for at = 6, 7 do
-      if ARGV[at + 2] ~= '' then redis.call('HSET', key, ARGV[at], ARGV[at + 2]) end
-    end
+    if names_text == '' and not unused[own_names] or state_text == '' and not unused[own_state] then return {} end
+    if names_text ~= '' then redis.call('HSET', key, own_names, names_text) end
+    if state_text ~= '' then redis.call('HSET', key, own_state, state_text) end
     table.insert(members, {id, own_names, own_state, expires = now + lifetime, life = lifetime})
     changed = changed or own ~= own_names .. own_state
   end

@@ -1,9 +1,12 @@
 -- Records why the latest term has failed, if it has this id and token. store/record.rs has the format.
 -- KEYS: lease, term. ARGV: id, token, reason, error.
---#include "prelude.lua"
+--#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
 
+local lease, term_key = unpack(KEYS)
 local id, token, reason, message = unpack(ARGV)
-local refused = check_write()
+
+local refused = check_write(term_key)
 if refused then return refused end
 
 local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')

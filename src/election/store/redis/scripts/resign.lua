@@ -1,14 +1,17 @@
 -- Asks the leader to step down. It reads the request with its next renewal. A Go instance has no token and reads none.
 -- KEYS: lease, term. ARGV: the successor's id, or nothing.
---#include "prelude.lua"
+--#include "includes/check_write.lua"
+--#include "includes/held.lua"
 
+local lease, term_key = unpack(KEYS)
 local successor = unpack(ARGV)
-local refused = check_write()
+
+local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local answer = held(holder)
+local answer = held(lease, term_key, holder)
 local token = answer[4]
 if token == '' then return answer end
 redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor)

@@ -1,13 +1,15 @@
 -- Sets fields of the term key, unless another term has begun or the fields have changed since they were read.
 -- KEYS: lease, term. ARGV: token, the revision that was read, then fields and values, which include a new revision.
---#include "prelude.lua"
+--#include "includes/check_write.lua"
 
-local token, revision = ARGV[1], ARGV[2]
-local refused = check_write()
+local lease, term_key = unpack(KEYS)
+local token, revision, fields = ARGV[1], ARGV[2], {unpack(ARGV, 3)}
+
+local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
 local term = redis.call('HMGET', term_key, 'token', 'holder', 'revision')
 if term[1] ~= token or (holder and holder ~= term[2]) or (term[3] or '') ~= revision then return 0 end
-redis.call('HSET', term_key, unpack(ARGV, 3))
+redis.call('HSET', term_key, unpack(fields))
 return 1

@@ -56,12 +56,12 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (call(operation(Action::Look)), LOOK, &[]),
         (
             call(strict(ACQUIRES)),
-            ACQUIRE,
+            ACQUIRE_STRICT,
             &["me", "5000", "41", "7", "7000", "3", RANK, "6000", "", "example", "election"],
         ),
-        (call(strict(RENEWS)), RENEW, &["me", "42", "5000", "3", ""]),
+        (call(strict(RENEWS)), RENEW_STRICT, &["me", "42", "5000", "3", ""]),
         (call(strict(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
-        ((renew_acknowledged, strict(RENEWS)), RENEW, &["me", "42", "5000", "3", "abc"]),
+        ((renew_acknowledged, strict(RENEWS)), RENEW_STRICT, &["me", "42", "5000", "3", "abc"]),
         ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0", "unused"]),
         ((confirm, strict(ACQUIRES)), CONFIRM_PARKED, &["me", "abc", "7000", "3"]),
     ] {
@@ -275,11 +275,11 @@ fn whole_commands_stay_small() {
         (
             ACQUIRES,
             ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT, strict: None },
-            11_300,
+            10_200,
         ),
-        (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 4056),
+        (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 1400),
         (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4500),
-        (Action::Look, ScriptCall::Look, 2987),
+        (Action::Look, ScriptCall::Look, 900),
     ];
     for (action, call, limit) in calls {
         let first = EvictionCheck::default().extend(0, &call, command(&operation(action), &call));

@@ -1,19 +1,19 @@
 -- Records standbys, and reserves a free lease for the best. store/standbys.rs has the format.
--- A caller is a table of id, ttl (ms), wait (ms), rank and metadata.
---#include "term_began.lua"
+-- attempt.lua describes a caller.
+--#include "../../../../../lua/time.lua"
 --#include "successors.lua"
 
 -- Whether all instances are equal, so that an attempt need not rank the standbys.
-local function are_all_equal(caller)
+local function are_all_equal(term_key, caller)
   return caller.rank == DEFAULT_RANK and not redis.call('HMGET', term_key, 'ranked')[1]
 end
 
 -- Deletes the caller's entry and those that are expired or damaged. With `left`, the lease's PTTL, it writes the
 -- caller's new entry to the first free slot, or else in place of the last standby if that ranks lower.
-local function update_standbys(caller, left)
-  if kind == 'shards' then return end
+local function update_standbys(term_key, caller, left)
+  if caller.kind == 'shards' then return end
   local now = server_millis()
-  local slots, own = read_slots(now), nil
+  local slots, own = read_slots(term_key, now), nil
   for _, slot in ipairs(slots) do
     local is_free = not slot.id or slot.id == caller.id
     if is_free and left and not own then
@@ -24,12 +24,14 @@ local function update_standbys(caller, left)
   end
   if not left then return end
   -- A Go leader records no name, and the dashboard needs it.
-  if not redis.call('HMGET', term_key, 'name')[1] then redis.call('HSET', term_key, 'name', name, 'kind', kind) end
-  own = own or not are_all_equal(caller) and ranked(slots, now)[32]
+  if not redis.call('HMGET', term_key, 'name')[1] then
+    redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
+  end
+  own = own or not are_all_equal(term_key, caller) and ranked(term_key, slots, now)[32]
   if not own or own.rank and own.rank >= caller.rank then return end
   local lifetime = math.min(caller.wait, left < 0 and 86400000 or left) + caller.ttl
   redis.call('HSET', term_key, own.field,
-    digits(now) .. ' ' .. digits(lifetime) .. ' ' .. caller.id .. (caller.metadata and '\n' .. caller.metadata or ''))
+    digits(now) .. ' ' .. digits(lifetime) .. ' ' .. caller.id .. (caller.metadata:gsub('^=', '\n')))
   if caller.rank ~= DEFAULT_RANK then
     redis.call('HSET', term_key, 'ranked', 1,
       own.field .. ':rank', caller.rank .. ' ' .. digits(now) .. ' ' .. caller.id)
@@ -37,9 +39,9 @@ local function update_standbys(caller, left)
 end
 
 -- Whether the lease, which is free after the term with this token, is reserved for a better standby than the caller.
-local function is_reserved(caller, token, now)
-  if kind == 'shards' or are_all_equal(caller) then return false end
-  local standbys, requested = ranked(read_slots(now), now)
+local function is_reserved(lease, term_key, caller, token, now)
+  if caller.kind == 'shards' or are_all_equal(term_key, caller) then return false end
+  local standbys, requested = ranked(term_key, read_slots(term_key, now), now)
   local after, recorded = (redis.call('HMGET', term_key, 'reserved')[1] or ''):match('^(%d+) (%d+)$')
   local since, has_better = after == token and tonumber(recorded) or now, false
   local age = math.abs(now - since)
@@ -47,7 +49,7 @@ local function is_reserved(caller, token, now)
   for _, it in ipairs(standbys) do
     if it.rank > caller.rank and it.id ~= caller.id and (age < 250 or tonumber(it.seen) >= since) then
       has_better = true
-      if after ~= token then wake(it.id, token) end
+      if after ~= token then wake(lease, it.id, token) end
     end
   end
   if has_better then redis.call('HSET', term_key, 'reserved', token .. ' ' .. digits(since)) end

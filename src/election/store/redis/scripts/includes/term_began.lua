@@ -1,12 +1,10 @@
 -- Records that a term begins. store/record.rs has the format.
--- Takes two arguments off the end: the group's name and its kind.
---#include "prelude.lua"
-local kind = table.remove(ARGV)
-local name = table.remove(ARGV)
+--#include "../../../../../lua/time.lua"
+--#include "held.lua"
 
-local function record_term(token, since, id)
-  if kind == 'shards' then return end
-  redis.call('HSET', term_key, 'name', name, 'kind', kind)
+local function record_term(term_key, caller, token, since)
+  if caller.kind == 'shards' then return end
+  redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
   local last = redis.call('HMGET', term_key, 'terms', 'token', 'since', 'holder')
   local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
   local function append(...)
@@ -18,5 +16,5 @@ local function record_term(token, since, id)
   if last[2] and last[3] and last[4] and not is_parked(last[4]) and newest:match('^%d+') ~= last[2] then
     append(last[2], last[3], '- unknown', last[4])
   end
-  append(token, since, '- open', id)
+  append(token, since, '- open', caller.id)
 end

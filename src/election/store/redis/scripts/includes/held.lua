@@ -1,16 +1,3 @@
--- Functions that the scripts share. KEYS: lease, term.
---#include "../../../../lua/time.lua"
-local lease, term_key = unpack(KEYS)
-
--- Returns an error if this server must not be written to. Every script that writes calls it first. It changes
--- nothing, but a server that has become a replica answers READONLY here, not "no" from old data. A term key of the
--- wrong type is found before anything is written. And once a script has written, a server without free memory lets it
--- finish.
-local function check_write()
-  local result = redis.pcall('HDEL', term_key, '')
-  return type(result) == 'table' and result or nil
-end
-
 -- Whether strict mode has parked the lease with this value, so that it has no leader.
 local function is_parked(holder)
   return string.sub(holder, 1, 5) == 'hold/'
@@ -18,7 +5,7 @@ end
 
 -- The reply that somebody holds the lease, or that it is parked. The term key belongs to an earlier holder if the
 -- present one is a Go instance, and says nothing about a leader if the lease is parked.
-local function held(holder)
+local function held(lease, term_key, holder)
   local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'metadata', 'metadata_by')
   local left = redis.call('PTTL', lease)
   if term[1] ~= holder or is_parked(holder) then return {'held', holder, left, ''} end

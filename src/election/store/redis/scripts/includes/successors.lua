@@ -1,10 +1,9 @@
 -- Reads and ranks the standbys. store/standbys.rs has the format, and succession.rs the rules.
---#include "prelude.lua"
 
 local DEFAULT_RANK = '6553509223372036854775808'
 
 -- Returns all 32 slots. A slot has an id only if its standby is alive, and an entry unless it is empty.
-local function read_slots(now)
+local function read_slots(term_key, now)
   local slots = {}
   for at = 1, 32 do slots[at] = 'standby:' .. at - 1 end
   for at, entry in ipairs(redis.call('HMGET', term_key, unpack(slots))) do
@@ -16,7 +15,7 @@ local function read_slots(now)
 end
 
 -- Whether the last five terms have all crashed or failed, within an hour.
-local function is_unstable(terms, now)
+local function is_unstable(term_key, terms, now)
   for number = terms, terms - 4, -1 do
     local since, ending = (redis.call('HMGET', term_key, 'term:' .. number % 50)[1] or ''):match(' (%d+) %S+ (%S+)')
     local has_failed = ending == 'open' or ending == 'lead_ended' or ending == 'silent'
@@ -27,7 +26,7 @@ end
 
 -- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
 -- orders equals. An unstable group has no successors, unless one was asked for.
-local function ranked(slots, now)
+local function ranked(term_key, slots, now)
   local standbys, fields = {}, {'token', 'successor', 'terms'}
   for _, slot in ipairs(slots) do
     if slot.id then standbys[#standbys + 1], fields[#fields + 1] = slot, slot.field .. ':rank' end
@@ -35,7 +34,7 @@ local function ranked(slots, now)
   local found = redis.call('HMGET', term_key, unpack(fields))
   local token, requested = (found[2] or ''):match('^(%d+) (.+)')
   requested = token == found[1] and requested
-  if not requested and is_unstable(tonumber(found[3]) or 0, now) then return {} end
+  if not requested and is_unstable(term_key, tonumber(found[3]) or 0, now) then return {} end
   for at, it in ipairs(standbys) do
     local rank, seen, id = (found[at + 3] or ''):match('^(%d+) (%d+) (.+)')
     -- '9' sorts above every rank.
@@ -47,7 +46,7 @@ local function ranked(slots, now)
 end
 
 -- Tells a standby that it should take the lease. Returns whether it is listening.
-local function wake(id, token)
+local function wake(lease, id, token)
   local count = redis.pcall('PUBLISH', lease .. ':' .. id .. ':wake', token)
   return type(count) == 'number' and count > 0
 end

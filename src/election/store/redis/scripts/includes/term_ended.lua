@@ -1,9 +1,7 @@
 -- Records that a term has ended. store/record.rs has the format.
--- Takes one argument off the end: the reason.
---#include "prelude.lua"
-local reason = table.remove(ARGV)
+--#include "../../../../../lua/time.lua"
 
-local function record_end(token)
+local function record_end(term_key, token, reason)
   local count = tonumber(redis.call('HMGET', term_key, 'terms')[1])
   if not count then return end
   local field = 'term:' .. count % 50

@@ -1,0 +1,11 @@
+-- Tries to win the lease in strict mode, and may park it instead.
+-- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+--#include "includes/attempt.lua"
+--#include "includes/park.lua"
+
+local lease, term_key = unpack(KEYS)
+local id, ttl, floor, attempt, longest, replicas, rank, wait, metadata, name, kind = unpack(ARGV)
+
+local caller = {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank, wait = wait, metadata = metadata,
+  name = name, kind = kind, longest = longest, replicas = replicas}
+return acquire(lease, term_key, caller, park)

@@ -1,0 +1,11 @@
+-- A session's first attempt: does what acquire.lua does, and reads the eviction policy.
+-- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+--#include "includes/attempt.lua"
+--#include "includes/eviction.lua"
+
+local lease, term_key = unpack(KEYS)
+local id, ttl, floor, attempt, rank, wait, metadata, name, kind = unpack(ARGV)
+
+local caller = {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank, wait = wait, metadata = metadata,
+  name = name, kind = kind}
+return with_eviction_policy(acquire(lease, term_key, caller))
