@@ -5,6 +5,9 @@
 //!
 //! `EVAL` sends the whole script with every call, so indentation, empty lines and whole-line comments are left out. No
 //! string or comment may therefore span lines.
+//!
+//! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
+//! starts with an unindented `local function`, and ends on that line or with the next unindented `end`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +18,11 @@ pub(crate) type Files = BTreeMap<String, String>;
 pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
     let (mut assembled, mut included) = (Files::new(), BTreeSet::new());
     for path in files.keys() {
-        let mut script = Assembly { files, text: String::new(), open: Vec::new(), done: BTreeSet::new() };
+        let mut script = Assembly { files, lines: Vec::new(), open: Vec::new(), done: BTreeSet::new() };
         script.append(path)?;
         script.done.remove(path);
         included.extend(script.done);
-        assembled.insert(path.clone(), script.text);
+        assembled.insert(path.clone(), without_unused_functions(&script.lines));
     }
     assembled.retain(|path, _| !included.contains(path));
     Ok(assembled)
@@ -27,7 +30,8 @@ pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
 
 struct Assembly<'a> {
     files: &'a Files,
-    text: String,
+    /// The code so far, still indented.
+    lines: Vec<&'a str>,
     /// The chain of includes that leads to the present file.
     open: Vec<String>,
     done: BTreeSet<String>,
@@ -44,7 +48,8 @@ impl Assembly<'_> {
             return Ok(());
         }
         self.open.push(path.to_owned());
-        for (number, line) in (1..).zip(source.lines().map(str::trim)) {
+        for (number, indented) in (1..).zip(source.lines().map(str::trim_end)) {
+            let line = indented.trim_start();
             if let Some(directive) = line.strip_prefix("--#") {
                 let target = directive.strip_prefix("include \"").and_then(|rest| rest.strip_suffix('"'));
                 let target =
@@ -53,12 +58,27 @@ impl Assembly<'_> {
             } else if line.contains("[[") || line.contains("[=") || line.ends_with('\\') {
                 return Err(format!("{path}:{number}: a string or comment must not span lines"));
             } else if !line.is_empty() && !line.starts_with("--") {
-                self.text.extend([line, "\n"]);
+                self.lines.push(indented);
             }
         }
         self.open.pop();
         Ok(())
     }
+}
+
+fn without_unused_functions(lines: &[&str]) -> String {
+    let (mut kept, mut named) = (Vec::new(), BTreeSet::new());
+    // Backwards, since only later code can name a local function.
+    for block in lines.chunk_by(|_, next| next.starts_with(' ') || *next == "end").rev() {
+        let function = block[0].strip_prefix("local function ").and_then(|rest| rest.split_once('('));
+        if function.is_none_or(|(name, _)| named.contains(name)) {
+            named.extend(
+                block.iter().flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && it != '_')),
+            );
+            kept.push(block);
+        }
+    }
+    kept.into_iter().rev().flatten().flat_map(|line| [line.trim_start(), "\n"]).collect()
 }
 
 /// The path of `target`, which is relative to the file `from`.

@@ -49,26 +49,101 @@ fn a_mistake_in_a_source_names_its_file() {
 #[test]
 fn luacheck_accepts_every_script_as_assembled() {
     let Some(luacheck) = luacheck() else { return };
-    // A script may leave a part of an include unused (211, 231).
+    // A script may leave a constant of an include unused (211, 231).
     let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 --read-globals redis cjson cmsgpack KEYS ARGV --";
     let output = run(Command::new(luacheck).args(options.split(' ')).args(lua_files(Path::new(ASSEMBLED))));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
 #[test]
-fn keys_and_arguments_have_names_and_one_file_reads_the_clock() {
-    let mut faults = Vec::new();
-    for path in lua_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
-        let source = fs::read_to_string(&path).expect("readable");
-        for line in source.lines().map(str::trim).filter(|line| !line.starts_with("--")) {
-            let mut indexes = ["KEYS[", "ARGV["].into_iter().flat_map(|table| line.split(table).skip(1));
-            let has_position = indexes.any(|index| index.starts_with(|it: char| it.is_ascii_digit()));
-            let is_naming = line.starts_with("local ") && !line.contains("redis.");
-            let reads_clock = line.contains("redis.call('TIME')") && !path.ends_with("lua/time.lua");
-            if has_position && !is_naming || line.contains("#KEYS -") || reads_clock {
-                faults.push(format!("{}: {line}", path.display()));
-            }
-        }
+fn a_script_loses_the_functions_that_it_does_not_use() {
+    let include = "local function a() end\nlocal function b() end\nlocal function ab()\n  if b() then\n    ab()\n  end\nend\n\
+                   local function c()\n  a()\nend";
+    let sources = files(&[("script.lua", "--#include \"all.lua\"\n-- ab\npcall(c)"), ("all.lua", include)]);
+    let script = "local function a() end\nlocal function c()\na()\nend\npcall(c)\n";
+    assert_eq!(assemble_all(&sources), Ok(files(&[("script.lua", script)])));
+}
+
+struct Source {
+    /// Within `src`.
+    path: String,
+    text: String,
+    is_script: bool,
+}
+
+impl Source {
+    fn code(&self) -> impl Iterator<Item = &str> {
+        self.text.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with("--"))
+    }
+}
+
+/// Fails with the lines that `find` returns for any Lua file.
+#[track_caller]
+fn assert_no_lines(find: impl Fn(&Source) -> Vec<&str>) {
+    let (root, mut faults) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Vec::new());
+    for file in lua_files(&root) {
+        let path = file.strip_prefix(&root).expect("within src").display().to_string();
+        let is_script = Path::new(ASSEMBLED).join(&path).exists();
+        let source = Source { path, text: fs::read_to_string(file).expect("readable"), is_script };
+        faults.extend(find(&source).iter().map(|line| format!("{}: {line}", source.path)));
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+const INPUTS: [&str; 2] = ["KEYS", "ARGV"];
+
+#[test]
+fn an_include_only_defines_functions_and_constants() {
+    let is_constant = |line: &str| {
+        let parts = line.strip_prefix("local ").and_then(|rest| rest.split_once(" = "));
+        parts.is_some_and(|(names, value)| !names.contains(char::is_lowercase) && !value.contains("redis."))
+    };
+    let is_allowed = |line: &str| {
+        let defines = line.starts_with("local function ") || is_constant(line);
+        (defines || line.starts_with([' ', '}']) || line == "end")
+            && !INPUTS.iter().any(|it| line.contains(it))
+    };
+    assert_no_lines(|source| source.code().filter(|line| !source.is_script && !is_allowed(line)).collect());
+}
+
+#[test]
+fn a_shared_include_imports_no_subject() {
+    assert_no_lines(|source| {
+        let is_subject = |line: &&str| line.starts_with("--#include \"../") && !line.contains("/lua/");
+        source.text.lines().filter(|_| source.path.contains("/includes/")).filter(is_subject).collect()
+    });
+}
+
+#[test]
+fn the_first_lines_of_a_script_name_its_keys_and_arguments() {
+    assert_no_lines(|source| {
+        let comment = Vec::from_iter(source.text.lines().take_while(|line| line.starts_with("--")));
+        let lines = source.text.lines().skip_while(|line| line.is_empty() || line.starts_with("--"));
+        let head = Vec::from_iter(
+            lines.take_while(|line| ["local ", "  ", "}", "--"].iter().any(|it| line.starts_with(it))),
+        );
+        let misuses = |line: &str, table: &str| {
+            let is_described = comment.iter().any(|line| line.contains(table));
+            // Later lines may only loop over a list of any length.
+            let has_position = line.split(table).skip(1).any(|rest| {
+                rest.trim_start_matches(['[', ',', ' ']).starts_with(|it: char| it.is_ascii_digit())
+                    && !line.contains(&format!("#{table}{rest}"))
+            });
+            let is_shifted = line.contains(&format!("table.remove({table}")) || line.contains("#KEYS -");
+            line.contains(table) && (!is_described || is_shifted || has_position && !head.contains(&line))
+        };
+        source.code().filter(|line| INPUTS.iter().any(|table| misuses(line, table))).collect()
+    });
+}
+
+#[test]
+fn one_file_reads_the_clock_and_one_appends_tasks() {
+    // The other two add dead letters, and test a permission.
+    let appending = ["includes/append.lua", "dead/letters.lua", "includes/access.lua"];
+    for (call, owners) in [("redis.call('TIME')", &["lua/time.lua"][..]), ("'XADD'", &appending)] {
+        assert_no_lines(|source| {
+            let is_owner = owners.iter().any(|owner| source.path.ends_with(owner));
+            source.code().filter(|line| !is_owner && line.contains(call)).collect()
+        });
+    }
 }

@@ -61,7 +61,7 @@ impl Script {
     }
 }
 
-/// The first argument of a script that includes `append.lua`, after those of a fence.
+/// The random number from which `append.lua` makes ids.
 pub(crate) fn id_seed() -> u32 {
     rand::random()
 }

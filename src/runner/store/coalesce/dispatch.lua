@@ -1,24 +1,35 @@
 -- Adds tasks that coalesce, and ends those that they replace.
--- KEYS: the queue's keys.
--- ARGV: a MessagePack list with, for each task, a list of its fields (the message first) and its lane list.
+-- KEYS: those of `queue`; then any idempotency keys.
+-- ARGV: those of `queue`; then the window of those keys in ms, and a MessagePack list with, for each task, a list of its
+-- fields (the message first) and its lane list.
 -- Returns each task's id, or 0 for the last ones if the replaced tasks have used up the script's budget.
 --#include "../dispatch/idempotency.lua"
---#include "../includes/end.lua"
+--#include "../includes/access.lua"
+--#include "../includes/lists.lua"
+--#include "../limits/opened.lua"
+--#include "../settle/end.lua"
 --#include "rules.lua"
 
-local tasks, MOST_BYTES = cmsgpack.unpack(ARGV[1]), 1048576
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local sent_keys, window, tasks = slice(KEYS, 17), ARGV[5], cmsgpack.unpack(ARGV[6])
 
-opened_limits = open_limits(queue_keys.stream)
-check_memory(limit_keys.held)
-local ids = opened_limits.reserve_ids(#tasks)
+local MOST_BYTES, endings = 1048576, open_endings(queue)
+local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, window)
+check_memory(queue.held)
+local ids = limits_of(queue).reserve_ids(#tasks)
 for i, task in ipairs(tasks) do
   if coalescing.replaced_bytes >= MOST_BYTES then
     ids[i] = 0
   else
     local first_id = idempotency.first_id(i)
-    if first_id then ids[i] = first_id else idempotency.remember(i, coalescing.add(opened_limits, task[1], task[2], ids[i])) end
+    if first_id then ids[i] = first_id else idempotency.remember(i, coalescing.add(task[1], task[2], ids[i])) end
   end
 end
-commit_endings()
+endings.commit()
 idempotency.commit()
 return ids

@@ -1,19 +1,22 @@
 -- Deletes one batch of the dead letters that are too old or too many, the oldest first. Spared letters are neither
 -- deleted nor counted towards the limit.
--- KEYS: dead letters, their index.
--- ARGV: for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or 0); the id up
--- to which all are spared; the id up to which spared ones are counted; their number.
+-- KEYS: those of `fence`; then dead letters, their index.
+-- ARGV: those of `fence`; then for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or
+-- 0); the id up to which all are spared; the id up to which spared ones are counted; their number.
 -- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new values of
 -- the last three arguments.
---#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
+--#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
---#include "../includes/streams.lua"
 --#include "../includes/messages.lua"
+--#include "../includes/streams.lua"
 
-local dead, index = KEYS[1], KEYS[2]
-local kept_for, most_kept, spares, skip_to, counted_to = ARGV[1], ARGV[2], ARGV[3] == '1', ARGV[4], ARGV[5]
-local spared = tonumber(ARGV[6])
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local dead, index = KEYS[3], KEYS[4]
+local kept_for, most_kept, spares, skip_to, counted_to = ARGV[4], ARGV[5], ARGV[6] == '1', ARGV[7], ARGV[8]
+local spared = tonumber(ARGV[9])
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 -- Later formats have the field `group` before `error`, or `format` for a delayed task.
 local function is_spared(fields)

@@ -2,18 +2,20 @@
 -- large ones do not have to be sent.
 -- KEYS: dead letters, stream, the group's delayed tasks, the indexes of the first two, the queue's own delayed tasks,
 -- then both keys of each unique lock.
--- ARGV, seven for each: its id; its task's id; how many of its values the task had in the queue, which come first (0 for
--- a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock, for how many
--- ms that lasts, and the key that its message names (all empty if it has no lock).
+-- ARGV: a seed for ids; then seven for each: its id; its task's id; how many of its values the task had in the queue, which
+-- come first (0 for a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock,
+-- for how many ms that lasts, and the key that its message names (all empty if it has no lock).
 -- Returns for each 'requeued'; 'duplicate' if another task holds its lock, in which case it stays; 'gone' if it is no longer
 -- there; or the error with which the server refuses it, in which case it stays, too.
---#include "../includes/index.lua"
---#include "../includes/append.lua"
---#include "../locks/rules.lua"
---#include "../includes/lists.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "../includes/index.lua"
+--#include "../includes/lists.lua"
+--#include "../locks/rules.lua"
 
 local dead, stream, shared_delayed, dead_index, stream_index, own_delayed = unpack(KEYS, 1, 6)
+local queue = {stream = stream, seed = ARGV[1]}
+local lock_keys, values = slice(KEYS, 7), slice(ARGV, 2)
 
 check_access(dead, 'XDEL')
 
@@ -34,7 +36,7 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
     -- It is due at once.
     added = redis.pcall('ZADD', retry == own_delayed and own_delayed or shared_delayed, 0, fields[2])
   else
-    local lock = lock_at and choose_lock(KEYS[lock_at], KEYS[lock_at + 1], value)
+    local lock = lock_at and choose_lock(lock_keys[lock_at], lock_keys[lock_at + 1], value)
     if lock_at then
       if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'duplicate' end
       local taken = redis.pcall('SET', lock, value, 'PX', lasts)
@@ -46,7 +48,7 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
       if fields[i] ~= 'retry' then push_pair(kept, fields[i], fields[i + 1]) end
     end
     push_pair(kept, 'retry', retry)
-    added = try_append(stream, unpack(kept))
+    added = try_append(queue, next_id(queue), unpack(kept))
     if lock and type(added) == 'table' then redis.call('DEL', lock) end
   end
   if type(added) == 'table' then return added end
@@ -56,9 +58,9 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
   return 'requeued'
 end
 
-local outcomes, next_lock = {}, 7
-for i = 1, #ARGV, 7 do
-  local id, task_id, own, retry, value, lasts, named = unpack(ARGV, i, i + 6)
+local outcomes, next_lock = {}, 1
+for i = 1, #values, 7 do
+  local id, task_id, own, retry, value, lasts, named = unpack(values, i, i + 6)
   local lock_at = nil
   if value ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
   outcomes[#outcomes + 1] = requeue(id, task_id, tonumber(own), retry, lock_at, value, lasts, named)

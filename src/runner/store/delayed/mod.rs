@@ -90,9 +90,9 @@ impl QueueStore {
         };
         let command = |drafts: &[&DelayedDraft]| {
             let arguments = [mode, &micros, &drafts[0].before_time, &drafts[0].after_time, &channel];
-            self.keys.eval_idempotent([drafts[0].fingerprint], &[&key], |keys| {
-                DISPATCH_DELAYED.eval_with(keys, &arguments).arg(set != DelayedSet::Shared).take()
-            })
+            let (sent, window) = self.keys.idempotency_keys([drafts[0].fingerprint]);
+            let keys = Vec::from_iter([&key].into_iter().chain(&sent).map(String::as_str));
+            DISPATCH_DELAYED.eval_with(&keys, &arguments).arg(set != DelayedSet::Shared).arg(window).take()
         };
         let read = |draft: DelayedDraft, reply: Reply| {
             let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;

@@ -1,41 +1,49 @@
 -- Moves delayed tasks to a stream, if they are still there and due.
--- KEYS: delayed tasks, the stream (that of the dead letters for tasks that cannot be read), the index of the
--- queue's stream, then both keys of the lock of each unique task.
--- ARGV, seven for each task: 'plain', 'awaited' (if it has a result) or 'dead'; the entry; its message, or what is wrong with
--- it; the field `retry`, which has its id; the value of its lock, and for how many ms it lasts; its headers, or nothing.
+-- KEYS: those of `fence`; then delayed tasks, the stream (that of the dead letters for tasks that cannot be read), the
+-- index of the queue's stream, then both keys of the lock of each unique task.
+-- ARGV: those of `fence`, and a seed for ids; then seven for each task: 'plain', 'awaited' (if it has a result) or 'dead';
+-- the entry; its message, or what is wrong with it; the field `retry`, which has its id; the value of its lock, and for how
+-- many ms it lasts; its headers, or nothing.
 -- Returns for each task 'moved'; 'duplicate' if another task holds the lock, in which case the entry is dropped unless it is
 -- awaited; 'gone' if it was cancelled or moved before, or is not due; or the error with which the server refuses it, in which
 -- case it stays.
---#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
---#include "../includes/index.lua"
---#include "../includes/append.lua"
---#include "../locks/rules.lua"
+--#include "../dead/letters.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "../includes/fence.lua"
+--#include "../includes/index.lua"
+--#include "../includes/lists.lua"
+--#include "../locks/rules.lua"
 
-local delayed, stream, index = unpack(KEYS, 1, 3)
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local delayed, stream, index = unpack(KEYS, 3, 5)
+local queue = {stream = stream, seed = ARGV[4]}
+local lock_keys, values = slice(KEYS, 6), slice(ARGV, 5)
 
-for i, expected in ipairs({'zset', 'stream'}) do
-  local found = redis.call('TYPE', KEYS[i]).ok
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
+
+for _, key in ipairs({delayed, stream}) do
+  local found, expected = redis.call('TYPE', key).ok, key == delayed and 'zset' or 'stream'
   if found ~= 'none' and found ~= expected then
-    return redis.error_reply('WRONGTYPE the key ' .. KEYS[i] .. ' is a ' .. found .. ' and must be a ' .. expected)
+    return redis.error_reply('WRONGTYPE the key ' .. key .. ' is a ' .. found .. ' and must be a ' .. expected)
   end
 end
 check_access(delayed, 'ZREM')
 
 local function add(kind, member, message, retry, headers)
-  if kind == 'dead' then return redis.pcall('XADD', stream, '*', 'delayed', member, 'format', 2, 'error', message) end
-  if headers == '' then return try_append(stream, 'payload', message, 'retry', retry) end
-  return try_append(stream, 'payload', message, 'headers', headers, 'retry', retry)
+  if kind == 'dead' then return try_add_delayed_letter(stream, member, message) end
+  if headers == '' then return try_append(queue, next_id(queue), 'payload', message, 'retry', retry) end
+  return try_append(queue, next_id(queue), 'payload', message, 'headers', headers, 'retry', retry)
 end
 
-local outcomes, moved, next_lock, now = {}, {}, 4, server_micros()
-for i = 1, #ARGV, 7 do
-  local kind, member, message, retry, value, lasts, headers = unpack(ARGV, i, i + 6)
+local outcomes, moved, next_lock, now = {}, {}, 1, server_micros()
+for i = 1, #values, 7 do
+  local kind, member, message, retry, value, lasts, headers = unpack(values, i, i + 6)
   local lock, is_own = nil, false
   if value ~= '' then
-    lock, is_own = choose_lock(KEYS[next_lock], KEYS[next_lock + 1], value)
-    if lock == KEYS[next_lock + 1] then message = with_lock(message, lock) end
+    lock, is_own = choose_lock(lock_keys[next_lock], lock_keys[next_lock + 1], value)
+    if lock == lock_keys[next_lock + 1] then message = with_lock(message, lock) end
     next_lock = next_lock + 2
   end
   local outcome = 'gone'

@@ -1,23 +1,29 @@
 -- Postpones the first delayed task if it is due and large, or moves it to the dead letters if it was postponed too
 -- often.
--- KEYS: delayed tasks, and the dead letters if any task was postponed too often.
--- ARGV: how many entries to skip, the size in bytes from which on a task is large, for how many µs to postpone it,
--- the error of the dead letter, and the beginnings of the tasks that were postponed too often...
+-- KEYS: those of `fence`; then delayed tasks, and the dead letters if any task was postponed too often.
+-- ARGV: those of `fence`; then how many entries to skip, the size in bytes from which on a task is large, for how many µs
+-- to postpone it, the error of the dead letter, and the beginnings of the tasks that were postponed too often...
 -- Returns the task's size and beginning, and whether it is a dead letter now; or nil if no large task is due.
---#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
+--#include "../dead/letters.lua"
+--#include "../includes/fence.lua"
+--#include "../includes/lists.lua"
 
-local delayed, dead = KEYS[1], KEYS[2]
-local skipped, large, postponed_for, why = unpack(ARGV, 1, 4)
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local delayed, dead = KEYS[3], KEYS[4]
+local skipped, large, postponed_for, why = unpack(ARGV, 4, 7)
+local given_up = slice(ARGV, 8)
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local now = server_micros()
 local entry, score = unpack(redis.call('ZRANGE', delayed, skipped, skipped, 'WITHSCORES'))
 if not entry or tonumber(score) > now / 1000000 or #entry <= tonumber(large) then return nil end
 -- Enough to identify the task, since its id comes first.
 local beginning = string.sub(entry, 1, 100)
-for i = 5, #ARGV do
-  if ARGV[i] == beginning then
-    local id = redis.pcall('XADD', dead, '*', 'delayed', entry, 'format', 2, 'error', why)
+for i = 1, #given_up do
+  if given_up[i] == beginning then
+    local id = try_add_delayed_letter(dead, entry, why)
     -- If this is refused, the task is postponed again.
     if type(id) == 'string' then
       redis.call('ZREM', delayed, entry)

@@ -45,7 +45,8 @@ impl QueueStore {
         // Each step leaves time for those after it.
         let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
         let recall = |connection: &mut BoundedConnection, fingerprint: Option<Fingerprint>| {
-            let script = |_: &[()]| keys.eval_idempotent([fingerprint], &[], |it| RECALL.eval(it));
+            let (sent, _) = keys.idempotency_keys([fingerprint]);
+            let script = |_: &[()]| RECALL.eval(&[&sent[0]]);
             let send = |connection: &mut BoundedConnection| {
                 PartSender::new(connection, replicas, &keys.stream).send_repeating(
                     &[()],

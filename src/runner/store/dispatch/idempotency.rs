@@ -1,23 +1,16 @@
-//! The keys and arguments of a script that includes `idempotency.lua`.
-
-use redis::Cmd;
+//! The keys and the window that `idempotency.lua` takes.
 
 use crate::runner::model::{Fingerprint, millis};
 use crate::runner::store::QueueKeys;
 
 impl QueueKeys {
-    /// Completes the command that `eval` makes of the given keys and its own. Either all of its tasks have a fingerprint, or
-    /// none does.
-    pub(in crate::runner::store) fn eval_idempotent(
+    /// The idempotency keys of a script's tasks, and their window in ms. Either all tasks have a fingerprint, or none does.
+    pub(in crate::runner::store) fn idempotency_keys(
         &self,
         fingerprints: impl IntoIterator<Item = Option<Fingerprint>>,
-        own: &[&str],
-        eval: impl FnOnce(&[&str]) -> Cmd,
-    ) -> Cmd {
-        let fingerprints = Vec::from_iter(fingerprints.into_iter().flatten());
-        let keys = Vec::from_iter(fingerprints.iter().map(|it| self.idempotency_key(it)));
-        let window = fingerprints.first().map_or(0, |it| millis(it.window));
-        let all = Vec::from_iter(keys.iter().map(String::as_str).chain(own.iter().copied()));
-        eval(&all).arg(keys.len()).arg(window).take()
+    ) -> (Vec<String>, u64) {
+        let mut fingerprints = fingerprints.into_iter().flatten().peekable();
+        let window = fingerprints.peek().map_or(0, |it| millis(it.window));
+        (fingerprints.map(|it| self.idempotency_key(&it)).collect(), window)
     }
 }

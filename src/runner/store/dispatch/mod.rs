@@ -158,15 +158,14 @@ impl QueueStore {
         }
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let locks = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
-        let own = Vec::from_iter([&keys.stream].into_iter().chain(&locks).map(String::as_str));
-        keys.eval_idempotent(tasks.iter().map(|task| task.fingerprint), &own, |keys| {
-            let mut eval = DISPATCH_ONCE.eval(keys).arg(seed).arg(headers).take();
-            for task in tasks {
-                let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));
-                eval.arg(&task.message).arg(lock.unwrap_or_default());
-            }
-            eval
-        })
+        let (sent, window) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
+        let all = Vec::from_iter([&keys.stream].into_iter().chain(&sent).chain(&locks).map(String::as_str));
+        let mut eval = DISPATCH_ONCE.eval(&all).arg(seed).arg(sent.len()).arg(window).arg(headers).take();
+        for task in tasks {
+            let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));
+            eval.arg(&task.message).arg(lock.unwrap_or_default());
+        }
+        eval
     }
 }
 

@@ -1,17 +1,23 @@
 -- Adds tasks that come from a key in another slot, and keep their ids in the field `retry`.
--- KEYS: stream, its index.
--- ARGV: for each task, how many fields and values it has, and those.
+-- KEYS: those of `fence`; then stream, its index.
+-- ARGV: those of `fence`, and a seed for ids; then for each task, how many fields and values it has, and those.
 -- Returns their entries' ids. If the server refuses any, it refuses the first, and its error is the reply.
---#include "../includes/fence.lua"
 --#include "../includes/append.lua"
+--#include "../includes/fence.lua"
 --#include "../includes/index.lua"
+--#include "../includes/lists.lua"
 
-local stream, index = KEYS[1], KEYS[2]
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local stream, index = KEYS[3], KEYS[4]
+local queue = {stream = stream, seed = ARGV[4]}
+local values = slice(ARGV, 5)
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local ids, moved, at = {}, {}, 1
-while ARGV[at] do
-  local last = at + ARGV[at]
-  local entry_id, task_id = try_append(stream, unpack(ARGV, at + 1, last)), string.match(ARGV[last], '^%S+')
+while values[at] do
+  local last = at + values[at]
+  local entry_id, task_id = try_append(queue, next_id(queue), unpack(values, at + 1, last)), string.match(values[last], '^%S+')
   if entry_id.err then return entry_id end
   if task_id then moved[#moved + 1], moved[#moved + 2] = task_id, entry_id end
   ids[#ids + 1], at = entry_id, last + 1

@@ -1,5 +1,8 @@
 -- Looks up an idempotency key.
+-- KEYS: that key.
 -- Returns the id of its first task, or nil.
 --#include "idempotency.lua"
 
-return idempotency.first_id(1)
+local key = KEYS[1]
+
+return open_idempotency({key}).first_id(1)

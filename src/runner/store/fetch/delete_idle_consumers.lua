@@ -1,12 +1,15 @@
 -- Deletes consumers that have no pending entries and have been idle for long.
--- KEYS: stream.
--- ARGV: group, idle time in ms.
+-- KEYS: those of `fence`; then stream.
+-- ARGV: those of `fence`; then group, idle time in ms.
 -- Returns how many were deleted.
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
 
-local stream = KEYS[1]
-local group, longest_idle = ARGV[1], ARGV[2]
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local stream = KEYS[3]
+local group, longest_idle = ARGV[4], ARGV[5]
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local consumers = redis.pcall('XINFO', 'CONSUMERS', stream, group)
 -- The stream or the group may not exist yet.

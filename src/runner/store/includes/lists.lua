@@ -32,3 +32,10 @@ local function push_pair(list, first, second)
   local count = #list
   list[count + 1], list[count + 2] = first, second
 end
+
+-- The values from one position to another, or to the end.
+local function slice(list, from, to)
+  local part = {}
+  for i = from, to or #list do part[i - from + 1] = list[i] end
+  return part
+end

@@ -4,14 +4,14 @@
 -- unfinished batches; and the names of some schedules.
 --#include "../../../lua/time.lua"
 
-local expiries, schedules = KEYS[5], KEYS[6]
+local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
 
 local now, DAY, SAMPLE = server_millis(), 86400000, 500
 local sets, batches, names = {}, {}, {}
 for i = 1, 4 do
-  local first = redis.call('ZRANGE', KEYS[i], 0, 0, 'WITHSCORES')[2]
+  local first = redis.call('ZRANGE', set_keys[i], 0, 0, 'WITHSCORES')[2]
   -- Fewer users may call ZCARD.
-  local count = first and redis.pcall('ZCARD', KEYS[i]) or 0
+  local count = first and redis.pcall('ZCARD', set_keys[i]) or 0
   sets[i] = {type(count) == 'number' and count or 1, first or false}
 end
 

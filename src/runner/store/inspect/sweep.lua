@@ -1,13 +1,16 @@
 -- Checks one batch of an index, and removes the members whose tasks have moved on or ended.
--- KEYS: the stream or sorted set, its index.
--- ARGV: 'queue', 'failing' or 'dead'; group; cursor (empty at first).
+-- KEYS: those of `fence`; then the stream or sorted set, its index.
+-- ARGV: those of `fence`; then 'queue', 'failing' or 'dead'; group; cursor (empty at first).
 -- Returns the next cursor (nil at the end) and the number of removed members.
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
 
-local key, index = KEYS[1], KEYS[2]
-local place, group, cursor = unpack(ARGV, 1, 3)
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local key, index = KEYS[3], KEYS[4]
+local place, group, cursor = unpack(ARGV, 4, 6)
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local LIMIT = 500
 local stale, bytes_left = {}, 1048576

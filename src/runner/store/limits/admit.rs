@@ -85,7 +85,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         entries: impl Iterator<Item = &'a Entry>,
     ) -> Result<Option<Duration>, Error> {
-        let mut eval = self.keys.eval_limits(CHARGE, &[&self.keys.stream]);
+        let mut eval = self.keys.eval_limits(CHARGE, &[]);
         entries.for_each(|entry| _ = eval.arg(entry.task_id()).arg(&*entry.id));
         let timer: Option<u64> = self.call_limits(connection, &eval, "charge started tasks to")?;
         Ok(timer.map(Duration::from_micros))
@@ -101,7 +101,7 @@ impl QueueStore {
     ) -> Result<(bool, Option<Duration>), Error> {
         let declared =
             serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
-        let eval = self.keys.eval_limits(TIMERS, &[&self.keys.stream]).arg(declared.to_string()).take();
+        let eval = self.keys.eval_limits(TIMERS, &[]).arg(declared.to_string()).take();
         let (visited, timer): (u64, Option<u64>) =
             self.call_limits(connection, &eval, "admit tasks under")?;
         Ok((visited > 0, timer.map(Duration::from_micros)))
@@ -113,8 +113,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         progress: &mut dyn FnMut(u64),
     ) -> Result<u64, Error> {
-        let (eval, mut admitted, mut total) =
-            (self.keys.eval_limits(ADMIT_ALL, &[&self.keys.stream]), 0, None);
+        let (eval, mut admitted, mut total) = (self.keys.eval_limits(ADMIT_ALL, &[]), 0, None);
         loop {
             let counts: Option<(u64, u64)> = self.call_limits(connection, &eval, "admit all tasks under")?;
             let (before, after) = counts.ok_or_else(|| {
@@ -142,7 +141,7 @@ impl QueueStore {
         cursor: &mut RepairCursor,
     ) -> Result<bool, Error> {
         let keys = &self.keys;
-        let mut eval = keys.eval_limits(REPAIR, &[&keys.stream, &keys.retries()]);
+        let mut eval = keys.eval_limits(REPAIR, &[&keys.retries()]);
         // After a failure the search starts again, since what it has seen may be outdated.
         eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
         let Some(next) = bytes(self.call_limits(connection, &eval, "check the permits of")?) else {

@@ -1,12 +1,17 @@
 -- Moves one step of the held-back tasks to the stream, without permits.
--- KEYS: stream, the limits' keys.
+-- KEYS: those of `queue`.
+-- ARGV: a seed for ids.
 -- Returns how many tasks were held back before and after; or nil, without a change, if an instance still has a limit.
+--#include "../includes/append.lua"
 --#include "records.lua"
 --#include "rules.lua"
 
-local stream = KEYS[1]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  seed = ARGV[1],
+}
 
-local limits, tasks_left, bytes_left, cursor = open_limits(stream), 500, 1048576, '+'
+local limits, tasks_left, bytes_left, cursor = open_limits(queue), 500, 1048576, '+'
 -- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
 local DECLARED_WITHIN_MS = 3000
 for _, limit in ipairs(limits.all_limits()) do
@@ -24,7 +29,7 @@ while tasks_left > 0 and bytes_left > 0 do
   cursor, tasks_left = '(' .. name, tasks_left - 1
   while lane.first and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
     local fields = limits.remove(limits.task(lane.first))
-    append(stream, unpack(fields))
+    append(queue, next_id(queue), unpack(fields))
     tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(fields)
   end
 end

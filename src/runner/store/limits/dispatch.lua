@@ -1,21 +1,28 @@
 -- Adds tasks with limits: to the stream if they may run, or else to those that are held back.
--- KEYS: stream, both keys of each unique lock, the limits' keys.
--- ARGV: a MessagePack list with, for each task, a list of its fields (the message first), its lane list, and if it is
--- unique, the value of its lock and for how many ms that lasts.
+-- KEYS: those of `queue`; then the idempotency keys, and both keys of each unique lock.
+-- ARGV: a seed for ids, the number of idempotency keys, and their window in ms; then a MessagePack list with, for each
+-- task, a list of its fields (the message first), its lane list, and if it is unique, the value of its lock and for how
+-- many ms that lasts.
 -- Returns each task's id, or nil if its lock is held.
 --#include "../dispatch/idempotency.lua"
+--#include "../includes/access.lua"
+--#include "../includes/lists.lua"
 --#include "../locks/rules.lua"
 --#include "rules.lua"
 
-local stream = KEYS[1]
-local packed = ARGV[1]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  seed = ARGV[1],
+}
+local sent_count, window, packed = tonumber(ARGV[2]), ARGV[3], ARGV[4]
+local sent_keys, lock_keys = slice(KEYS, 8, 7 + sent_count), slice(KEYS, 8 + sent_count)
 
-local limits, tasks = open_limits(stream), cmsgpack.unpack(packed)
+local limits, idempotency, tasks = open_limits(queue), open_idempotency(sent_keys, window), cmsgpack.unpack(packed)
 -- First, so that a server that is out of memory refuses the tasks.
 check_access(limits.keys.held, 'ZADD')
 local ids = limits.reserve_ids(#tasks)
 for i, task in ipairs(tasks) do
-  local shared_lock, scoped_lock, fields, lanes, value, lasts = KEYS[2 * i], KEYS[2 * i + 1], unpack(task)
+  local shared_lock, scoped_lock, fields, lanes, value, lasts = lock_keys[2 * i - 1], lock_keys[2 * i], unpack(task)
   local first_id = idempotency.first_id(i)
   local lock, is_taken
   if value and not first_id then lock, is_taken = choose_lock(shared_lock, scoped_lock, value) end

@@ -11,7 +11,8 @@ const DISPATCH: Script = script!("limits/dispatch");
 impl QueueStore {
     /// The command that adds these tasks, and takes their unique locks.
     pub(crate) fn add_limited(&self, tasks: &[&PreparedTask]) -> Cmd {
-        let (mut values, mut keys) = (Packer::default(), vec![self.keys.stream.clone()]);
+        let (mut keys, window) = self.keys.idempotency_keys(tasks.iter().map(|it| it.fingerprint));
+        let (mut values, sent_count) = (Packer::default(), keys.len());
         values.list(tasks.len());
         for task in tasks {
             values
@@ -23,15 +24,11 @@ impl QueueStore {
                 keys.extend(self.keys.lock_keys(&lock.name, lock.scope()));
             }
         }
-        let (keys, fingerprints) =
-            (Vec::from_iter(keys.iter().map(String::as_str)), tasks.iter().map(|it| it.fingerprint));
-        match tasks[0].lanes.is_coalescing() {
-            true => self.keys.eval_idempotent(fingerprints, &[], |keys| {
-                self.eval_ending(coalesce::DISPATCH, keys).arg(values.0).take()
-            }),
-            false => self.keys.eval_idempotent(fingerprints, &keys, |keys| {
-                self.keys.eval_limits(DISPATCH, keys).arg(values.0).take()
-            }),
-        }
+        let keys = Vec::from_iter(keys.iter().map(String::as_str));
+        let mut eval = match tasks[0].lanes.is_coalescing() {
+            true => self.eval_ending(coalesce::DISPATCH, &keys),
+            false => self.keys.eval_limits(DISPATCH, &keys).arg(sent_count).take(),
+        };
+        eval.arg(window).arg(values.0).take()
     }
 }

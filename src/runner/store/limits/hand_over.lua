@@ -1,3 +1,4 @@
+--#include "../includes/lists.lua"
 --#include "records.lua"
 
 -- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in
@@ -30,7 +31,7 @@ local function hand_over(limits, names, entries, ids, others)
   for i = 1, #names do
     local _, _, _, _, _, second, fields, _, other_lane = decode(waiting[i] or '')
     if fields and not other_lane and bytes_left > 0 then
-      local name, first, entry = names[i], firsts[i], count == 0 and limits.entry_id() or next_id()
+      local name, first, entry = names[i], firsts[i], limits.entry_id()
       if type(fields) == 'number' then bytes_left, removed[#removed + 1] = bytes_left - fields, first .. ' ' end
       limit, count, removed[#removed + 1] = limits_of[i], count + 1, ids[i]
       limits.append(entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')

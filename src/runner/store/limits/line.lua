@@ -2,7 +2,6 @@
 
 -- A lane's line: its held-back tasks, as a doubly linked list of their records. The first one's `before` is meaningless,
 -- so that taking a task from the front changes no other.
-local line = {}
 
 -- How many tasks are searched from each end for the place of a task that arrives out of order.
 local REACH = 100
@@ -32,7 +31,7 @@ end
 
 -- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
 -- With `ahead`, it goes right behind that task.
-function line.add(limits, lane, task, ahead)
+local function join_line(limits, lane, task, ahead)
   local before, after = ahead and ahead.id or lane.last, ahead and ahead.after
   if task.passed == 0 then before, after = find_place(limits, lane, task) end
   connect(limits, lane, before, task.id)
@@ -40,7 +39,7 @@ function line.add(limits, lane, task, ahead)
   lane.limit.waiting = lane.limit.waiting + 1
 end
 
-function line.remove(limits, lane, task)
+local function leave_line(limits, lane, task)
   connect(limits, lane, lane.first ~= task.id and task.before, task.after)
   task.before, task.after, lane.limit.waiting = nil, nil, math.max(lane.limit.waiting - 1, 0)
 end

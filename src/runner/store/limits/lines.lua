@@ -3,10 +3,10 @@
 -- ARGV: the ids of tasks that have been running for long.
 -- Returns for each line its lane, its limit, its first task's first entry, its number of permits, and a list of some of
 -- their holders, each with its id, its last entry and the time of its retry if it waits for one.
---#include "keys.lua"
 --#include "records.lua"
 
 local retries_index = KEYS[1]
+local limit_keys = {limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7]}
 
 local SAMPLE, records, lines, rows, seen = 100, limit_records(limit_keys), {}, {}, {}
 local function line_of(name)

@@ -56,7 +56,7 @@ impl QueueKeys {
         self.beside_stream("limit-held")
     }
 
-    /// In the order of `keys.lua`.
+    /// In the order in which scripts name them.
     pub(crate) fn limit_keys(&self) -> [String; 6] {
         let [timers, checks] = ["limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
         [self.limits(), self.limit_lanes(), self.limit_tasks(), self.limit_held(), timers, checks]
@@ -67,8 +67,10 @@ impl QueueKeys {
         format!("taskrunner:wake:{}", self.limits())
     }
 
-    /// The command that runs a script which includes `rules.lua`, on its own keys followed by those of the limits.
+    /// The command that runs a script which includes `rules.lua`, on the stream, the limits' keys and its own.
     pub(super) fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
-        script.eval_with(&[own, &self.limit_keys().each_ref().map(String::as_str)].concat(), &[id_seed()])
+        let limits = self.limit_keys();
+        let keys = [&self.stream].into_iter().chain(&limits).map(String::as_str).chain(own.iter().copied());
+        script.eval_with(&Vec::from_iter(keys), &[id_seed()])
     }
 }

@@ -1,7 +1,7 @@
 -- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
 -- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
--- KEYS: stream, retries, the limits' keys.
--- ARGV: group, the state of an unfinished search (empty at first).
+-- KEYS: those of `queue`; then retries.
+-- ARGV: a seed for ids; then group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
@@ -9,10 +9,13 @@
 --#include "records.lua"
 --#include "rules.lua"
 
-local stream, retries = KEYS[1], KEYS[2]
-local group, saved_search = ARGV[1], ARGV[2]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  seed = ARGV[1],
+}
+local retries, group, saved_search = KEYS[8], ARGV[2], ARGV[3]
 
-local queue, limits = queue_stream(stream, group), open_limits(stream)
+local stream, limits = queue_stream(queue.stream, group), open_limits(queue)
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
 local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}
@@ -26,8 +29,8 @@ local function check_task(id)
     limits.checks[id] = false
     return
   end
-  local pending = queue.open(task.entry)
-  local waiting = pending and not pending[1] and redis.call('XRANGE', queue.key, task.entry, task.entry)[1]
+  local pending = stream.open(task.entry)
+  local waiting = pending and not pending[1] and redis.call('XRANGE', stream.key, task.entry, task.entry)[1]
   if waiting or pending and pending[1] then
     limits.check_after(task, now + math.min(age_of(task.entry) / 2, LONGEST_PAUSE))
   else
@@ -77,11 +80,11 @@ local function scan_retries()
 end
 
 local function scan_stream()
-  local start = queue.start()
+  local start = stream.start()
   local from = is_before(search.after, start) and start or '(' .. search.after
-  local last, has_more = walk_stream('XRANGE', queue.key, from, '+', 4 * STEP, function(entry, fields)
-    local id, is_ours = queue.task(entry, fields)
-    if is_ours and missing[id] and queue.open(entry) then
+  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 4 * STEP, function(entry, fields)
+    local id, is_ours = stream.task(entry, fields)
+    if is_ours and missing[id] and stream.open(entry) then
       missing[id], limits.task(id).entry = nil, entry
       limits.check_after(limits.task(id), now)
     end

@@ -1,17 +1,16 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
---#include "keys.lua"
---#include "records.lua"
---#include "line.lua"
---#include "../includes/append.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "../includes/lists.lua"
+--#include "line.lua"
+--#include "records.lua"
 
 -- For how many seconds only looser declarations must arrive before they apply.
 local LOOSEN_AFTER = 3
 local ONE_AT_A_TIME = '1 0 1'
 
-local function open_limits(stream)
-  local keys = limit_keys
-  local self = limit_records(keys)
+local function open_limits(queue)
+  local self = limit_records(queue)
   local now, checks, admitted = self.now, self.checks, {}
   local tasks_left, bytes_left = 500, 1048576
 
@@ -97,7 +96,7 @@ local function open_limits(stream)
     local is_alike = table.concat(task.lanes, '\n') == table.concat(old.lanes, '\n')
     for i = 1, is_alike and old.passed or 1 do grant(self.lane(task.lanes[i]), task) end
     local held_by = is_alike and old.fields and task.lanes[task.passed + 1]
-    if held_by then line.add(self, self.lane(held_by), task, old) end
+    if held_by then join_line(self, self.lane(held_by), task, old) end
     return held_by
   end
 
@@ -125,7 +124,7 @@ local function open_limits(stream)
     local pair = self.lane(first .. '\t' .. second)
     self.set_lanes(task, {pair.name, full, lanes[3], lanes[4]})
     if task.passed == 0 and is_free(pair) then grant(pair, task) end
-    line.add(self, self.lane(task.lanes[task.passed + 1]), task)
+    join_line(self, self.lane(task.lanes[task.passed + 1]), task)
     return false
   end
 
@@ -135,7 +134,7 @@ local function open_limits(stream)
     for i = task.passed + 1, #task.lanes do
       local lane = self.lane(task.lanes[i])
       if not is_free(lane) then
-        line.add(self, lane, task)
+        join_line(self, lane, task)
         return false
       end
       grant(lane, task)
@@ -166,7 +165,7 @@ local function open_limits(stream)
   function self.remove(task)
     local fields = task.fields and self.take_fields(task)
     local held_by = fields and task.lanes[task.passed + 1]
-    if held_by then line.remove(self, self.lane(held_by), task) end
+    if held_by then leave_line(self, self.lane(held_by), task) end
     self.rewind(task, 0)
     count_users(task.lanes, -1)
     self.tasks[task.id], checks[task.id] = false, false
@@ -191,15 +190,15 @@ local function open_limits(stream)
   -- Returns an id for a new task, which no entry has or will get.
   function self.reserve_id()
     self.check_access()
-    local id = append(stream, 'payload', '')
-    redis.call('XDEL', stream, id)
+    local id = append(queue, next_id(queue), 'payload', '')
+    redis.call('XDEL', queue.stream, id)
     return id
   end
 
   -- The id of the next entry, which has to be appended before any other. A permit names its entry, and so needs it first.
   function self.entry_id()
-    if not has_appended then self.reserve_id() end
-    return next_id()
+    if not queue.has_appended then self.reserve_id() end
+    return next_id(queue)
   end
 
   -- Reserving the last id reserves those before it.
@@ -211,9 +210,9 @@ local function open_limits(stream)
 
   -- Other scripts expect the message first and `retry` last.
   function self.append(entry, id, fields, permit)
-    if type(fields) == 'string' then return redis.call('XADD', stream, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
+    if type(fields) == 'string' then return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
     fields = self.list_fields(id, fields)
-    redis.call('XADD', stream, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
+    append(queue, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
   end
 
   -- Adds a new task, whose message is its first field, and returns its id. `enter` replaces `advance`.
@@ -236,7 +235,7 @@ local function open_limits(stream)
         return
       end
       tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(task.fields)
-      line.remove(self, lane, task)
+      leave_line(self, lane, task)
       if not (task.passed == 1 and split_pair(task.lanes[1])) then grant(lane, task) end
       if self.advance(task, lane) then admitted[#admitted + 1] = task end
     end
@@ -270,7 +269,7 @@ local function open_limits(stream)
 
   -- The µs until the first timer, or false.
   function self.next_timer()
-    local first = redis.call('ZRANGE', keys.timers, 0, 0, 'WITHSCORES')[2]
+    local first = redis.call('ZRANGE', queue.timers, 0, 0, 'WITHSCORES')[2]
     return first and math.max(first - now, 0) or false
   end
 
@@ -284,18 +283,18 @@ local function open_limits(stream)
     end
     if first < math.huge and not is_quiet and first - now + 1000 < (self.next_timer() or math.huge) then
       -- If the user may not publish, an instance finds the timer within a second.
-      redis.pcall('PUBLISH', 'taskrunner:wake:' .. keys.limits, 'timer')
+      redis.pcall('PUBLISH', 'taskrunner:wake:' .. queue.limits, 'timer')
     end
-    self.save_scores(keys.timers, timers)
+    self.save_scores(queue.timers, timers)
   end
 
   function self.check_access()
     if self.is_checked then return end
-    check_access(keys.tasks, 'HDEL', 'HSET')
-    check_access(stream, 'XDEL')
-    check_access(keys.timers, 'ZRANGE')
-    check_access(keys.checks, 'ZREM')
-    check_access(keys.held, 'ZADD')
+    check_access(queue.tasks, 'HDEL', 'HSET')
+    check_access(queue.stream, 'XDEL')
+    check_access(queue.timers, 'ZRANGE')
+    check_access(queue.checks, 'ZREM')
+    check_access(queue.held, 'ZADD')
     self.is_checked = true
   end
 

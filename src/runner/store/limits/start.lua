@@ -1,25 +1,32 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
--- KEYS: the queue's keys.
--- ARGV: the entry's id, consumer and number of deliveries, the task's id, whether it has run before (1 or 0), whether
--- it may have started without a charge (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it
--- keeps for life, then the fields and values that follow those.
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run before
+-- (1 or 0), whether it may have started without a charge (1 or 0), its batch (or nothing), its lane list, how many of the
+-- entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
---#include "records.lua"
---#include "opened.lua"
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
---#include "../includes/end.lua"
+--#include "../includes/lists.lua"
+--#include "../settle/end.lua"
+--#include "opened.lua"
+--#include "records.lua"
 
-local stream, cancelled, group, deletes = queue_keys.stream, queue_keys.cancelled, queue_options.group, queue_options.deletes
-local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 1, 9)
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 5, 13)
+local last_fields = slice(ARGV, 14)
 
+local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
 check_access(stream, 'XACK')
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return {'gone', false} end
 if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
-opened_limits = open_limits(stream)
-local limits = opened_limits
+local limits = limits_of(queue)
 local rule = not limits.task(id) and coalescing_rule(lane_list)
 local task = limits.task(id) or limits.new_task(id, entry)
 local function is_open(other)
@@ -49,10 +56,11 @@ local valid = 0
 while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
+local endings = rule and open_endings(queue)
 local may_run
-if rule then may_run = coalescing.enter(limits, task, rule, has_run == '1') else may_run = limits.advance(task) end
+if rule then may_run = open_coalescing(queue, endings).enter(task, rule, has_run == '1') else may_run = limits.advance(task) end
 if may_run == nil then return {'cancelled', false} end
-local function commit() if rule then commit_endings() else limits.commit(true) end end
+local function commit() if rule then endings.commit() else limits.commit(true) end end
 if may_run then
   limits.start(task)
   limits.check_after(task, limits.now)
@@ -67,10 +75,10 @@ task.fields = {}
 for i = 1, tonumber(kept_values), 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
-for i = 10, #ARGV, 2 do push_pair(task.fields, ARGV[i], ARGV[i + 1]) end
+for i = 1, #last_fields, 2 do push_pair(task.fields, last_fields[i], last_fields[i + 1]) end
 limits.checks[id] = false
 commit()
 redis.call('XACK', stream, group, entry)
 if deletes then redis.call('XDEL', stream, entry) end
-redis.pcall('ZREM', queue_keys.index, id .. ' ' .. entry)
+redis.pcall('ZREM', queue.index, id .. ' ' .. entry)
 return {'gone', limits.next_timer()}

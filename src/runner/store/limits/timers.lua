@@ -1,14 +1,17 @@
 -- Declares an instance's limits, and admits from the lanes whose timer is due or whose limit has changed.
--- KEYS: stream, the limits' keys.
--- ARGV: a JSON object with the lane list of each task that the instance runs.
+-- KEYS: those of `queue`.
+-- ARGV: a seed for ids; then a JSON object with the lane list of each task that the instance runs.
 -- Returns how many lanes it visited, and the µs until the next timer.
 --#include "records.lua"
 --#include "rules.lua"
 
-local stream = KEYS[1]
-local json = ARGV[1]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  seed = ARGV[1],
+}
+local json = ARGV[2]
 
-local limits, MOST = open_limits(stream), 200
+local limits, MOST = open_limits(queue), 200
 local keys, declared = limits.keys, cjson.decode(json)
 local stored, visited, has_more = redis.call('HGETALL', keys.limits), 0, false
 for i = 1, #stored, 2 do

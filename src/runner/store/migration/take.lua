@@ -1,20 +1,25 @@
 -- Takes one batch out of the legacy queue. On one server it goes straight to the target, on a cluster to the outbox.
--- KEYS: outbox, source, cancelled tasks (only read for 'tasks'), and the target unless this is a cluster.
--- ARGV: 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or 'claimed'); whether other groups
--- use the stream (1 or 0); whether to delete acknowledged entries (1 or 0); for how many ms all consumers must have
--- been idle; the reclaim delay in ms.
+-- KEYS: those of `fence`; then outbox, source, cancelled tasks (only read for 'tasks'), and the target unless this is a
+-- cluster.
+-- ARGV: those of `fence`, and a seed for ids; then 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or
+-- 'claimed'); whether other groups use the stream (1 or 0); whether to delete acknowledged entries (1 or 0); for how many
+-- ms all consumers must have been idle; the reclaim delay in ms.
 -- Returns whether there may be more, how many items reached the target, the number and content of a staged batch, and
 -- the messages of the cancelled tasks that were dropped, without their payloads.
---#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
---#include "../includes/lists.lua"
---#include "common.lua"
---#include "add.lua"
 --#include "../includes/access.lua"
+--#include "../includes/fence.lua"
+--#include "../includes/lists.lua"
+--#include "add.lua"
+--#include "common.lua"
 
-local outbox, source, cancelled, target = unpack(KEYS, 1, 4)
-local kind, group, scope, is_shared, deletes = ARGV[1], ARGV[2], ARGV[3], ARGV[4] == '1', ARGV[5] == '1'
-local least_idle, reclaim_delay = ARGV[6], ARGV[7]
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local outbox, source, cancelled, target = unpack(KEYS, 3, 6)
+local kind, group, scope, is_shared, deletes = ARGV[5], ARGV[6], ARGV[7], ARGV[8] == '1', ARGV[9] == '1'
+local least_idle, reclaim_delay = ARGV[10], ARGV[11]
+local seed = ARGV[4]
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local items, dropped = {}, {}
 
@@ -121,7 +126,7 @@ if batch then return {1, 0, number, batch, {}} end
 if scope == 'staged' then return {0, 0, false, false, {}} end
 local has_more, remove = read[kind]()
 if target then
-  add_items(kind, target, items)
+  add_items(kind, target, items, seed)
 elseif #items > 0 then
   -- The clock keeps the numbers growing even if somebody deletes the outbox.
   number = digits(math.max((number or 0) + 1, server_micros()))

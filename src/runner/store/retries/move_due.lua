@@ -1,17 +1,21 @@
 -- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
 -- or 1 MB.
--- KEYS: retries, stream, the index of each, and the records of limited tasks.
--- ARGV: for how many ms to look ahead.
+-- KEYS: those of `fence`; then retries, stream, the index of each, and the records of limited tasks.
+-- ARGV: those of `fence`, and a seed for ids; then for how many ms to look ahead.
 -- Returns after how many ms the next one is due, or nil if none is due within that time.
---#include "../includes/fence.lua"
 --#include "../../../lua/time.lua"
---#include "../includes/index.lua"
---#include "../includes/append.lua"
---#include "../limits/moved.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "../includes/fence.lua"
+--#include "../includes/index.lua"
+--#include "../limits/moved.lua"
 
-local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
-local ahead = ARGV[1]
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 3, 7)
+local ahead = ARGV[5]
+local queue = {stream = stream, seed = ARGV[4]}
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 check_access(retries, 'ZREM')
 local now = server_millis()
@@ -21,7 +25,7 @@ end
 local task_ids, moved, is_indexed, has_limited = {}, {}, nil, nil
 local function add(task)
   local id, fields = cmsgpack.unpack(task)
-  local entry_id = assert(type(id) == 'string') and append(stream, unpack(fields))
+  local entry_id = assert(type(id) == 'string') and append(queue, next_id(queue), unpack(fields))
   if has_limited == nil then has_limited = redis.pcall('EXISTS', limited_tasks) == 1 end
   if has_limited then record_entry(limited_tasks, id, entry_id) end
   if is_indexed == nil then is_indexed = redis.pcall('EXISTS', retries_index) == 1 or is_longer(stream, LONG_STREAM) end
@@ -44,7 +48,7 @@ while tasks_left > 0 and bytes_left > 0 do
   end
   for i, task in ipairs(tasks) do
     -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
-    local added = pcall(add, task) or try_append(stream, 'payload', task)
+    local added = pcall(add, task) or try_append(queue, next_id(queue), 'payload', task)
     if type(added) == 'table' then
       redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
       return finish(added)

@@ -1,30 +1,41 @@
 -- Acknowledges entries whose tasks have failed, and keeps the tasks in a sorted set until their next attempt is due. One
 -- without a delay goes straight back to the stream.
--- KEYS: the lock of each unique task, and the queue's keys.
--- ARGV: the channel on which to notify the leader (empty if no task is due soon), then for each entry: its id; its consumer
--- and its number of deliveries, which show that nobody else has it; after how many ms it is due; its member of the set; how
--- many of the entry's values the server has to copy into that member; the value of its lock, and for how many ms that lasts
--- from now on (both empty if it has no lock).
+-- KEYS: those of `queue`; then the lock of each unique task.
+-- ARGV: those of `queue`; then the channel on which to notify the leader (empty if no task is due soon), then for each
+-- entry: its id; its consumer and its number of deliveries, which show that nobody else has it; after how many ms it is
+-- due; its member of the set; how many of the entry's values the server has to copy into that member; the value of its
+-- lock, and for how many ms that lasts from now on (both empty if it has no lock).
 -- Returns the ids of the entries that were deleted from the stream before.
 --#include "../../../lua/time.lua"
 --#include "../coalesce/rules.lua"
---#include "../includes/end.lua"
+--#include "../includes/access.lua"
+--#include "../includes/append.lua"
 --#include "../includes/index.lua"
+--#include "../includes/lists.lua"
+--#include "../limits/opened.lua"
+--#include "../settle/end.lua"
+--#include "../workflow/tags.lua"
 
-local retries, retries_index = queue_keys.retries, queue_keys.retries_index
-local channel, first_entry = ARGV[1], ARGV[2]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local lock_keys, channel, values = slice(KEYS, 17), ARGV[5], slice(ARGV, 6)
 
-local stream, group, deletes = queue_keys.stream, queue_options.group, queue_options.deletes
+local endings, retries, retries_index = open_endings(queue, lock_keys), queue.retries, queue.retries_index
+local stream, group, deletes = queue.stream, queue.group, queue.deletes
 -- Rounded up, since a task must not run early.
-local now, limits = math.ceil(server_micros() / 1000), used_limits()
+local now, limits = math.ceil(server_micros() / 1000), used_limits(queue)
 -- Entries that fail together are usually neighbours, so one call finds most of them.
 local known = {}
-for _, row in ipairs(redis.call('XPENDING', stream, group, first_entry, '+', (#ARGV - 1) / 8)) do known[row[1]] = row end
+for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', #values / 8)) do known[row[1]] = row end
 
 local failed, deleted, next_lock = {}, {}, 1
-for i = 2, #ARGV, 8 do
-  local entry, consumer, deliveries, delay, member, copied, value, lasts = unpack(ARGV, i, i + 7)
-  local lock = value ~= '' and KEYS[next_lock]
+for i = 1, #values, 8 do
+  local entry, consumer, deliveries, delay, member, copied, value, lasts = unpack(values, i, i + 7)
+  local lock = value ~= '' and lock_keys[next_lock]
   if lock then next_lock = next_lock + 1 end
   local pending = known[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
   -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
@@ -39,23 +50,23 @@ for i = 2, #ARGV, 8 do
     elseif copied ~= '0' then
       deleted[#deleted + 1], member = entry, nil
     end
-    local lane = coalescing.lane_of(limits, id)
+    local lane = coalescing_lane(limits, id)
     -- A waiting task may replace it, or the instance may not have heard of a cancellation in time.
-    if not member or lane and lane.first or key_exists(queue_keys.cancelled) and is_cancelled(id, workflow.tag_of(fields)) then
-      end_task({id = id, fields = fields, entry = entry, is_deleted = deletes})
+    if not member or lane and lane.first or endings.has_cancelled() and endings.is_cancelled(id, tag_of(fields)) then
+      endings.add({id = id, fields = fields, entry = entry, is_deleted = deletes})
     else
-      leave_stream(id, entry, deletes)
+      endings.leave_stream(id, entry, deletes)
       failed[#failed + 1] = {id, fields, member, delay, lock and {lock, value, lasts}, lane or false}
     end
   end
 end
-check_endings()
+endings.check()
 check_access(retries, 'ZADD')
 
 local added, indexed, appended, scores = {}, {}, {}, {}
 for _, task in ipairs(failed) do
   local id, fields, member, delay, lock, coalesces = unpack(task)
-  local entry = delay == '0' and try_append(stream, unpack(fields))
+  local entry = delay == '0' and try_append(queue, next_id(queue), unpack(fields))
   if type(entry) == 'string' then
     push_pair(appended, id, entry)
   else
@@ -68,9 +79,9 @@ for _, task in ipairs(failed) do
   if lock and (redis.pcall('GET', lock[1]) or lock[2]) == lock[2] then redis.pcall('SET', lock[1], lock[2], 'PX', lock[3]) end
 end
 call_in_parts('ZADD', retries, added)
-commit_endings()
+endings.commit()
 if indexed[1] then redis.pcall('ZADD', retries_index, unpack(indexed)) end
-if appended[1] and is_longer(stream, LONG_STREAM) then index_entries(queue_keys.index, stream, appended) end
+if appended[1] and is_longer(stream, LONG_STREAM) then index_entries(queue.index, stream, appended) end
 -- If the user may not publish, the leader finds the tasks at its next look.
 if added[1] and channel ~= '' then redis.pcall('PUBLISH', channel, 'retry') end
 return deleted

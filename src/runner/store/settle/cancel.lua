@@ -1,19 +1,29 @@
 -- Cancels a task that is in the queue, is held back, waits for a retry, or runs. Searches one step, and is called again for
 -- the rest.
--- KEYS: the queue's keys.
--- ARGV: the task's id, the channel that announces cancelled tasks, for how many ms an id stays among these, and the cursor
--- (empty at first).
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then the task's id, the channel that announces cancelled tasks, for how many ms an id stays among
+-- these, and the cursor (empty at first).
 -- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
 -- such task; or a cursor.
 --#include "../../../lua/time.lua"
---#include "../includes/end.lua"
+--#include "../includes/access.lua"
+--#include "../includes/ids.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
+--#include "../limits/opened.lua"
+--#include "end.lua"
 --#include "places.lua"
 
-local retries, retries_index = queue_keys.retries, queue_keys.retries_index
-local id, channel, kept_for, cursor = unpack(ARGV, 1, 4)
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local id, channel, kept_for, cursor = unpack(ARGV, 5, 8)
 
-local cancelled, stream = queue_keys.cancelled, queue_stream(queue_keys.stream, queue_options.group)
+local endings, retries, retries_index = open_endings(queue), queue.retries, queue.retries_index
+local cancelled, stream = queue.cancelled, queue_stream(queue.stream, queue.group)
 check_access(cancelled, 'ZREM')
 
 -- Keeps the id where all instances look, and notifies them.
@@ -30,8 +40,8 @@ local function request()
 end
 
 local function remove(task)
-  end_task(task)
-  commit_endings()
+  endings.add(task)
+  endings.commit()
   return 'removed'
 end
 
@@ -40,11 +50,11 @@ local function cancel_entry(entry, fields)
   local task_id, is_ours = stream.task(entry, fields)
   local pending = task_id == id and is_ours and stream.open(entry)
   if not pending then return nil end
-  return stream.state(pending[2]) == 'running' and request() or remove(entry_task(id, entry, fields, pending))
+  return stream.state(pending[2]) == 'running' and request() or remove(entry_task(queue, id, entry, fields, pending))
 end
 
 -- At every step, since a task can move there during the search.
-local record = used_limits() and opened_limits.task(id)
+local record = used_limits(queue) and queue.opened_limits.task(id)
 if record and record.fields then return remove({id = id, record = record}) end
 
 local place, from = string.match(cursor, '^(%S+) (.*)$')

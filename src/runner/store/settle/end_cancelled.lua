@@ -1,31 +1,43 @@
 -- Does one step of ending the members of cancelled batches, and the cancelled tasks that an instance has handed back. It
 -- needs no command beyond a runner's ACL.
--- KEYS: for delayed tasks their set, for failing ones their set and its index; and the queue's keys.
--- ARGV: 'delayed', 'limited', 'failing', 'stream' or 'handed back', and the cursor (empty at first). Or 'report', and the
--- batches that have no member left here.
+-- KEYS: those of `queue`; then for delayed tasks their set, for failing ones their set and its index.
+-- ARGV: those of `queue`; then 'delayed', 'limited', 'failing', 'stream' or 'handed back', and the cursor (empty at first).
+-- Or 'report', and the batches that have no member left here.
 -- Returns the next cursor (nil at the end), how many tasks it has ended, and the cancelled batches of which it saw members.
---#include "../includes/end.lua"
+--#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
+--#include "../limits/opened.lua"
 --#include "../limits/walk.lua"
+--#include "../workflow/tags.lua"
+--#include "end.lua"
 --#include "places.lua"
 
-local set, set_index = KEYS[1], KEYS[2]
-local place, cursor = ARGV[1], ARGV[2]
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local set, set_index = KEYS[17], KEYS[18]
+local place, cursor = ARGV[5], ARGV[6]
+local swept_batches = slice(ARGV, 6)
 
+local endings = open_endings(queue)
 local LIMIT, count, is_seen, seen = 250, 0, {}, {}
 local function remove(task)
-  end_task(task)
+  endings.add(task)
   count = count + 1
 end
 
 local function is_member(tag)
-  local batch = cancelled_batch(tag)
+  local batch = endings.cancelled_batch(tag)
   if batch and not is_seen[batch] then is_seen[batch], seen[#seen + 1] = true, batch end
   return batch
 end
 
 if place == 'report' then
-  for i = 2, #ARGV do workflow.report_swept(ARGV[i]) end
+  for _, batch in ipairs(swept_batches) do endings.workflow().report_swept(batch) end
   cursor = nil
 elseif set then
   -- By rank and backwards, since due tasks leave at the front.
@@ -33,26 +45,26 @@ elseif set then
   for _ = 1, LIMIT do
     local member = redis.call('ZRANGE', set, rank, rank)[1]
     local task = member and (place == 'failing' and failing_task(set, set_index, member) or delayed_task(set, member))
-    if task and is_member(task.tag or workflow.tag_of(task.fields)) then remove(task) end
+    if task and is_member(task.tag or tag_of(task.fields)) then remove(task) end
     rank, bytes_left = rank - 1, bytes_left - #(member or '')
     cursor = member and digits(rank + count)
     if not member or bytes_left <= 0 then break end
   end
 elseif place == 'limited' then
-  cursor = used_limits() and walk_held(opened_limits, cursor, LIMIT, function(record, fields)
-    if is_member(workflow.tag_of(fields)) then remove({id = record.id, record = record}) end
+  cursor = used_limits(queue) and walk_held(queue.opened_limits, cursor, LIMIT, function(record, fields)
+    if is_member(tag_of(fields)) then remove({id = record.id, record = record}) end
   end)
 else
-  local stream = queue_stream(queue_keys.stream, queue_options.group)
+  local stream = queue_stream(queue.stream, queue.group)
   local function visit(entry, fields, row)
     local id, is_ours = stream.task(entry, fields)
-    local tag = workflow.tag_of(fields)
-    local pending = is_ours and (row and is_cancelled(id, tag) and row or cancelled_batch(tag) and stream.open(entry))
+    local tag = tag_of(fields)
+    local pending = is_ours and (row and endings.is_cancelled(id, tag) and row or endings.cancelled_batch(tag) and stream.open(entry))
     if not pending then return end
     is_member(tag)
     -- Deleting a waiting entry would take it from the stream's other groups.
     local can_end = stream.state(pending[2]) ~= 'running' and (pending[1] or not stream.is_shared)
-    if can_end then remove(entry_task(id, entry, fields, pending)) end
+    if can_end then remove(entry_task(queue, id, entry, fields, pending)) end
   end
   if place == 'handed back' then
     cursor = walk_queue(stream, place, cursor, '+', LIMIT, visit)
@@ -61,5 +73,5 @@ else
     cursor = has_more and '(' .. last
   end
 end
-commit_endings()
+endings.commit()
 return {cursor or false, count, seen}

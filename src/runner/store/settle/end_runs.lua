@@ -1,31 +1,43 @@
 -- Ends the tasks that their consumers still have.
--- KEYS: the lock of each unique task unless this is a cluster, and the queue's keys.
--- ARGV: a MessagePack list with these values for each entry: its id, its consumer (false if the same as before), its number
--- of deliveries, its task's id, the only lane of its permit (or false), whether its start has to be charged (1 or 0), and its
--- effects (false for a mere success). Those are its outcome, workflow tag, result or error, and any follow-ups. Then whether
--- a full server has to refuse them (1 or 0), and the name and the value of each lock.
+-- KEYS: those of `queue`; then the lock of each unique task unless this is a cluster.
+-- ARGV: those of `queue`; then a MessagePack list with these values for each entry: its id, its consumer (false if the same
+-- as before), its number of deliveries, its task's id, the only lane of its permit (or false), whether its start has to be
+-- charged (1 or 0), and its effects (false for a mere success). Those are its outcome, workflow tag, result or error, and
+-- any follow-ups. Then whether a full server has to refuse them (1 or 0), and the name and the value of each lock.
 -- Returns whether the queue needs upkeep, and after a charge the µs until the limits' next timer.
---#include "../includes/end.lua"
+--#include "../includes/access.lua"
+--#include "../includes/lists.lua"
+--#include "../limits/hand_over.lua"
 --#include "../limits/opened.lua"
+--#include "../workflow/follow_ups.lua"
+--#include "end.lua"
 
-local values, needs_memory = cmsgpack.unpack(ARGV[1]), ARGV[2] == '1'
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local lock_keys = slice(KEYS, 17)
+local values, needs_memory, locks = cmsgpack.unpack(ARGV[5]), ARGV[6] == '1', slice(ARGV, 7)
+
 local STEP, SUCCESS = 7, {'succeeded'}
-
-if needs_memory then check_memory(queue_keys.cancelled) end
-local pending, consumer, has_charged, has_cancelled = {}, nil, false, key_exists(queue_keys.cancelled)
+local endings, follow_ups = open_endings(queue, lock_keys), nil
+if needs_memory then check_memory(queue.cancelled) end
+local pending, consumer, has_charged, has_cancelled = {}, nil, false, endings.has_cancelled()
 -- One table for all, which is faster.
-local task = {is_deleted = queue_options.deletes}
+local task = {is_deleted = queue.deletes}
 for i = 1, #values, STEP do
   local entry, next_consumer, deliveries, task_id, lane, is_uncharged, effects =
     values[i], values[i + 1], values[i + 2], values[i + 3], values[i + 4], values[i + 5] == 1, values[i + 6]
   consumer = next_consumer or consumer
-  if is_uncharged and used_limits() then
-    opened_limits.charge(task_id, entry)
+  if is_uncharged and used_limits(queue) then
+    queue.opened_limits.charge(task_id, entry)
     has_charged, lane = true, false
   end
   if not pending[entry] then
     -- Entries that end together are usually neighbours, so one call finds most of them.
-    local rows = redis.call('XPENDING', queue_keys.stream, queue_options.group, entry, '+', i == 1 and #values / STEP or 8, consumer)
+    local rows = redis.call('XPENDING', queue.stream, queue.group, entry, '+', i == 1 and #values / STEP or 8, consumer)
     for j = 1, #rows do pending[rows[j][1]] = rows[j] end
   end
   local row = pending[entry]
@@ -33,13 +45,17 @@ for i = 1, #values, STEP do
   if row and row[2] == consumer and row[4] == deliveries then
     task.id, task.entry, task.lane = task_id, entry, lane
     effects = effects or SUCCESS
-    task.outcome, task.tag, task.detail, task.follow_ups = effects[1], effects[2], effects[3], effects[4]
-    if has_cancelled and is_cancelled(task_id, task.tag) then task.outcome = 'cancelled' end
-    end_task(task)
+    task.outcome, task.tag, task.detail = effects[1], effects[2], effects[3]
+    if has_cancelled and endings.is_cancelled(task_id, task.tag) then task.outcome = 'cancelled' end
+    endings.add(task)
+    if effects[4] and task.outcome == 'succeeded' then
+      follow_ups = follow_ups or open_follow_ups(queue, endings)
+      follow_ups.add_all(effects[4], task.tag)
+    end
     row[2] = false
   end
 end
 -- Whoever has the entry now, since it may have been deleted.
-for i = 3, #ARGV, 2 do release_lock(ARGV[i], ARGV[i + 1]) end
-local needs_upkeep = commit_endings(has_charged)
-return {needs_upkeep, has_charged and opened_limits.next_timer()}
+for i = 1, #locks, 2 do endings.release_lock(locks[i], locks[i + 1]) end
+local needs_upkeep = endings.commit(follow_ups, hand_over, has_charged)
+return {needs_upkeep, has_charged and queue.opened_limits.next_timer()}

@@ -1,4 +1,4 @@
-//! Ending tasks: after their run, by cancelling them, and by purging them. `includes/end.lua` does it for all of these.
+//! Ending tasks: after their run, by cancelling them, and by purging them. `end.lua` does it for all of these.
 
 pub(super) mod acknowledge;
 pub(super) mod cancel;
@@ -23,7 +23,9 @@ const END_DELAYED: Script = script!("settle/end_delayed");
 const RELEASE_CALL_LIMITS: u32 = 10;
 
 impl QueueStore {
-    /// The command that runs a script which includes `end.lua`. All keys that it adds are in the stream's slot.
+    /// The command that runs a script which includes `end.lua`. The script's table `queue` comes before its own keys and
+    /// arguments: the keys in the stream's slot, a seed for ids, the group, whether acknowledged entries are deleted, and a
+    /// JSON object with the ms for which each task's result is kept (empty if none is).
     pub(crate) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
         self.eval_ending_by(|keys| script.eval(keys), own)
     }
@@ -44,8 +46,8 @@ impl QueueStore {
         ];
         let (limits, results) =
             (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));
-        let added = [&keys.stream].into_iter().chain(&shared).chain(&limits).map(String::as_str);
-        let mut eval = eval(&Vec::from_iter(own.iter().copied().chain(added)));
+        let added = [&keys.stream].into_iter().chain(&limits).chain(&shared).map(String::as_str);
+        let mut eval = eval(&Vec::from_iter(added.chain(own.iter().copied())));
         eval.arg(id_seed())
             .arg(&keys.group)
             .arg(self.options.delete_on_ack)

@@ -1,6 +1,5 @@
--- What `end_task` needs to cancel a task, for each place in which one can wait.
+-- What `endings.add` needs to cancel a task, for each place in which one can wait.
 --#include "../includes/messages.lua"
---#include "../includes/queue_keys.lua"
 --#include "../includes/sets.lua"
 
 -- Without a set, the member has been removed already.
@@ -17,6 +16,6 @@ local function failing_task(set, index, member)
 end
 
 -- `pending` is the entry's XPENDING row. One that was never fetched has to be deleted, even in a stream that keeps entries.
-local function entry_task(task_id, entry, fields, pending)
-  return {id = task_id, fields = fields, entry = entry, is_deleted = queue_options.deletes or not pending[1]}
+local function entry_task(queue, task_id, entry, fields, pending)
+  return {id = task_id, fields = fields, entry = entry, is_deleted = queue.deletes or not pending[1]}
 end

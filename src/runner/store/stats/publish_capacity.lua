@@ -1,11 +1,14 @@
 -- Publishes a decision about the capacity.
--- KEYS: capacity.
--- ARGV: sequence, workers (or 'none': each instance runs its configured number), channel.
+-- KEYS: those of `fence`; then capacity.
+-- ARGV: those of `fence`; then sequence, workers (or 'none': each instance runs its configured number), channel.
 -- Returns 1, or 0 if this leader has already published this decision or a later one.
 --#include "../includes/fence.lua"
 
-local capacity = KEYS[1]
-local new_sequence, workers, channel = unpack(ARGV, 1, 3)
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local capacity = KEYS[3]
+local new_sequence, workers, channel = unpack(ARGV, 4, 6)
+
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local stored = redis.call('HMGET', capacity, 'token', 'sequence', 'workers')
 -- Another token is an earlier leader's, or was written by hand: after a later leader's write the fence fails.

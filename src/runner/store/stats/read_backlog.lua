@@ -7,12 +7,13 @@
 -- first that was handed back. Times are in ms. The last two values are for coalesce/read_wait.lua: the lane of the oldest
 -- new entry if its limit is one at a time, and the id of the last entry that was delivered.
 --#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
 --#include "backlog.lua"
 
 local stream = KEYS[1]
-local group, returned_to = ARGV[1], ARGV[4]
+local group, deletes, most_bytes, returned_to, unknown_prefix = unpack(ARGV, 1, 5)
 
-local counts = backlog(stream, unpack(ARGV))
+local counts = backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
 if not counts then return {0, 0} end
 local now = server_millis()
 local function age(entry)

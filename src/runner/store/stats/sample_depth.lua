@@ -1,15 +1,20 @@
 -- Adds the number of waiting and limited tasks to the history, and deletes the acknowledged entries that counting finds.
--- KEYS: history, stream, limits.
--- ARGV: whether it may delete those (1 or 0), and the further arguments of `backlog`.
+-- KEYS: those of `fence`; then history, stream, limits.
+-- ARGV: those of `fence`; then whether it may delete those (1 or 0), and the further arguments of `backlog`.
 -- Returns the number of seconds until the next minute.
 --#include "../includes/fence.lua"
---#include "history.lua"
+--#include "../includes/lists.lua"
 --#include "backlog.lua"
+--#include "history.lua"
 
-local history, stream, limits_key = unpack(KEYS, 1, 3)
-local may_delete = ARGV[1] == '1'
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local history, stream, limits_key = unpack(KEYS, 3, 5)
+local may_delete = ARGV[4] == '1'
+local group, deletes, most_bytes, returned_to, unknown_prefix = unpack(ARGV, 5, 9)
 
-local counts = backlog(stream, unpack(ARGV, 2))
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
+
+local counts = backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
 if counts and may_delete then call_in_parts('XDEL', stream, counts.undeleted) end
 local depth = counts and counts.open - counts.pending + counts.returned or 0
 local limits = redis.call('HGETALL', limits_key)

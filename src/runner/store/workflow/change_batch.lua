@@ -1,24 +1,33 @@
 -- Opens, seals, cancels or abandons a batch. Each is safe to repeat.
--- KEYS: the queue's keys.
--- ARGV: the action; the batch's id; its final task to open it, or its number of members to seal or abandon it (empty if
--- unknown); the channel for cancellations; the group's other queues.
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then the action; the batch's id; its final task to open it, or its number of members to seal or
+-- abandon it (empty if unknown); the channel for cancellations; the group's other queues.
 -- Returns 'done'; 'cancelled' if it has sealed a cancelled batch, which the caller then cancels again;
 -- 'finished' if it had finished before; or 'missing'.
+--#include "../includes/access.lua"
+--#include "../includes/lists.lua"
+--#include "../settle/end.lua"
 --#include "records.lua"
---#include "outbox.lua"
---#include "batches.lua"
---#include "effects.lua"
---#include "../includes/end.lua"
 
-local action, id, detail, channel = unpack(ARGV, 1, 4)
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local action, id, detail, channel = unpack(ARGV, 5, 8)
+local other_queues = slice(ARGV, 9)
 
-if action == 'open' then check_memory(queue_keys.cancelled) end
-check_endings()
+local endings = open_endings(queue)
+local workflow = endings.workflow()
+local records, batches = workflow.records, workflow.batches
+if action == 'open' then check_memory(queue.cancelled) end
+endings.check()
 workflow.check()
 local batch = batches.load(id)
 if action == 'open' and not batch then
   batch = {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
-  records.put('final:' .. id, records.DAY, detail)
+  records.put('final:' .. id, DAY, detail)
 end
 if not batch then return 'missing' end
 if batch.is_finished then return 'finished' end
@@ -28,10 +37,10 @@ if (action == 'seal' or action == 'abandon') and not batch.members then
   batch.is_uncounted, batch.swept = detail == '' or nil, nil
 end
 if action == 'cancel' or batch.is_abandoned then
-  batch.is_cancelled, batch.marked, batch.swept = true, {unpack(ARGV, 5)}, {}
+  batch.is_cancelled, batch.marked, batch.swept = true, other_queues, {}
   batches.mark_cancelled(id, channel)
-  for _, queue in ipairs(batch.marked) do outbox.add('mark', queue, id) end
+  for _, other in ipairs(other_queues) do workflow.outbox.add('mark', other, id) end
 end
 batches.save(id, batch)
-commit_endings()
+endings.commit()
 return action == 'seal' and batch.is_cancelled and not batch.is_finished and 'cancelled' or 'done'

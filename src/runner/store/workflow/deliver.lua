@@ -1,25 +1,36 @@
 -- Applies messages from a queue's outbox, except those that it has applied before.
--- KEYS: the queue's keys.
--- ARGV: that queue; the channel for cancellations; for a single unique task, the key of the lock that it has taken, or
--- 'duplicate'; the batches that are cancelled in that queue; the messages.
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then that queue; the channel for cancellations; for a single unique task, the key of the lock
+-- that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the messages.
 -- Returns whether any was new.
 --#include "../coalesce/rules.lua"
+--#include "../includes/lists.lua"
 --#include "../locks/rules.lua"
---#include "records.lua"
+--#include "../settle/end.lua"
 --#include "enqueue.lua"
---#include "batches.lua"
---#include "effects.lua"
---#include "../includes/end.lua"
+--#include "records.lua"
+--#include "tags.lua"
 
-local source, channel, lock, cancelled_at_source = unpack(ARGV, 1, 4)
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local source, channel, lock, cancelled_at_source = unpack(ARGV, 5, 8)
+local messages = slice(ARGV, 9)
 
-check_endings()
+local endings = open_endings(queue)
+local workflow = endings.workflow()
+local records, batches = workflow.records, workflow.batches
+endings.check()
 workflow.check()
-for i = 5, #ARGV do coalescing.check(ARGV[i]) end
+local coalescing
+for _, message in ipairs(messages) do coalescing = coalescing or may_coalesce(message) and open_coalescing(queue, endings, true) end
 local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
-for i = 5, #ARGV do
-  local head, body, extra = cmsgpack.unpack(ARGV[i])
+for _, message in ipairs(messages) do
+  local head, body, extra = cmsgpack.unpack(message)
   local number, kind, target = unpack(head)
   if tonumber(number) > before then
     last = number
@@ -28,23 +39,23 @@ for i = 5, #ARGV do
     elseif kind == 'mark' then
       batches.mark_cancelled(body, channel)
     elseif kind == 'unmark' then
-      if extra then end_task(extra) else redis.call('ZREM', batches.marks, body) end
+      if extra then endings.add(extra) else redis.call('ZREM', queue.cancelled, body) end
     else
       if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end
-      local tag = workflow.tag_of(body)
+      local tag = tag_of(body)
       -- This queue may have been unknown when the batch was cancelled.
-      local batch = cancelled_at_source ~= '' and workflow.batch_of(tag)
-      if lock == 'duplicate' or cancelled_batch(tag) or batch and string.find(cancelled_at_source, batch, 1, true) then
+      local batch = cancelled_at_source ~= '' and batch_of(tag)
+      if lock == 'duplicate' or endings.cancelled_batch(tag) or batch and string.find(cancelled_at_source, batch, 1, true) then
         -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
-        end_task({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
+        endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
       else
-        enqueue(body)
+        enqueue(queue, body, coalescing)
       end
     end
   end
 end
-commit_endings()
+endings.commit()
 -- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
-records.put(received, 7 * records.DAY, last)
+records.put(received, 7 * DAY, last)
 records.commit()
 return last and 1 or 0

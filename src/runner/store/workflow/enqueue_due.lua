@@ -1,16 +1,30 @@
 -- Enqueues the delayed follow-ups and members that are still in their set. They go the way of any follow-up, and so arrive once.
--- KEYS: their set, and the queue's keys.
--- ARGV: for each, its member, and the follow-up as MessagePack.
+-- KEYS: those of `fence` and `queue`; then their set.
+-- ARGV: those of `fence` and `queue`; then for each, its member, and the follow-up as MessagePack.
 --#include "../includes/fence.lua"
---#include "../includes/end.lua"
+--#include "../includes/lists.lua"
+--#include "../settle/end.lua"
+--#include "follow_ups.lua"
+--#include "tags.lua"
 
-local set = KEYS[1]
+local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
+local queue = {
+  stream = KEYS[3], limits = KEYS[4], lanes = KEYS[5], tasks = KEYS[6], held = KEYS[7], timers = KEYS[8], checks = KEYS[9],
+  index = KEYS[10], cancelled = KEYS[11], records = KEYS[12], expiries = KEYS[13], outbox = KEYS[14], ended_locks = KEYS[15],
+  workflow_delayed = KEYS[16], retries = KEYS[17], retries_index = KEYS[18],
+  seed = ARGV[4], group = ARGV[5], deletes = ARGV[6] == '1', results = ARGV[7],
+}
+local set, values = KEYS[19], slice(ARGV, 8)
 
-for i = 1, #ARGV, 2 do
-  if redis.call('ZSCORE', set, ARGV[i]) then
-    local follow_up = cmsgpack.unpack(ARGV[i + 1])
-    workflow.follow({follow_up}, workflow.tag_of(follow_up[1]))
-    remove_member(set, ARGV[i])
+if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
+
+local endings = open_endings(queue)
+local follow_ups = open_follow_ups(queue, endings)
+for i = 1, #values, 2 do
+  if redis.call('ZSCORE', set, values[i]) then
+    local follow_up = cmsgpack.unpack(values[i + 1])
+    follow_ups.add({follow_up}, tag_of(follow_up[1]))
+    endings.remove_member(set, values[i])
   end
 end
-commit_endings()
+endings.commit(follow_ups)

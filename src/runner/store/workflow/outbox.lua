@@ -1,24 +1,27 @@
 --#include "../../../lua/time.lua"
 --#include "records.lua"
 
--- Messages for other queues, in order. outbox.rs explains how they get there. The script sets `key`.
-local outbox = {}
+-- Messages for other queues, in order. outbox.rs explains how they get there.
+local function open_outbox(queue, records)
+  local outbox = {}
 
--- Older releases ignore `extra`, which follows the body. keys.md says what it means for each kind.
-function outbox.add(kind, target, body, batch, lock, extra)
-  if not outbox.last then
-    -- The clock keeps the numbers rising after a failover has lost the last one.
-    records.now()
-    outbox.last = math.max(tonumber(records.get('sent')) or 0, records.micros)
+  -- Older releases ignore `extra`, which follows the body. keys.md says what it means for each kind.
+  function outbox.add(kind, target, body, batch, lock, extra)
+    if not outbox.last then
+      -- The clock keeps the numbers rising after a failover has lost the last one.
+      records.now()
+      outbox.last = math.max(tonumber(records.get('sent')) or 0, records.micros)
+    end
+    outbox.last = outbox.last + 1
+    local number = digits(outbox.last)
+    local message = cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body)
+    redis.call('ZADD', queue.outbox, number, extra and message .. cmsgpack.pack(extra) or message)
   end
-  outbox.last = outbox.last + 1
-  local number = digits(outbox.last)
-  local message = cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body)
-  redis.call('ZADD', outbox.key, number, extra and message .. cmsgpack.pack(extra) or message)
-end
 
-function outbox.commit()
-  if not outbox.last then return end
-  records.put('sent', 7 * records.DAY, digits(outbox.last))
-  records.request_upkeep()
+  function outbox.commit()
+    if not outbox.last then return end
+    records.put('sent', 7 * DAY, digits(outbox.last))
+    request_upkeep(queue.records)
+  end
+  return outbox
 end

@@ -3,15 +3,14 @@
 -- ARGV: how many at most.
 -- Returns their names.
 --#include "../../../lua/time.lua"
---#include "records.lua"
 
-records.hash, records.expiries = unpack(KEYS)
+local hash, expiries = KEYS[1], KEYS[2]
 local most = ARGV[1]
 
-local now = digits(records.now())
-local names = redis.call('ZRANGE', records.expiries, '-inf', now, 'BYSCORE', 'LIMIT', 0, most)
+local now = digits(server_millis())
+local names = redis.call('ZRANGE', expiries, '-inf', now, 'BYSCORE', 'LIMIT', 0, most)
 if #names > 0 then
-  redis.call('HDEL', records.hash, unpack(names))
-  redis.call('ZREM', records.expiries, unpack(names))
+  redis.call('HDEL', hash, unpack(names))
+  redis.call('ZREM', expiries, unpack(names))
 end
 return names

@@ -2,17 +2,17 @@
 -- KEYS: records, expiries, outbox.
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
---#include "records.lua"
---#include "outbox.lua"
 --#include "../includes/access.lua"
+--#include "records.lua"
 
-records.hash, records.expiries, outbox.key = unpack(KEYS)
+local hash, expiries, outbox = unpack(KEYS, 1, 3)
 local forwarder, after = ARGV[1], ARGV[2]
 
-check_access(outbox.key, 'ZREM')
+local records = open_records(hash, expiries)
+check_access(outbox, 'ZREM')
 -- One by one, since a whole range could be too large.
-local function first(from, to) return redis.call('ZRANGE', outbox.key, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
-for i = 3, #ARGV do redis.call('ZREM', outbox.key, first(ARGV[i], ARGV[i]) or '') end
+local function first(from, to) return redis.call('ZRANGE', outbox, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
+for i = 3, #ARGV do redis.call('ZREM', outbox, first(ARGV[i], ARGV[i]) or '') end
 if (records.get('forwarder') or forwarder) ~= forwarder then return {} end
 local messages, bytes_left = {}, 1048576
 while #messages < 500 and bytes_left > 0 do

@@ -3,7 +3,8 @@
 -- ARGV: its name.
 --#include "records.lua"
 
-records.hash, records.expiries = unpack(KEYS)
+local hash, expiries = KEYS[1], KEYS[2]
 local name = ARGV[1]
 
+local records = open_records(hash, expiries)
 return records.get(name)

@@ -2,18 +2,19 @@
 -- KEYS: records, expiries, stream.
 -- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1 or 2), its text.
 -- Returns whether it was stored.
---#include "records.lua"
 --#include "../includes/access.lua"
+--#include "records.lua"
 
-records.hash, records.expiries = unpack(KEYS)
+local hash, expiries = KEYS[1], KEYS[2]
 local stream = KEYS[3]
 local group, entry, consumer, deliveries, name, line_number, text = unpack(ARGV, 1, 7)
 
+local records = open_records(hash, expiries)
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return 0 end
-check_access(records.hash, 'HDEL')
+check_access(hash, 'HDEL')
 local lines = {string.match(records.get(name) or '\n', '^(.-)\n(.*)$')}
 lines[tonumber(line_number)] = text
-records.put(name, 30 * records.DAY, table.concat(lines, '\n'))
+records.put(name, 30 * DAY, table.concat(lines, '\n'))
 records.commit()
 return 1
