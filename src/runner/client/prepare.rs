@@ -141,12 +141,11 @@ impl<'a> Preparer<'a> {
             None => json!(self.client.queue_name()).to_string(),
         };
         let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
+        let (variant, random) = uuid[uuid.len() - DelayedDraft::RANDOM_CHARS..].split_at(1);
+        // With this variant, `delayed/add.lua` writes the time of the dispatch into the id.
+        let variant = if self.task.limits().coalesces() { "c" } else { variant };
         Ok(DelayedDraft {
-            before_time: format!(
-                r#"{}","task":{},"time":"#,
-                &uuid[uuid.len() - DelayedDraft::RANDOM_CHARS..],
-                json!(name)
-            ),
+            before_time: format!(r#"{variant}{random}","task":{},"time":"#, json!(name)),
             after_time: check_size(name, format!(r#","queue":{queue}{optional},"payload":{payload}}}"#))?,
             fingerprint: self.fingerprint(&payload),
         })

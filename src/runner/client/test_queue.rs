@@ -1,5 +1,6 @@
 //! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
 
+mod coalescing;
 mod workflow;
 
 use std::collections::{BTreeMap, HashSet};
@@ -9,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use self::coalescing::{coalesce, end_run};
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
 use crate::clock::Instant;
@@ -45,12 +47,14 @@ pub(super) struct DispatchedTask {
     pub(super) run: TestRun,
     /// How its last attempt ended.
     completion: Option<Completion<String>>,
-    due: SystemTime,
+    pub(super) due: SystemTime,
     expires_at: Option<SystemTime>,
     /// The digest of its idempotency key, and the end of the window.
     remembered: Option<([u8; 16], Instant)>,
     /// The lane in which a later task replaces it.
     lane: Option<String>,
+    /// Whether its batch is sealed, if it has one.
+    is_sealed: bool,
     lock: Option<TestLock>,
     state: State,
     is_cancelled: bool,
@@ -95,6 +99,7 @@ impl DispatchedTask {
             expires_at: None,
             remembered: None,
             lane: None,
+            is_sealed: false,
             lock: None,
             state: State::Waiting,
             is_cancelled: false,
@@ -163,7 +168,8 @@ impl TestQueue {
             ..DispatchedTask::new(&prepared.queue, &id, task.name(), message.payload)
         });
         let index = tasks.len() - 1;
-        coalesce(&mut tasks, index, prepared.lanes.coalescing_lane());
+        tasks[index].lane = prepared.lanes.coalescing_lane();
+        coalesce(&mut tasks, index);
         Ok(id)
     }
 
@@ -251,7 +257,8 @@ impl TestQueue {
     /// Applies a task's coalescing key, which its producer may not have known.
     pub(super) fn coalesce(&self, index: usize, lane: Option<String>) {
         if lane.is_some() {
-            coalesce(&mut self.tasks(), index, lane);
+            self.tasks()[index].lane = lane;
+            coalesce(&mut self.tasks(), index);
             self.update_batches();
         }
     }
@@ -277,7 +284,9 @@ impl TestQueue {
     pub(super) fn end(&self, index: usize, task: &AnyTask, backoff: Option<Duration>) {
         let mut tasks = self.tasks();
         tasks[index].state = State::Ended;
-        let Some(backoff) = backoff.filter(|_| !tasks[index].is_cancelled) else { return };
+        let Some(backoff) = backoff.filter(|_| !tasks[index].is_cancelled) else {
+            return end_run(&mut tasks, index);
+        };
         // The lock may have expired, and belong to another task by now.
         if let Some(lock) =
             tasks[index].lock.clone().filter(|lock| !is_held(&tasks, &tasks[index].queue, task, lock))
@@ -285,9 +294,7 @@ impl TestQueue {
             tasks[index].lock = Some(TestLock { expires: Instant::now() + backoff + lock.lasts, ..lock });
         }
         tasks[index].state = State::Waiting;
-        if waiting_in_lane(&tasks, index).is_some() {
-            tasks[index].cancel();
-        }
+        coalesce(&mut tasks, index);
     }
 
     /// Ends a run without using an attempt.
@@ -312,24 +319,4 @@ fn first_id(tasks: &[DispatchedTask], queue: &str, fingerprint: Option<Fingerpri
         task.queue == queue && task.remembered.is_some_and(|(digest, until)| digest == wanted && now < until)
     };
     tasks.iter().find(is_first).map(|task| task.id.clone())
-}
-
-/// Another task that waits with the coalescing key of this one.
-fn waiting_in_lane(tasks: &[DispatchedTask], index: usize) -> Option<usize> {
-    let DispatchedTask { queue, lane, .. } = &tasks[index];
-    (0..tasks.len()).filter(|_| lane.is_some()).find(|&other| {
-        let task = &tasks[other];
-        other != index && matches!(task.state, State::Waiting) && (&task.queue, &task.lane) == (queue, lane)
-    })
-}
-
-/// Puts a waiting task into its lane, where the later of two stays.
-fn coalesce(tasks: &mut [DispatchedTask], index: usize, lane: Option<String>) {
-    if matches!(tasks[index].state, State::Waiting) {
-        tasks[index].lane = lane;
-        if let Some(other) = waiting_in_lane(tasks, index) {
-            let earlier = std::cmp::min_by_key(index, other, |&it| (tasks[it].due, it));
-            tasks[earlier].cancel();
-        }
-    }
 }

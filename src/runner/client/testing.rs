@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
 use serde::de::DeserializeOwned;
@@ -256,6 +256,9 @@ impl TestClient {
         let (mut count, mut postponed) = (0, Vec::new());
         let lanes = |waiting: &DispatchedTask| task.limits().lanes(task.name(), &waiting.payload);
         for (index, waiting) in self.queue.waiting(task).into_iter().filter(|_| task.limits().coalesces()) {
+            if waiting.due <= SystemTime::now() {
+                self.queue.make_due(index, task)?;
+            }
             self.queue.coalesce(index, lanes(&waiting)?.coalescing_lane());
         }
         for (index, waiting) in self.queue.waiting(task) {
@@ -263,7 +266,7 @@ impl TestClient {
             self.queue.make_due(index, task)?;
             let lanes = lanes(&waiting)?;
             self.queue.coalesce(index, lanes.coalescing_lane());
-            let lane = lanes.ordered_lane().filter(|_| !lanes.is_coalescing());
+            let lane = lanes.ordered_lane();
             if lane.as_ref().is_some_and(|lane| postponed.contains(lane)) {
                 continue;
             }

@@ -57,8 +57,8 @@ const DEAD: [&str; 6] = [
 ];
 const STILL_QUIET: &str = "digest daily 1 limited";
 const FINAL: &str = "close coalesced final waiting";
-/// The versions of these keys are in no line, so any of them may run last.
-const UNORDERED: [&str; 4] = ["overtaken", "tied", "undeclared", "outage"];
+/// The release stored no dispatch time for delayed tasks, so any version of these keys may run last.
+const UNORDERED: [&str; 2] = ["overtaken", "tied"];
 
 pub(super) fn the_newest_version_of_each_key_runs_last(fixture: Fixture) {
     let redis = fixture.load();

@@ -1,5 +1,8 @@
 //! A coalescing key has one running and one waiting task, and the waiting one has the latest payload.
 
+mod order;
+mod waits;
+
 use std::time::UNIX_EPOCH;
 
 use taskrunner::runner::{Completion, Retry, Task, TestClient};

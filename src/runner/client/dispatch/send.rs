@@ -89,7 +89,7 @@ impl<'a> Dispatcher<'a> {
         self
     }
 
-    pub(super) fn queue(&self) -> &Arc<str> {
+    pub(in crate::runner::client) fn queue(&self) -> &Arc<str> {
         self.client.shared_queue_name()
     }
 
@@ -157,7 +157,8 @@ impl<'a> Dispatcher<'a> {
                 .map(|payload| preparer.draft(payload.borrow(), with_lock, waits_in))
                 .peekable();
             let set = match (registry, &self.headers) {
-                (Ok(registry), None) if self.message.is_empty() => {
+                // A coalescing task needs its id, which a Go leader drops, and the clock of its queue's server.
+                (Ok(registry), None) if self.message.is_empty() && !self.task.limits().coalesces() => {
                     store.set_for_plain_tasks(&registry, client.is_main_queue())
                 }
                 (Ok(_), Some(_)) if self.is_member => DelayedSet::Workflow,

@@ -2,7 +2,7 @@
 
 use std::sync::MutexGuard;
 
-use super::{DispatchedTask, State, TestQueue};
+use super::{DispatchedTask, State, TestQueue, coalesce};
 use crate::panics::locked;
 use crate::runner::model::{
     BatchInfo, Completion, Effects, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
@@ -118,8 +118,20 @@ impl TestQueue {
         Some(true)
     }
 
-    /// Cancels the members of cancelled batches, and finishes the batches whose members have all ended.
+    /// Lets the members of sealed batches coalesce, cancels those of cancelled ones, and finishes the batches whose members
+    /// have all ended.
     pub(in crate::runner::client) fn update_batches(&self) {
+        for batch in
+            self.batches().iter().filter(|it| it.is_sealed && !it.info.is_cancelled && !it.info.is_finished)
+        {
+            let mut tasks = self.tasks();
+            for index in 0..tasks.len() {
+                if !tasks[index].is_sealed && tasks[index].is_in(&batch.info.id) {
+                    tasks[index].is_sealed = true;
+                    coalesce(&mut tasks, index);
+                }
+            }
+        }
         for batch in self.batches().iter_mut().filter(|batch| !batch.info.is_finished) {
             if batch.info.is_cancelled {
                 self.tasks()

@@ -1,6 +1,7 @@
 //! Dispatching, cancelling and reading batches.
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub struct Batch {
     members: u64,
     /// Those of its unique members, which have no index.
     locks: Vec<UniqueLock>,
+    /// The ids of its coalescing members, by queue.
+    coalescing: BTreeMap<String, Vec<String>>,
     stage: BatchStage,
 }
 
@@ -117,6 +120,14 @@ impl Batch {
             return Err(Error::new(ErrorKind::Lost, what));
         }
         self.stage = BatchStage::Sealed;
+        for (queue, ids) in std::mem::take(&mut self.coalescing) {
+            let coalesce = |client: Client| {
+                client.with_store(|store, connection| store.coalesce_members(connection, &self.id, &ids))
+            };
+            if let Err(error) = self.client.for_queue(&queue).and_then(coalesce) {
+                log::warn!("{error}; the older tasks of their keys may run before them");
+            }
+        }
         Ok(())
     }
 
@@ -143,6 +154,12 @@ impl Batch {
             }),
         };
         self.members += added.iter().flatten().count() as u64;
+        if task.limits().coalesces() && matches!(self.client.backend(), Backend::Redis(_)) {
+            self.coalescing
+                .entry(dispatcher.queue().to_string())
+                .or_default()
+                .extend(added.iter().flatten().cloned());
+        }
         if let Some(error) =
             added.iter().filter_map(|id| id.as_ref().err()).find(|error| error.kind() == ErrorKind::Unknown)
         {
@@ -238,6 +255,7 @@ impl<P> Dispatch<'_, Task<P>> {
             options,
             members: 0,
             locks: Vec::new(),
+            coalescing: BTreeMap::new(),
             stage: BatchStage::Open,
         })
     }

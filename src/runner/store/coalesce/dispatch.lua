@@ -23,7 +23,7 @@ local coalescing, idempotency = open_coalescing(queue, endings), open_idempotenc
 check_memory(queue.held)
 local ids = limits_of(queue).reserve_ids(#tasks)
 for i, task in ipairs(tasks) do
-  if coalescing.replaced_bytes >= MOST_BYTES then
+  if (queue.replaced_bytes or 0) >= MOST_BYTES then
     ids[i] = 0
   else
     local first_id = idempotency.first_id(i)

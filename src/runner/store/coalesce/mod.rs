@@ -12,10 +12,48 @@
 //! The lane therefore keeps the `place` of the first entry. Once the group has read past that, the task counts as running.
 //! Until then, the queue's statistics count its wait from there, if its entry is the first that waits.
 //!
-//! For debouncing, the lane has no room before `quiet_until`, and the timers of rate limits wake it. Release 9215a0f
-//! ignores both values, which are at the end of the lane's record, and runs such tasks one at a time.
+//! # Order
+//!
+//! `supersedes` in `order.lua` decides which of two tasks survives. A task's id tells when the server accepted its dispatch,
+//! and every release keeps the id through delays, retries and dead letters.
+//!
+//! Delayed and requeued tasks reach their key through the stream, where a newer one can overtake them and end first. So the
+//! lane keeps the order of the `newest` task that has run, until the entries from before `ended_at` have ended.
+//!
+//! A member's record names its `open_batch`, and it waits behind the tasks from outside that batch. The batch may be in another
+//! slot, so the client that seals it tells the members' queues.
+//!
+//! # Waits
+//!
+//! The lane has no room before `quiet_until` (see `debounce.lua`) and `postponed_until`, and the timers of rate limits wake it.
+//! All these values are at the ends of their records, where older releases ignore and drop those that they do not know.
 
-use crate::runner::store::{Script, script};
+use crate::runner::error::Error;
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
 pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");
+const SEAL: Script = script!("coalesce/seal");
+
+/// How many members one script looks at.
+const MAX_MEMBERS: usize = 100;
+
+impl QueueStore {
+    /// Lets these members of a sealed batch replace the older tasks of their keys.
+    pub(crate) fn coalesce_members(
+        &self,
+        connection: &mut BoundedConnection,
+        batch: &str,
+        mut ids: &[String],
+    ) -> Result<(), Error> {
+        let store = self.with_registered_options(connection)?;
+        while !ids.is_empty() {
+            let part = &ids[..ids.len().min(MAX_MEMBERS)];
+            let count: usize = connection
+                .query(&self.keys.stream, store.eval_ending(SEAL, &[]).arg(batch).arg(part))
+                .map_err(|error| Error::call(format!("coalesce the members of batch {batch}"), error))?;
+            ids = &ids[count.clamp(1, part.len())..];
+        }
+        Ok(())
+    }
+}

@@ -1,23 +1,15 @@
 -- How a task replaces the one that waits with the same key. mod.rs has the design.
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
---#include "../includes/lists.lua"
 --#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/records.lua"
 --#include "../settle/places.lua"
-
--- A script that adds follow-ups cannot stop halfway. Once `excess_bytes` reaches this, a follow-up no longer replaces a task
--- that would have to be read, and waits behind it.
-local MOST_EXCESS_BYTES = 4194304
-
--- The lane of an admitted task, if it coalesces.
-local function coalescing_lane(limits, id)
-  local task = limits and limits.task(id)
-  local lane = task and not task.fields and limits.lane(task.lanes[1])
-  return lane and lane.limit.coalescing and lane
-end
+--#include "../workflow/tags.lua"
+--#include "debounce.lua"
+--#include "key.lua"
+--#include "order.lua"
 
 -- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
 local function find_retry(queue, id)
@@ -45,18 +37,6 @@ local function find_admitted(queue, task, place)
   return entry and entry_task(queue, task.id, task.entry, entry[2], pending), place
 end
 
--- Starts or extends the quiet time of a lane.
-local function debounce(lane, rule, now, is_extended)
-  local quiet, at_most = string.match(rule, '(%d+),(%d+)')
-  if not (is_extended and lane.quiet_until) then lane.deadline = now + 1000 * at_most end
-  lane.quiet_until = quiet ~= '0' and math.min(now + 1000 * quiet, lane.deadline) or nil
-end
-
--- An entry id for a task's age. A requeued task has a new entry, but keeps its id. That of a delayed task has no time.
-local function first_seen(task)
-  return string.find(task.id, '^%d+%-%d+$') and is_before(task.id, task.first_entry) and task.id or task.first_entry
-end
-
 -- Whether this text may contain the lane list of a coalescing task.
 local function may_coalesce(text) return string.find(text, 'coalesce ', 1, true) end
 
@@ -71,42 +51,77 @@ end
 -- A script that `has_written` by the time it adds a task must not fail then, and so opens this before its first write.
 local function open_coalescing(queue, endings, has_written)
   if has_written then check_replacing(queue) end
-  -- `excess_bytes` is `replaced_bytes` less the size of the new tasks.
-  local coalescing = {replaced_bytes = 0, excess_bytes = 0}
+  local coalescing, is_open = {}, {}
 
-  -- Takes the place of `advance` for a new task. Returns whether it has all its permits, or nil, without a change, if it is
-  -- outdated. A task that `has_run` before replaces no other.
-  function coalescing.enter(task, rule, has_run)
+  -- The batch, unless this queue knows that it is sealed.
+  local function if_open(id)
+    if id and is_open[id] == nil then
+      local batch = endings.workflow().batches.load(id)
+      is_open[id] = not (batch and batch.members and not batch.is_cancelled)
+    end
+    return id and is_open[id] and id or nil
+  end
+
+  -- The task that has the lane's permit.
+  local function holder_of(limits, lane)
+    local holder = lane.admitted > 0 and lane.latest and limits.task(lane.latest)
+    return holder and holder.passed > 0 and holder
+  end
+
+  -- Like `find_admitted`, if this task can replace the holder. One that an earlier task could not replace keeps its turn.
+  local function find_replaced(task, holder, lane, line)
+    if not (holder and supersedes(task, holder) and may_replace(queue, holder)) or is_superseded(holder, line, task) then return end
+    if holder.fields then return {id = holder.id}, lane.place end
+    local is_read, ending, place = pcall(find_admitted, queue, holder, lane.place)
+    if not (is_read or has_written) then error(type(ending) == 'table' and ending.err or ending, 0) end
+    return is_read and ending, place
+  end
+
+  -- Takes the place of `advance` for a task that is new to its key. Returns whether it has all its permits, or nil, without a
+  -- change, if it is outdated.
+  function coalescing.enter(task, batch)
     local limits = limits_of(queue)
     local lane = limits.lane(task.lanes[1])
-    local last = lane.last or lane.admitted > 0 and lane.latest
-    local old = last and limits.task(last)
-    if old and not task.fields and is_before(has_run and first_seen(task) or task.first_entry, first_seen(old)) then return nil end
-    local is_read, ending, place = true, old and {id = old.id}, lane.place
-    local needs_read = old and (not old.fields or type(old.fields) == 'number')
-    if needs_read and has_written and coalescing.excess_bytes >= MOST_EXCESS_BYTES then ending = nil end
-    if ending and not old.fields then is_read, ending, place = pcall(find_admitted, queue, old, place) end
-    if not (is_read or has_written) then error(type(ending) == 'table' and ending.err or ending, 0) end
-    ending = is_read and ending
-    if ending and has_run then return nil end
+    local line, holder = line_of_key(limits, lane), holder_of(limits, lane)
+    task.open_batch, lane.is_older = if_open(batch), is_dispatched_before
+    if is_overtaken(task, lane) or is_superseded(task, line) or holder and supersedes(holder, task) then return nil end
 
-    local inherits = ending and not ending.set and old.passed > 0
-    local is_in_line = inherits and limits.inherit(task, old)
-    if inherits then lane.place = place else debounce(lane, rule, limits.now, old and old.passed == 0) end
-    if ending then
-      ending.fields = limits.remove(old) or ending.fields
-      local size = size_of(ending.fields or {})
-      coalescing.replaced_bytes = coalescing.replaced_bytes + size
-      coalescing.excess_bytes = coalescing.excess_bytes + size - size_of_fields(task.fields or 0)
-      endings.add(ending)
+    local ending, place = find_replaced(task, holder, lane, line)
+    replace_in_line(queue, endings, task, line)
+    queue.added_bytes = (queue.added_bytes or 0) + size_of_fields(task.fields or 0)
+    local inherits = ending and not ending.set and not lane.first
+    local is_in_line = inherits and limits.inherit(task, holder)
+    if inherits then
+      lane.place = place
+    else
+      if not (line[1] and lane.quiet_until) then lane.held_since = limits.now end
+      set_quiet_time(lane, lane.limit.coalescing, limits.now)
     end
+    if ending then end_replaced(queue, endings, holder, ending) end
     return not is_in_line and limits.advance(task)
   end
 
-  -- Like `limits.add`, for a task that may coalesce.
-  function coalescing.add(fields, list, id)
-    local rule = coalescing_rule(list)
-    return limits_of(queue).add(fields, list, id, rule and function(task) return coalescing.enter(task, rule, false) end)
+  -- Lets a member of a batch that is now sealed replace the older tasks of its key.
+  function coalescing.seal(task)
+    local limits = limits_of(queue)
+    local lane = limits.lane(task.lanes[1])
+    local line, holder = line_of_key(limits, lane), holder_of(limits, lane)
+    task.open_batch = nil
+    local ending = find_replaced(task, holder, lane, line)
+    replace_in_line(queue, endings, task, line)
+    if ending then end_replaced(queue, endings, holder, ending) end
   end
+
+  local function enter_or_end(task)
+    local may_run = coalescing.enter(task, type(task.fields) == 'table' and batch_of(tag_of(task.fields)))
+    if may_run == nil then
+      local fields = queue.opened_limits.take_fields(task)
+      end_replaced(queue, endings, task, {id = task.id, fields = fields})
+    end
+    return may_run
+  end
+
+  -- Like `limits.add`, for a task that may coalesce.
+  function coalescing.add(fields, list, id) return limits_of(queue).add(fields, list, id, coalescing_rule(list) and enter_or_end) end
   return coalescing
 end

@@ -15,7 +15,7 @@ local first_id = idempotency.first_id(1)
 if first_id then return first_id end
 local now = server_micros()
 local due = micros + (mode == 'after' and now or 0)
-local score, id = add_delayed(delayed, due, before_time, after_time)
+local score, id = add_delayed(delayed, now, due, before_time, after_time)
 idempotency.remember(1, id)
 idempotency.commit()
 -- Without a notification the leader finds the task at its next poll, which is soon enough for one that is due in 10 s.

@@ -101,7 +101,7 @@ impl QueueStore {
     ) -> Result<(bool, Option<Duration>), Error> {
         let declared =
             serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
-        let eval = self.keys.eval_limits(TIMERS, &[]).arg(declared.to_string()).take();
+        let eval = self.keys.eval_limits(TIMERS, &[]).arg(&self.keys.group).arg(declared.to_string()).take();
         let (visited, timer): (u64, Option<u64>) =
             self.call_limits(connection, &eval, "admit tasks under")?;
         Ok((visited > 0, timer.map(Duration::from_micros)))

@@ -6,12 +6,13 @@
 -- How many tasks are searched from each end for the place of a task that arrives out of order.
 local REACH = 100
 
-local function is_older(task, other) return is_before(task.first_entry, other.first_entry) end
+local function has_earlier_entry(task, other) return is_before(task.first_entry, other.first_entry) end
 
 -- The ids of the two tasks between which this one was dispatched. If those are out of reach, it goes `REACH` places from
--- the back.
+-- the back. Coalescing has its own order, and sets the lane's `is_older`.
 local function find_place(limits, lane, task)
   local front, back, behind = lane.first, lane.last, nil
+  local is_older = lane.is_older or has_earlier_entry
   for _ = 1, REACH do
     local late = back and limits.peek(back)
     if not late or not is_older(task, late) then break end

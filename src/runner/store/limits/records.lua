@@ -36,6 +36,42 @@ local function size_of_fields(fields)
   return size_of(fields)
 end
 
+-- Reads a lane's record, if there is one. `first` and `last` are the ends of its line, and `latest` is the task that got its
+-- last permit. If that task is the lane's holder, `entry` is its entry's id.
+-- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
+-- coalesce/mod.rs explains the other values. Older releases ignore those that they do not know.
+local function decode_lane(stored, limit, now)
+  local entry, first, latest, admitted, last, timer, spent, at, rest =
+    string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)(.*)')
+  local lane = {limit = limit, admitted = tonumber(admitted), spent = 0, timer = tonumber(timer) or 0, was_listed = first ~= '',
+    entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last, latest = latest ~= '' and latest}
+  if at ~= '' and spent ~= '0' and limit.interval > 0 then
+    lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
+  end
+  if rest == '' then return lane end
+  local quiet_until, deadline, place, held_since, postponed_until, newest, ended_at =
+    string.match(rest, ' (%d*) (%d*) (%S*) ?(%d*) ?(%d*) ?(%S*) ?(%d*)')
+  if quiet_until ~= '' then lane.quiet_until, lane.deadline, lane.held_since = tonumber(quiet_until), tonumber(deadline), tonumber(held_since) end
+  if postponed_until ~= '' then lane.postponed_until = tonumber(postponed_until) end
+  if newest ~= '' then lane.newest, lane.ended_at = newest, tonumber(ended_at) end
+  lane.place = place ~= '' and place
+  return lane
+end
+
+local function encode_lane(lane, now)
+  local rest, held_since = '', lane.quiet_until and lane.held_since
+  if held_since or lane.postponed_until or lane.newest then
+    rest = ' ' .. (held_since and digits(held_since) or '') .. ' ' .. (lane.postponed_until and digits(lane.postponed_until) or '')
+      .. (lane.newest and string.format(' %s %.0f', lane.newest, lane.ended_at) or '')
+  end
+  if lane.quiet_until or lane.place or rest ~= '' then
+    rest = (lane.quiet_until and string.format(' %.0f %.0f ', lane.quiet_until, lane.deadline) or '   ') .. (lane.place or '') .. rest
+  end
+  local times = (lane.timer > 0 or lane.spent > 0) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
+  return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '') .. string.format(' %d ', lane.admitted)
+    .. (lane.last or '') .. (times or rest ~= '' and ' 0 0 0' or '') .. rest
+end
+
 local function limit_records(keys)
   local now, limits, lanes, tasks, large_fields = server_micros(), {}, {}, {}, {}
   -- `checks` has the new time of each check that changes, or false to remove it.
@@ -66,28 +102,13 @@ local function limit_records(keys)
     return count
   end
 
-  -- `first` and `last` are the ends of the lane's line, and `latest` is the task that got its last permit. If that
-  -- task is the lane's holder, `entry` is its entry's id.
-  -- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
-  -- coalesce/mod.rs explains `quiet_until`, which cannot go past `deadline`, and `place`.
   function self.lane(name)
     if lanes[name] then return lanes[name] end
     local limit_name, position = limit_of_lane(name)
     local limit, stored = self.limit(limit_name), redis.call('HGET', keys.lanes, name)
     if not stored then limit.users = limit.users + 1 end
-    local entry, first, latest, admitted, last, timer, spent, at, rest =
-      string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)(.*)')
-    local lane = {name = name, limit = limit, position = position, admitted = tonumber(admitted), spent = 0,
-      entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last,
-      latest = latest ~= '' and latest, timer = tonumber(timer) or 0, was_listed = first ~= '',
-      is_pair = string.find(name, '\t', #limit_name, true)}
-    if at ~= '' and limit.interval > 0 then
-      lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
-    end
-    if rest ~= '' then
-      local quiet_until, deadline, place = string.match(rest, ' (%d*) (%d*) (%S*)')
-      lane.quiet_until, lane.deadline, lane.place = tonumber(quiet_until), tonumber(deadline), place ~= '' and place
-    end
+    local lane = decode_lane(stored, limit, now)
+    lane.name, lane.position, lane.is_pair = name, position, string.find(name, '\t', #limit_name, true)
     lanes[name] = lane
     table.insert(self.lanes_at[position], lane)
     return lane
@@ -98,9 +119,11 @@ local function limit_records(keys)
   local function read_task(id)
     local stored = redis.call('HGET', keys.tasks, id)
     if not stored then return false end
-    local entry, first_entry, passed, has_started, before, after, fields, a, b, c, d = cmsgpack.unpack(stored)
-    return {id = id, entry = entry or id, first_entry = first_entry or id, passed = passed, has_started = has_started,
+    local entry, first_entry, passed, has_started, before, after, fields, a, b, c, d, open_batch, order = cmsgpack.unpack(stored)
+    local task = {id = id, entry = entry or id, first_entry = first_entry or id, passed = passed, has_started = has_started,
       before = before, after = after, fields = fields, lanes = {a, b, c, d}}
+    if open_batch or order then task.open_batch, task.order = open_batch, order end
+    return task
   end
 
   -- A holder's own record may still say that it is held back. Loading it makes it an ordinary admitted task.
@@ -159,15 +182,10 @@ local function limit_records(keys)
     local id, fields = task.id, task.fields
     local size = size_of_fields(fields or 0)
     if size > INLINE_BYTES and type(fields) ~= 'number' then large_fields[id .. ' '], fields = fields, size end
+    local rest, count = task.lanes, #task.lanes
+    if task.open_batch or task.order then rest, count = {rest[1], rest[2], rest[3], rest[4], task.open_batch, task.order}, 6 end
     return cmsgpack.pack(task.entry ~= id and task.entry, task.first_entry ~= id and task.first_entry, task.passed,
-      task.has_started, task.before, task.after, fields, unpack(task.lanes))
-  end
-
-  local function encode_lane(lane)
-    local rest = lane.quiet_until and string.format(' %.0f %.0f ', lane.quiet_until, lane.deadline) or lane.place and '   '
-    local times = (lane.timer > 0 or lane.spent > 0 or rest) and string.format(' %.0f %.17g %.0f', lane.timer, lane.spent, now)
-    return (lane.entry or '') .. ' ' .. (lane.first or '') .. ' ' .. (lane.latest or '')
-      .. string.format(' %d ', lane.admitted) .. (lane.last or '') .. (times or '') .. (rest or '') .. (lane.place or '')
+      task.has_started, task.before, task.after, fields, unpack(rest, 1, count))
   end
 
   function self.save()
@@ -176,7 +194,9 @@ local function limit_records(keys)
     local listed = {}
     save(keys.lanes, lanes, function(lane)
       if lane.was_listed ~= (lane.first and true or false) then listed[lane.name] = not lane.was_listed and '0' end
-      if lane.admitted > 0 or lane.first or lane.spent > 0 then return encode_lane(lane) end
+      local has_tasks = lane.admitted > 0 or lane.first
+      if not has_tasks then lane.postponed_until = nil end
+      if has_tasks or lane.spent > 0 or lane.newest then return encode_lane(lane, now) end
       lane.limit.users = lane.limit.users - 1
     end)
     save(keys.limits, limits, function(limit)

@@ -9,6 +9,17 @@
 local LOOSEN_AFTER = 3
 local ONE_AT_A_TIME = '1 0 1'
 
+-- Whether one coalescing rule holds tasks back for less time than another.
+local function is_shorter(rule, other)
+  local quiet, at_most, other_quiet, other_at_most = string.match((rule or '0,0') .. ',' .. (other or '0,0'), '(%d+),(%d+),(%d+),(%d+)')
+  return (quiet == other_quiet and at_most - other_at_most or quiet - other_quiet) < 0
+end
+
+local function set_coalescing(limit, name, rule)
+  if limit.waiting > 0 then limit.revisit_from = name end
+  limit.coalescing = rule
+end
+
 local function open_limits(queue)
   local self = limit_records(queue)
   local now, checks, admitted = self.now, self.checks, {}
@@ -24,21 +35,30 @@ local function open_limits(queue)
     local burst, interval = lane.limit.burst, lane.limit.interval
     return burst - lane.spent + (burst == 1 and interval <= 100000 and 0.5 or 1e-9)
   end
-  local function is_debouncing(lane) return lane.quiet_until and lane.quiet_until > now end
-  local function room(lane) return is_debouncing(lane) and 0 or self.allowance(lane) - lane.admitted end
+  -- The end of a coalescing key's quiet time and postponement, unless both have passed.
+  local function closed_until(lane)
+    local time = (lane.quiet_until or lane.postponed_until) and math.max(lane.quiet_until or 0, lane.postponed_until or 0)
+    return time and time > now and time
+  end
+  local function room(lane) return closed_until(lane) and 0 or self.allowance(lane) - lane.admitted end
 
   -- The strictest declaration of a live instance wins. A producer's counts until an instance has made one. A looser one
   -- has to be repeated, since an expiry would let it win after every outage.
   function self.declare(name, numbers, source, rule)
     local limit = self.limit(name)
-    if string.sub(name, -1) == '1' and (rule or source == 'worker') then limit.coalescing = rule end
-    if source == 'producer' and limit.source then return end
+    local has_new_rule = rule ~= limit.coalescing and string.sub(name, -1) == '1'
+    if source == 'producer' and limit.source then
+      if has_new_rule and rule and not (limit.source == 'worker' and limit.coalescing) then set_coalescing(limit, name, rule) end
+      return
+    end
     local ms, interval, burst = math.floor(now / 1000), read_numbers(numbers)
     local is_looser = interval < limit.interval or interval == limit.interval and burst > limit.burst
+      or has_new_rule and is_shorter(rule, limit.coalescing)
     if is_looser and (limit.source == 'worker' or numbers == '') then
       if math.abs(ms - limit.declared) >= 900 then limit.declared, limit.disputed = ms, limit.disputed + 1 end
       if limit.disputed < LOOSEN_AFTER then return end
     end
+    if has_new_rule then set_coalescing(limit, name, rule) end
     -- The timers are also wrong after the clock was set back.
     if limit.waiting > 0 and (numbers ~= limit.numbers or ms < limit.declared) then limit.revisit_from = name end
     limit.numbers, limit.interval, limit.burst = numbers, interval, burst
@@ -87,7 +107,7 @@ local function open_limits(queue)
     if lane.entry then self.task(lane.latest) end
     count_admitted(lane, 1)
     task.passed, lane.latest, lane.entry = task.passed + 1, task.id, nil
-    lane.quiet_until, lane.place = nil, nil
+    if lane.quiet_until or lane.postponed_until or lane.place then lane.quiet_until, lane.postponed_until, lane.place = nil, nil, nil end
   end
 
   -- Gives a new task the permits of one with the same first lane, which the caller then removes. Returns whether it has also
@@ -259,9 +279,14 @@ local function open_limits(queue)
   local function timer_of(lane)
     local interval = lane.limit.interval
     if lane.first and lane.admitted < lane.limit.burst then
-      if not is_debouncing(lane) then return now + math.max(1 - room(lane), 0) * interval end
+      local opens_at = closed_until(lane)
+      if not opens_at then return now + math.max(1 - room(lane), 0) * interval end
       -- An earlier timer stays, since an instance that wakes for nothing takes it that another one keeps the time.
-      return lane.timer > now and math.min(lane.timer, lane.quiet_until) or lane.quiet_until
+      return lane.timer > now and math.min(lane.timer, opens_at) or opens_at
+    end
+    if lane.newest and lane.admitted == 0 then
+      -- timers.lua forgets the last run. The pauses grow, since a backlog can keep it for long.
+      return lane.timer > now and lane.timer or math.ceil((now + math.min(2 * math.abs(now - lane.ended_at), 3.6e9) + 1) / 1000000) * 1000000
     end
     if lane.admitted > 0 or lane.spent == 0 then return 0 end
     return math.ceil((now + lane.spent * interval) / 1000000) * 1000000

@@ -4,6 +4,7 @@
 -- (1 or 0), whether it may have started without a charge (1 or 0), its batch (or nothing), its lane list, how many of the
 -- entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
+--#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -57,8 +58,11 @@ while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
 local endings = rule and open_endings(queue)
+if rule and has_run == '1' then task.order = fallback_order(id) end
+-- It is due, or somebody has asked for its retry.
+if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run
-if rule then may_run = open_coalescing(queue, endings).enter(task, rule, has_run == '1') else may_run = limits.advance(task) end
+if rule then may_run = open_coalescing(queue, endings).enter(task, batch ~= '' and batch) else may_run = limits.advance(task) end
 if may_run == nil then return {'cancelled', false} end
 local function commit() if rule then endings.commit() else limits.commit(true) end end
 if may_run then

@@ -25,8 +25,8 @@ const MOVE_RETRIES: Script = script!("retries/move_due");
 const MAX_SENT_BYTES: usize = 4096;
 /// How many bytes of entries one call stores. A single entry can have more.
 const MAX_STORED_BYTES: usize = 1 << 20;
-/// Each takes up to nine arguments, and some hosted servers refuse commands with a few thousand.
-const MAX_RETRIES: usize = 300;
+/// Each takes up to ten arguments, and some hosted servers refuse commands with a few thousand.
+const MAX_RETRIES: usize = 270;
 
 /// A failed task to be run again after a delay.
 pub(crate) struct RetryRequest<'a> {
@@ -40,6 +40,12 @@ pub(crate) struct RetryRequest<'a> {
 }
 
 impl RetryRequest<'_> {
+    /// Whether the handler has asked for the delay without failing. An unreadable payload uses no attempt either.
+    fn is_postponed(&self) -> bool {
+        let before = self.entry.counts();
+        self.counts.attempts < before.attempts && self.counts.unreadable_ms == before.unreadable_ms
+    }
+
     /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
     /// followed by the counts.
     fn member(&self, group: &str, sent: &[Field<'_>]) -> Vec<u8> {
@@ -109,6 +115,7 @@ impl QueueStore {
                 Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
                 None => eval.arg("").arg(""),
             };
+            eval.arg(retry.is_postponed());
         }
         let action = || {
             let tasks = counted(retries.len(), "failed task");

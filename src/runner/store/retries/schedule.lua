@@ -4,10 +4,11 @@
 -- ARGV: those of `queue`; then the channel on which to notify the leader (empty if no task is due soon), then for each
 -- entry: its id; its consumer and its number of deliveries, which show that nobody else has it; after how many ms it is
 -- due; its member of the set; how many of the entry's values the server has to copy into that member; the value of its
--- lock, and for how many ms that lasts from now on (both empty if it has no lock).
+-- lock, and for how many ms that lasts from now on (both empty if it has no lock);
+-- whether it has postponed itself (1 or 0).
 -- Returns the ids of the entries that were deleted from the stream before.
 --#include "../../../lua/time.lua"
---#include "../coalesce/rules.lua"
+--#include "../coalesce/key.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/index.lua"
@@ -30,11 +31,11 @@ local stream, group, deletes = queue.stream, queue.group, queue.deletes
 local now, limits = math.ceil(server_micros() / 1000), used_limits(queue)
 -- Entries that fail together are usually neighbours, so one call finds most of them.
 local known = {}
-for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', #values / 8)) do known[row[1]] = row end
+for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', #values / 9)) do known[row[1]] = row end
 
 local failed, deleted, next_lock = {}, {}, 1
-for i = 1, #values, 8 do
-  local entry, consumer, deliveries, delay, member, copied, value, lasts = unpack(values, i, i + 7)
+for i = 1, #values, 9 do
+  local entry, consumer, deliveries, delay, member, copied, value, lasts, postpones = unpack(values, i, i + 8)
   local lock = value ~= '' and lock_keys[next_lock]
   if lock then next_lock = next_lock + 1 end
   local pending = known[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
@@ -50,9 +51,11 @@ for i = 1, #values, 8 do
     elseif copied ~= '0' then
       deleted[#deleted + 1], member = entry, nil
     end
-    local lane = coalescing_lane(limits, id)
-    -- A waiting task may replace it, or the instance may not have heard of a cancellation in time.
-    if not member or lane and lane.first or endings.has_cancelled() and endings.is_cancelled(id, tag_of(fields)) then
+    -- The instance may not have heard of a cancellation in time.
+    local is_gone = not member or endings.has_cancelled() and endings.is_cancelled(id, tag_of(fields))
+    local lane, record = coalescing_lane(limits, id)
+    if lane and postpones == '1' and not is_gone then lane.postponed_until = 1000 * (now + delay) end
+    if is_gone or lane and is_superseded(record, line_of_key(limits, lane)) then
       endings.add({id = id, fields = fields, entry = entry, is_deleted = deletes})
     else
       endings.leave_stream(id, entry, deletes)

@@ -1,9 +1,12 @@
 -- The one way out of the queue. A script calls `endings.add` for each task, which writes nothing, and then `endings.commit`.
 -- One that also writes by itself calls `endings.check` in between, before its own first write.
+--#include "../coalesce/key.lua"
 --#include "../includes/access.lua"
+--#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../limits/opened.lua"
+--#include "../limits/records.lua"
 --#include "../workflow/effects.lua"
 --#include "../workflow/records.lua"
 --#include "../workflow/tags.lua"
@@ -34,6 +37,8 @@ local function open_endings(queue, lock_keys)
   local acknowledged, deleted, members, locks, limited, known = {}, {}, {}, {}, {}, {}
   -- The tasks that may be the holders of their lanes.
   local holder_lanes, holder_entries, holder_ids = {}, {}, {}
+  -- The coalescing lanes whose task has run, and the name of the last limit that was found not to coalesce.
+  local noted_lanes, plain_limit = {}, nil
 
   local function key_exists(key)
     if known[key] == nil then known[key] = redis.call('EXISTS', key) == 1 end
@@ -85,6 +90,15 @@ local function open_endings(queue, lock_keys)
     task.tag, task.name = task.tag or tag_of(task.fields), head.task_name
   end
 
+  -- Loading a holder would keep `hand_over` from passing its permit on, so this asks its limit first.
+  local function note_run(task)
+    if task.lane and not queue.opened_limits.limit_of(task.lane).coalescing then
+      plain_limit = limit_of_lane(task.lane)
+    else
+      noted_lanes[#noted_lanes + 1] = note_last_run(queue, endings, task.id)
+    end
+  end
+
   -- Ends a task. All fields of the table are optional.
   --   id                   nil for a follow-up that never got one
   --   outcome              'succeeded', 'dead', or by default 'cancelled'
@@ -108,6 +122,8 @@ local function open_endings(queue, lock_keys)
     if task.index then endings.remove_member(task.index, id) end
     if known[queue.cancelled] ~= false then endings.remove_member(queue.cancelled, id) end
     if task.record or not (queue.opened_limits or used_limits(queue)) then return end
+    local is_plain = task.lane and plain_limit and string.find(task.lane, plain_limit, 1, true) == 1
+    if not is_plain and (task.outcome or 'cancelled') ~= 'cancelled' then note_run(task) end
     if task.lane then
       local at = #holder_ids + 1
       holder_lanes[at], holder_entries[at], holder_ids[at] = task.lane, task.entry, id
@@ -133,6 +149,10 @@ local function open_endings(queue, lock_keys)
   -- `hand_over`, and one whose caller waits for the limits' next timer passes `is_quiet`.
   function endings.commit(follow_ups, pass_permits, is_quiet)
     endings.check(true)
+    -- No older task can be on its way through an empty stream.
+    if noted_lanes[1] and not is_longer(queue.stream, #deleted) then
+      for _, lane in ipairs(noted_lanes) do lane.newest = nil end
+    end
     -- First, since a follow-up can end the task that it replaces.
     if workflow then workflow.commit(follow_ups) end
     local has_listed, limits = locks[1] and release_locks(queue, locks, lock_keys or {}), queue.opened_limits

@@ -4,7 +4,9 @@
 -- that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the messages.
 -- Returns whether any was new.
 --#include "../coalesce/rules.lua"
+--#include "../includes/append.lua"
 --#include "../includes/lists.lua"
+--#include "../limits/records.lua"
 --#include "../locks/rules.lua"
 --#include "../settle/end.lua"
 --#include "enqueue.lua"
@@ -49,7 +51,9 @@ for _, message in ipairs(messages) do
         -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
         endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
       else
-        enqueue(queue, body, coalescing)
+        -- A message's number is the time at which it was sent, and a coalescing task's id has to tell that.
+        local is_dated = coalescing_rule(body[#body]) and tonumber(number) < records.micros
+        enqueue(queue, body, coalescing, is_dated and string.format('%s%d', id_at(number, queue.seed)))
       end
     end
   end

@@ -1,3 +1,4 @@
+--#include "../../../lua/time.lua"
 --#include "../coalesce/rules.lua"
 --#include "../delayed/add.lua"
 --#include "../includes/access.lua"
@@ -50,19 +51,19 @@ local function open_follow_ups(queue, endings)
 
   -- Writes those that stay in this queue.
   function self.enqueue()
-    local delayed = 0
+    local delayed_at = 0
     each(function(follow_up)
       if type(follow_up[1]) == 'string' then
-        -- Each a µs later than the one before, so that those with the same delay keep their order.
-        delayed = delayed + 1
-        add_delayed(queue.workflow_delayed, workflow.records.micros + follow_up[1] + delayed, follow_up[2], follow_up[3])
+        -- Each later than the one before, so that those with the same delay keep their order.
+        delayed_at = math.max(server_micros(), delayed_at + 1)
+        add_delayed(queue.workflow_delayed, delayed_at, delayed_at + follow_up[1], follow_up[2], follow_up[3])
       elseif follow_up[2] then
         uses_outbox = true
       else
         enqueue(queue, follow_up[1], coalescing)
       end
     end)
-    if delayed > 0 then redis.pcall('PUBLISH', 'taskrunner:' .. queue.group .. ':workflow-delayed:wake', '') end
+    if delayed_at > 0 then redis.pcall('PUBLISH', 'taskrunner:' .. queue.group .. ':workflow-delayed:wake', '') end
   end
 
   -- Writes the others to the outbox.

@@ -17,12 +17,14 @@ impl Clock<'_> {
         self.wake("delayed");
     }
 
-    /// Ends the quiet time of the lane in whose line this task is first. Its maximum stays.
+    /// Ends the quiet time and the postponement of the lane in whose line this task is first. Its maximum stays.
     pub(super) fn end_quiet_time(&self, id: &str) {
         let script = "for _, name in ipairs(redis.call('HKEYS', KEYS[1])) do
-              local before, first, after = string.match(redis.call('HGET', KEYS[1], name), '^(%S* (%S*) %S* %S* %S* %S* %S* %S* )%d+(.*)')
-              if first == ARGV[1] then
-                redis.call('HSET', KEYS[1], name, before .. '1' .. after)
+              local values = {}
+              for value in string.gmatch(redis.call('HGET', KEYS[1], name) .. ' ', '(%S*) ') do table.insert(values, value) end
+              if values[2] == ARGV[1] then
+                for _, at in ipairs({9, 13}) do values[at] = string.gsub(values[at], '%d+', '1') end
+                redis.call('HSET', KEYS[1], name, table.concat(values, ' '))
                 return redis.call('ZADD', KEYS[2], 'XX', 1, name)
               end
             end

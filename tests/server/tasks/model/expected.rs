@@ -2,6 +2,7 @@
 //!
 //! It does no I/O, and knows nothing of the other group.
 
+mod coalescing;
 mod workflow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::Cancellation;
 
+use self::coalescing::KeyWaits;
 use self::workflow::{ModelBatch, TaskFlow};
 use super::app::{Form, Job, Kind, QUEUES, Verdict, Version};
 use super::operation::Operation;
@@ -29,8 +31,9 @@ pub(super) struct Model {
     pub(super) awaited: Vec<Event>,
     /// The limited tasks that have not ended, in the order in which they joined their lanes.
     lined_up: Vec<usize>,
-    /// How many tasks have joined a lane.
-    joined: usize,
+    waits: BTreeMap<String, KeyWaits>,
+    /// How many operations there have been.
+    steps: usize,
     /// Every schedule that was ever declared, and whether it is due.
     schedules: BTreeMap<&'static str, bool>,
 }
@@ -44,13 +47,14 @@ pub(super) struct ModelTask {
     pub(super) kills: u32,
     /// It ends when an instance fetches it.
     pub(super) is_expired: bool,
-    was_delayed: bool,
-    /// When it first joined its lane. A requeue keeps that, except for a delayed task, whose id has no time.
-    joined: Option<usize>,
-    /// Its key's quiet time holds it back.
+    /// The steps at which it last joined its lane, and at which it last succeeded or was given up.
+    joined_at: usize,
+    finished_at: usize,
+    /// Its key's quiet time or postponement holds it back.
     is_debouncing: bool,
-    /// It has returned from the retries or the dead letters, and has not been admitted since.
-    has_returned: bool,
+    is_replaced: bool,
+    /// Its batch, until its queue knows that this is sealed or it has run.
+    open_batch: Option<usize>,
     /// Its failures, and its runs that were lost to a kill.
     attempts: u32,
     /// How many kills may have caught it in an instance that was only passing it on.
@@ -125,10 +129,11 @@ impl ModelTask {
             state,
             kills: 0,
             is_expired: false,
-            was_delayed: state == State::Delayed,
-            joined: None,
+            joined_at: 0,
+            finished_at: 0,
             is_debouncing: false,
-            has_returned: false,
+            is_replaced: false,
+            open_batch: None,
             attempts: 0,
             possible_attempts: 0,
             failures: 0,
@@ -192,6 +197,7 @@ impl ModelTask {
 
 impl Model {
     pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
+        self.steps += 1;
         let outcome = self.change(operation);
         // Repeatedly, since a cancelled task ends when it is fetched, which admits the next.
         for _ in 0..=self.lined_up.len() + 1 {
@@ -209,54 +215,25 @@ impl Model {
         for number in 0..self.tasks.len() {
             let task = &mut self.tasks[number];
             if task.state == State::Waiting && task.job.lane().is_some() && !self.lined_up.contains(&number) {
-                (task.state, task.is_debouncing) = (State::Limited, task.job.kind == Kind::Debounced);
-                self.joined += 1;
-                task.joined.get_or_insert(self.joined);
-                self.coalesce(number);
-                self.lined_up.push(number);
+                (task.state, task.joined_at) = (State::Limited, self.steps);
+                self.join_lane(number);
             }
         }
+        self.lined_up.retain(|task| self.tasks[*task].is_open());
+        self.apply_waits();
         let Self { tasks, lined_up, .. } = self;
-        // A coalescing task is not retried if a later one waits.
-        for (position, &task) in lined_up.iter().enumerate() {
-            let waits =
-                |other: &usize| tasks[*other].is_open() && tasks[*other].job.lane() == tasks[task].job.lane();
-            if tasks[task].job.kind.coalesces()
-                && tasks[task].state == State::Failing
-                && lined_up[position + 1..].iter().any(waits)
-            {
-                tasks[task].state = State::Ended;
-            }
-        }
-        lined_up.retain(|task| tasks[*task].is_open());
         for (position, &task) in lined_up.iter().enumerate() {
             let is_first =
                 lined_up[..position].iter().all(|other| tasks[*other].job.lane() != tasks[task].job.lane());
             if is_first && tasks[task].state == State::Limited && !tasks[task].is_debouncing {
-                (tasks[task].state, tasks[task].has_returned) = (State::Waiting, false);
+                tasks[task].state = State::Waiting;
             }
         }
     }
 
-    /// Lets a task that joins its lane replace the last one there. A requeued task gives way instead.
-    fn coalesce(&mut self, new: usize) {
-        let job = &self.tasks[new].job;
-        let last = self.lined_up.iter().rfind(|other| self.tasks[**other].job.lane() == job.lane());
-        let Some(&old) = last.filter(|_| job.kind.coalesces()) else { return };
-        let is_replaceable = match self.tasks[old].state {
-            State::Limited | State::Failing => true,
-            // The lane does not know the entry of a retry that is due.
-            State::Waiting => !self.tasks[old].has_returned,
-            _ => false,
-        };
-        if is_replaceable {
-            // The quiet time of a task in the queue is over, and does not start again.
-            self.tasks[new].is_debouncing &= self.tasks[old].state != State::Waiting;
-            let ended = if self.tasks[new].has_returned { new } else { old };
-            self.tasks[ended].state = State::Ended;
-        } else if self.tasks[new].joined < self.tasks[old].joined {
-            self.tasks[new].state = State::Ended;
-        }
+    fn finish(&mut self, task: usize, verdict: Verdict) {
+        self.tasks[task].finish(verdict);
+        self.leave_key(task, verdict == Verdict::Postpone);
     }
 
     /// It is chance whether a job replaces a task that instances pass on. And a batch in another queue counts a replaced
@@ -301,14 +278,14 @@ impl Model {
                 self.tasks[task].state = State::Ended;
             }
             Operation::MakeDue(task) => self.tasks[task].state = State::Waiting,
-            Operation::EndQuietTime(task) => self.tasks[task].is_debouncing = false,
-            Operation::Finish(task, verdict) => self.tasks[task].finish(verdict),
+            Operation::EndQuietTime(task) => _ = self.waits.remove(&self.tasks[task].key()),
+            Operation::Finish(task, verdict) => self.finish(task, verdict),
             Operation::RetryNow(kind) => {
                 let mut count = 0;
                 for task in
                     self.tasks.iter_mut().filter(|task| (task.state, task.job.kind) == (State::Failing, kind))
                 {
-                    (task.state, task.has_returned, count) = (State::Waiting, true, count + 1);
+                    (task.state, count) = (State::Waiting, count + 1);
                 }
                 return Outcome::Count(count);
             }
@@ -316,10 +293,7 @@ impl Model {
             Operation::Requeue(task) if self.is_locked(&self.tasks[task].job) => return Outcome::Duplicate,
             Operation::Requeue(task) => {
                 self.results.remove(&task);
-                let ModelTask { ref job, was_delayed, joined, .. } = self.tasks[task];
-                let (joined, fresh) =
-                    (joined.filter(|_| !was_delayed), ModelTask::new(job.clone(), State::Waiting));
-                self.tasks[task] = ModelTask { has_returned: true, was_delayed, joined, ..fresh };
+                self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
                 return Outcome::Count(1);
             }
             Operation::DeleteDeadLetter(task) => {
@@ -397,7 +371,8 @@ impl Model {
             } else if (task.is_cancelled || task.is_expired) && !serving.is_empty() {
                 task.state = State::Ended;
             } else if serving.iter().any(|version| version.runs(task.job.kind)) {
-                (task.state, task.met_pause, task.has_returned) = (State::Running, false, false);
+                (task.state, task.met_pause) = (State::Running, false);
+                self.waits.entry(task.key()).and_modify(|waits| waits.is_postponed = false);
                 self.awaited.push(Event::Started(task.job.clone()));
             }
         }

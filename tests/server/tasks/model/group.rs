@@ -159,9 +159,11 @@ impl<'a> Group<'a> {
         Ok(outcome)
     }
 
-    /// Waits until the rates have forgotten the last starts.
+    /// Waits until the rates have forgotten the last starts, and the coalescing keys their last runs.
     pub(super) fn outlive_rates(&self) {
-        for key in QUEUES.map(|queue| self.clock(queue).of_stream("limits")) {
+        for clock in QUEUES.map(|queue| self.clock(queue)) {
+            let (key, timers) = (clock.of_stream("limits"), clock.of_stream("limit-timers"));
+            self.server.command(&["ZUNIONSTORE", &timers, "1", &timers, "WEIGHTS", "0"]);
             eventually(CAP, || (self.server.command(&["EXISTS", &key]).int() == 0).then_some(()).ok_or(&key));
         }
     }
@@ -232,6 +234,7 @@ impl<'a> Group<'a> {
             found => Err(format!("group {}: expected {expected:?}, found {found:?}", self.name)),
         });
         self.settle_workflows();
+        self.model.assert_newest_payloads_win();
     }
 
     fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {

@@ -24,7 +24,7 @@ pub(super) enum Operation {
     Repeat(usize, Options),
     /// A delayed task becomes due.
     MakeDue(usize),
-    /// The quiet time of a debounced task ends.
+    /// The quiet time and the postponement of a task's key end.
     EndQuietTime(usize),
     Finish(usize, Verdict),
     RetryNow(Kind),
@@ -136,7 +136,7 @@ fn draw_job(model: &Model, random: &mut StdRng) -> Job {
     let has_key =
         |task: &&ModelTask| task.job.kind.coalesces() && (task.is_open() || task.state == State::Dead);
     match Vec::from_iter(model.tasks.iter().filter(has_key)).choose(random) {
-        Some(task) if random.random_ratio(1, 3) => job.in_lane_of(&task.job),
+        Some(task) if random.random_ratio(1, 2) => job.in_lane_of(&task.job),
         _ => job,
     }
 }
@@ -171,7 +171,7 @@ fn workflow_steps(
                 .zip(job)
                 .map(|(batch, job)| WorkflowStep::Add(batch, job)),
         ),
-        (3, open.map(WorkflowStep::Seal)),
+        (3, open.filter(|batch| model.can_predict_seal(*batch)).map(WorkflowStep::Seal)),
         (2, model.batches.len().checked_sub(random.random_range(1..=3)).map(WorkflowStep::Cancel)),
         (6, running.map(|job| WorkflowStep::Save(job.number, random.random()))),
         (8, follow),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::RngExt;
 use taskrunner::runner::{Client, Completion, Context, DelayedTask, Dispatched, TaskRunner, TestClient};
 
-use super::app::{HOUR, Job, Kind, Options, RunResult, Verdict, queue};
+use super::app::{HOUR, Job, Kind, Options, RunResult, Verdict, final_task, queue};
 use super::clock::Clock;
 use super::{STEPS, for_each_seed};
 use crate::support::{CAP, Server, eventually};
@@ -20,6 +20,8 @@ enum Call {
     Delay(Job),
     /// With one of a few idempotency keys, so that some are repeats.
     DispatchWith(Job, Options, u8),
+    /// Adds a coalescing task to a new batch, and then seals that or drops it.
+    Batch(Job, bool),
     /// Of the task that was dispatched this many tasks ago.
     Cancel(usize),
     CancelDelayed(usize),
@@ -64,6 +66,11 @@ impl Side {
                     ids.iter().position(|id| id == sent.id())
                 };
                 format!("{:?}", Vec::from_iter(results.map(|sent| sent.map(&mut first_use))))
+            }
+            Call::Batch(job, seals) => {
+                let mut batch = client.batch(final_task(), &0).expect("it opens");
+                let id = batch.add(job.kind.task(), job).expect("it is added");
+                format!("{:?}", seals.then(|| batch.seal().map(|()| ids.push(id))))
             }
             Call::Cancel(ago) => format!("{:?}", ids.iter().nth_back(*ago).map(|id| client.cancel(id))),
             Call::CancelDelayed(ago) => {
@@ -151,7 +158,7 @@ fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
         let [mut real, mut fake] =
             [connect(&server.url(), "shop"), Client::clone(&test_client)].map(Side::new);
         for step in 1..=STEPS {
-            let call = match random.random_range(0..14) {
+            let call = match random.random_range(0..16) {
                 0..5 => Call::Dispatch(Job::draw(step, random)),
                 5..7 => Call::Delay(Job::draw(step, random)),
                 7..9 => Call::Cancel(random.random_range(0..8)),
@@ -160,6 +167,11 @@ fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
                     Options::draw(random),
                     random.random_range(0..2),
                 ),
+                13..15 => {
+                    let mut job = Job::draw(step, random);
+                    job.kind = Kind::Coalescing;
+                    Call::Batch(job, random.random())
+                }
                 _ => Call::CancelDelayed(random.random_range(0..4)),
             };
             log.push(format!("{call:?}"));

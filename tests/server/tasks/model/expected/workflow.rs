@@ -13,6 +13,8 @@ pub(crate) struct ModelBatch {
     pub(crate) counts: [u64; 3],
     pub(crate) is_cancelled: bool,
     has_final_run: bool,
+    /// Without their follow-ups.
+    members: Vec<usize>,
 }
 
 /// A task's part in workflows. A requeued task starts afresh.
@@ -29,8 +31,11 @@ impl Model {
     pub(super) fn change_workflow(&mut self, step: &WorkflowStep) -> Outcome {
         match *step {
             WorkflowStep::Open => self.batches.push(ModelBatch::default()),
-            WorkflowStep::Add(batch, ref job) => return self.add(job, Some(batch)),
-            WorkflowStep::Seal(batch) => self.batches[batch].is_sealed = true,
+            WorkflowStep::Add(batch, ref job) => {
+                self.batches[batch].members.push(job.number);
+                return self.add(job, Some(batch));
+            }
+            WorkflowStep::Seal(batch) => self.seal(batch),
             WorkflowStep::Cancel(batch) => {
                 self.batches[batch].is_cancelled = true;
                 return Outcome::Count((!self.batches[batch].is_finished).into());
@@ -41,8 +46,24 @@ impl Model {
         Outcome::Done
     }
 
+    fn seal(&mut self, batch: usize) {
+        self.batches[batch].is_sealed = true;
+        for member in self.batches[batch].members.clone() {
+            if !self.batches[batch].is_cancelled
+                && self.tasks[member].is_open()
+                && self.tasks[member].open_batch.take().is_some()
+            {
+                self.replace_older(member);
+            }
+        }
+    }
+
+    pub(crate) fn can_predict_seal(&self, batch: usize) -> bool {
+        self.batches[batch].members.iter().all(|member| self.can_predict(&self.tasks[*member].job))
+    }
+
     fn follow(&mut self, task: usize, verdict: Verdict, job: &Job) {
-        self.tasks[task].finish(verdict);
+        self.finish(task, verdict);
         let TaskFlow { has_succeeded, batch, .. } = self.tasks[task].flow;
         if has_succeeded
             && self.add(job, batch) == Outcome::Duplicate
@@ -60,6 +81,7 @@ impl Model {
         };
         self.tasks.push(ModelTask {
             flow: TaskFlow { batch, ..TaskFlow::default() },
+            open_batch: batch,
             ..ModelTask::new(job.clone(), state)
         });
         outcome

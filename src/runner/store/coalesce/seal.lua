@@ -1,0 +1,29 @@
+-- Lets the members of a sealed batch replace the older tasks of their keys. It is safe to repeat.
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then the batch's id, and the ids of members.
+-- Returns how many of them it has handled: all, unless the replaced tasks have used up the script's budget.
+--#include "../includes/lists.lua"
+--#include "../limits/opened.lua"
+--#include "../settle/end.lua"
+--#include "rules.lua"
+
+local queue = {
+  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
+  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
+  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+}
+local batch, members = ARGV[5], slice(ARGV, 6)
+
+local MOST_BYTES, limits = 1048576, used_limits(queue)
+if not limits or redis.call('ZSCORE', queue.cancelled, batch) then return #members end
+
+local endings, count = open_endings(queue), 0
+local coalescing = open_coalescing(queue, endings)
+while count < #members and (queue.replaced_bytes or 0) < MOST_BYTES do
+  count = count + 1
+  local task = limits.task(members[count])
+  if task and task.open_batch == batch then coalescing.seal(task) end
+end
+endings.commit()
+return count
