@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use taskrunner::runner::{Client, Error, Task, TaskResult};
+use taskrunner::runner::{Client, Context, Error, Retry, Task, TaskResult, TaskRunner};
 
 use super::fleet::Fleet;
 use super::instance::basic::Payload;
 use super::ledger::Build;
 use super::{GROUP, create_users};
-use crate::support::{CAP, Server};
+use crate::support::{CAP, Server, wait_until};
 
 const STREAM: &str = "shop:queue";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -81,6 +81,50 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
     wait_for_version(&mut fleet, 0..KEYS, 29);
     fleet.stop_oldest();
 
+    assert_no_script_has_failed(&server);
+    Ok(())
+}
+
+#[test]
+fn the_release_finishes_keys_with_a_postponement_a_last_run_or_an_open_batch() -> TaskResult {
+    let server = Server::start();
+    create_users(&server, "");
+    server.command(&["XGROUP", "CREATE", "shop:other", GROUP, "0", "MKSTREAM"]);
+    let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
+    let task = Task::new("plain").coalesce_by(|(key, _): &Payload| key.to_string());
+    let version = |key: u32, version| (key, Duration::from_nanos(version));
+
+    // Key 0 postpones itself. Key 1 keeps its last run, since this earlier entry stays in the stream.
+    let unhandled = Task::<()>::new("unhandled").dispatch(&client, &())?;
+    change(&client, 0..2, 1..2)?;
+    let run = |_: &Context, (key, _): Payload| if key == 0 { Err(Retry::postpone(HOUR)) } else { Ok(()) };
+    let runner = TaskRunner::builder(server.url(), GROUP).call_limit(CAP).task(&task, run).start()?;
+    wait_until(|| client.stats().is_ok_and(|stats| (stats.length, stats.failing) == (1, 1)));
+    runner.stop(CAP)?;
+    client.cancel(&unhandled)?;
+    change(&client, 0..1, 2..3)?;
+    change(&client, 2..3, 1..2)?;
+    let mut batch = client.batch(Task::<()>::new("never"), &())?;
+    batch.add(&task, &version(2, 2))?;
+    task.dispatch_after(&client, &version(1, 2), QUIET)?;
+    assert_eq!(client.stats()?.limited, 2);
+
+    let mut fleet = Fleet::new(&server.url());
+    fleet.add(Build::Released);
+    wait_for_version(&mut fleet, 0..3, 2);
+    wait_until(|| {
+        server
+            .command(&["HKEYS", "shop:queue:limit-lanes:shop"])
+            .list()
+            .iter()
+            .all(|it| !it.text().starts_with("plain\t"))
+    });
+    fleet.stop_oldest();
+    assert_no_script_has_failed(&server);
+    Ok(())
+}
+
+fn assert_no_script_has_failed(server: &Server) {
     // The release retries some failures silently. Only a script that has yet to be loaded may fail.
     let info = server.command(&["INFO", "all"]);
     let sum = |prefix: &str| -> u64 {
@@ -95,5 +139,4 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
         "a script has failed: {:#?}",
         Vec::from_iter(failed)
     );
-    Ok(())
 }
