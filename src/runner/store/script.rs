@@ -1,7 +1,7 @@
 //! The Lua scripts of the task queue, and the commands that run them. They are sent with EVAL, like those of the lease,
 //! unless they are [large and frequent](super::digests).
 
-use redis::{Cmd, ToRedisArgs, cmd};
+use redis::{Cmd, ToRedisArgs};
 
 use crate::runner::model::Entry;
 
@@ -48,8 +48,9 @@ impl Script {
 
     /// The command that runs the script on these keys. Arguments can be added to it.
     pub(super) fn eval(self, keys: &[&str]) -> Cmd {
-        let mut eval = cmd("EVAL");
-        eval.arg(self.0).arg(keys.len()).arg(keys);
+        // With room for the usual arguments, since growing would copy the script again.
+        let mut eval = Cmd::with_capacity(keys.len() + 16, self.0.len() + 2048);
+        eval.arg("EVAL").arg(self.0).arg(keys.len()).arg(keys);
         eval
     }
 

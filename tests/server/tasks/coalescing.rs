@@ -61,6 +61,32 @@ fn only_the_latest_of_the_tasks_that_wait_in_the_queue_runs() {
 }
 
 #[test]
+fn busy_keys_get_rising_ids_and_valid_permits_in_a_stream_that_is_ahead_of_the_clock() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    server.command(&["XADD", "g:queue", "MAXLEN", "0", "9000000000000-100", "payload", ""]);
+    server.command(&["XGROUP", "CREATE", "g:queue", "g", "0"]);
+    // The first key is running, so its later tasks wait in its line.
+    send(&sync(), &client, [1])?;
+    server.command(&["XREADGROUP", "GROUP", "g", "busy", "STREAMS", "g:queue", ">"]);
+    let mut ids = Vec::new();
+    for part in [&[2, 101, 201][..], &[102], &[3], &[103, 202, 104, 4], &[5, 105], &[203, 6]] {
+        for sent in sync().prepare(&client).header("trace", "7").send_many(part) {
+            ids.push(sent?.id().to_owned());
+        }
+    }
+    assert!(ids.is_sorted_by(|one, next| one < next), "{ids:?}");
+    assert_eq!(payloads(&client, TaskState::Waiting), ["105", "203"]);
+    assert_eq!(payloads(&client, TaskState::Limited), ["6"]);
+    for entry in server.command(&["XRANGE", "g:queue", "-", "+"]).list() {
+        assert!(entry.list()[1].list()[3].text().starts_with(entry.list()[0].text()), "{entry:?}");
+    }
+    let found = ids.iter().filter(|id| client.inspector().task("queue", id).is_ok_and(|it| it.is_some()));
+    assert!(found.eq(&ids[ids.len() - 3..]));
+    Ok(())
+}
+
+#[test]
 fn a_bulk_dispatch_replaces_large_tasks_in_several_scripts() -> TaskResult {
     let server = Server::start();
     let (client, task) =

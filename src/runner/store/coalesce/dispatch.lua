@@ -3,12 +3,8 @@
 -- ARGV: those of `queue`; then the window of those keys in ms, and a MessagePack list with, for each task, a list of its
 -- fields (the message first) and its lane list.
 -- Returns each task's id, or 0 for the last ones if the replaced tasks have used up the script's budget.
---#include "../dispatch/idempotency.lua"
---#include "../includes/access.lua"
 --#include "../includes/lists.lua"
---#include "../limits/opened.lua"
---#include "../settle/end.lua"
---#include "rules.lua"
+--#include "swap.lua"
 
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
@@ -16,10 +12,20 @@ local queue = {
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
   seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
 }
-local sent_keys, window, tasks = slice(KEYS, 17), ARGV[5], cmsgpack.unpack(ARGV[6])
+local sent_keys, sent_window, tasks = slice(KEYS, 17), ARGV[5], cmsgpack.unpack(ARGV[6])
+
+local swapped = not sent_keys[1] and swap_tasks(queue, tasks)
+if swapped then return swapped end
+
+-- Only here, so that the shortcut does not pay for their definitions.
+--#include "../dispatch/idempotency.lua"
+--#include "../includes/access.lua"
+--#include "../limits/opened.lua"
+--#include "../settle/end.lua"
+--#include "rules.lua"
 
 local MOST_BYTES, endings = 1048576, open_endings(queue)
-local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, window)
+local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, sent_window)
 check_memory(queue.held)
 local ids = limits_of(queue).reserve_ids(#tasks)
 for i, task in ipairs(tasks) do

@@ -12,6 +12,8 @@
 //! The lane therefore keeps the `place` of the first entry. Once the group has read past that, the task counts as running.
 //! Until then, the queue's statistics count its wait from there, if its entry is the first that waits.
 //!
+//! `rules.lua` has these rules, and `swap.lua` a shortcut for the first and the third.
+//!
 //! # Order
 //!
 //! `supersedes` in `order.lua` decides which of two tasks survives. A task's id tells when the server accepted its dispatch,

@@ -43,7 +43,8 @@ impl ScriptDigests {
             self.lock().is_supported = (error.outcome() == Outcome::Refused).then_some(is_supported);
         }
         self.lock().is_supported?.then_some(())?;
-        let mut short = cmd("EVALSHA").arg(digest).take();
+        let mut short = Cmd::with_capacity(command.args_iter().len(), 2048);
+        short.arg("EVALSHA").arg(digest);
         arguments.for_each(|argument| _ = short.arg(argument));
         Some(short)
     }

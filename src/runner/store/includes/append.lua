@@ -10,17 +10,21 @@ local function id_at(micros, seed)
   return string.format('%.0f-%d', math.floor(micros / 1000), 1000 + micros % 1000 * 9 + seed % 9), 100000 + seed % 700001
 end
 
+-- Lets the script's ids start at this time. `next_id` does so by itself, but has to read the clock.
+local function begin_ids(queue, micros)
+  local prefix, number = id_at(micros, queue.seed)
+  queue.ids = {format = '%s%d', prefix = prefix, number = number}
+end
+
 -- Takes the next id. The stream is sure to accept it once `queue.has_appended` is set.
 local function next_id(queue)
-  local ids = queue.ids
-  if not ids then
+  if not queue.ids then
     -- A producer's ACL may lack TIME.
     local has_time, now = pcall(server_micros)
     if not has_time then return '*' end
-    local prefix, number = id_at(now, queue.seed)
-    ids = {format = '%s%d', prefix = prefix, number = number}
-    queue.ids = ids
+    begin_ids(queue, now)
   end
+  local ids = queue.ids
   ids.number = ids.number + 1
   return string.format(ids.format, ids.prefix, ids.number)
 end

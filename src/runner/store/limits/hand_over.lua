@@ -1,12 +1,14 @@
+--#include "../includes/append.lua"
 --#include "../includes/lists.lua"
+--#include "entries.lua"
 --#include "records.lua"
 
 -- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in
 -- the line, which becomes the holder. The rules would have the same result, but here no task's record is rewritten.
 -- Takes the lane, the entry and the id of each task that has ended, and appends the ids that it has not handled to `others`.
 local function hand_over(limits, names, entries, ids, others)
-  local keys, find, sub, decode = limits.keys, string.find, string.sub, cmsgpack.unpack
-  local stored = redis.call('HMGET', keys.lanes, unpack(names))
+  local queue, find, sub, decode = limits.keys, string.find, string.sub, cmsgpack.unpack
+  local stored = redis.call('HMGET', queue.lanes, unpack(names))
   -- For each lane: the first task in its line (empty if the shortcut does not apply), the end of its record, and its limit.
   local firsts, rests, limits_of, limit, limit_name, when_full = {}, {}, {}, nil, nil, nil
   for i = 1, #names do
@@ -26,15 +28,17 @@ local function hand_over(limits, names, entries, ids, others)
     end
   end
 
-  local waiting = redis.call('HMGET', keys.tasks, unpack(firsts))
+  local waiting = redis.call('HMGET', queue.tasks, unpack(firsts))
   local lanes, removed, emptied, count, bytes_left = {}, {}, {}, 0, 1048576
   for i = 1, #names do
     local _, _, _, _, _, second, fields, _, other_lane = decode(waiting[i] or '')
     if fields and not other_lane and bytes_left > 0 then
-      local name, first, entry = names[i], firsts[i], limits.entry_id()
-      if type(fields) == 'number' then bytes_left, removed[#removed + 1] = bytes_left - fields, first .. ' ' end
+      local name, first, entry = names[i], firsts[i], count == 0 and limits.entry_id() or next_id(queue)
+      if type(fields) == 'number' then
+        bytes_left, removed[#removed + 1], fields = bytes_left - fields, first .. ' ', limits.list_fields(first, fields)
+      end
       limit, count, removed[#removed + 1] = limits_of[i], count + 1, ids[i]
-      limits.append(entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
+      append_admitted(queue, entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
       lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rests[i]
       if not second then emptied[#emptied + 1] = name end
       limit.waiting, limit.users = limit.waiting - 1, limit.users - 1
@@ -42,8 +46,8 @@ local function hand_over(limits, names, entries, ids, others)
       others[#others + 1] = ids[i]
     end
   end
-  call_in_parts('HSET', keys.lanes, lanes)
-  call_in_parts('HDEL', keys.tasks, removed)
-  call_in_parts('ZREM', keys.held, emptied)
+  call_in_parts('HSET', queue.lanes, lanes)
+  call_in_parts('HDEL', queue.tasks, removed)
+  call_in_parts('ZREM', queue.held, emptied)
   limits.has_changed = count > 0
 end

@@ -27,7 +27,7 @@
 //! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
 //! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
 //!
-//! `hand_over.lua` and `moved.lua` decode records by position, as the scripts of release 9215a0f do.
+//! `hand_over.lua`, `moved.lua` and `coalesce/swap.lua` decode records by position, as the scripts of release 9215a0f do.
 
 pub(super) mod admit;
 pub(super) mod dispatch;

@@ -1,7 +1,7 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
---#include "../includes/lists.lua"
+--#include "entries.lua"
 --#include "line.lua"
 --#include "records.lua"
 
@@ -228,19 +228,11 @@ local function open_limits(queue)
     return ids
   end
 
-  -- Other scripts expect the message first and `retry` last.
-  function self.append(entry, id, fields, permit)
-    if type(fields) == 'string' then return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
-    fields = self.list_fields(id, fields)
-    append(queue, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
-  end
-
   -- Adds a new task, whose message is its first field, and returns its id. `enter` replaces `advance`.
   function self.add(fields, list, id, enter)
     id = id or self.reserve_id()
     local task = self.new_task(id, id)
-    if fields[3] then push_pair(fields, 'retry', id .. ' 0 ') end
-    task.fields = fields[3] and fields or fields[2]
+    task.fields = stored_fields(id, fields)
     self.set_lanes(task, self.declare_all(list, 'producer'))
     if (enter or self.advance)(task) then admitted[#admitted + 1] = task end
     return id
@@ -261,7 +253,7 @@ local function open_limits(queue)
     end
   end
 
-  -- Returns the arguments of `append` for an admitted task.
+  -- Returns the arguments of `append_admitted` for a task.
   local function make_entry(task)
     task.entry = self.entry_id()
     local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
@@ -341,7 +333,7 @@ local function open_limits(queue)
     end
     set_timers(is_quiet)
     self.save()
-    for _, entry in ipairs(entries) do self.append(unpack(entry)) end
+    for _, entry in ipairs(entries) do append_admitted(queue, unpack(entry)) end
   end
   return self
 end

@@ -10,8 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, iter, thread};
 
+use taskrunner::runner::{Client, Error, Task};
+
 use super::{
-    ALL, BATCH, BY_NAME, COALESCING, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases, run_all,
+    ALL, BATCH, BY_NAME, COALESCING, HOUR, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases,
+    run_all,
 };
 use crate::logins::set_user;
 use crate::support::scripts::{ASSEMBLED, lua_files};
@@ -69,6 +72,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
         scripts.map(|(path, text)| (path.file_stem().expect("a name").display().to_string(), text)),
     );
     let names = BTreeSet::from_iter(scripts.iter().map(|(name, _)| name.clone()));
+    assert!(names.contains("end_runs"), "{names:?}");
     let connection =
         redis::Client::open(server.url()).and_then(|client| client.get_connection_with_timeout(CAP));
     let trials = Trials {
@@ -105,6 +109,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     }
     cases.retain(|case| !case.features.is_empty());
     run_all(&server, "redis", address.port(), cases);
+    replace_without_workers(&format!("redis://{address}")).expect("the server answers");
 
     let (tried, faults) = {
         let trials = &mut *trials.lock().expect("no panic with it");
@@ -119,8 +124,20 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     assert_eq!(BTreeSet::from_iter(tried.into_iter().map(|(name, _)| name)), names);
 }
 
+/// Replaces a task by the shortcut for busy keys, and then by sealing a batch: in the stream, and in a line.
+fn replace_without_workers(url: &str) -> Result<(), Error> {
+    let task = Task::new("sync").coalesce_by(|_: &u32| "key".to_owned());
+    for (group, task) in [("queued", task.clone()), ("debounced", task.debounce(HOUR, HOUR))] {
+        let client = Client::builder(url, group).call_limit(CAP).connect()?;
+        (1..=2).try_for_each(|version| task.dispatch(&client, &version).map(drop))?;
+        let mut batch = client.batch(Task::<()>::new("last"), &())?;
+        batch.add(&task, &3).and_then(|_| batch.seal())?;
+    }
+    Ok(())
+}
+
 fn ends_tasks(script: &[u8]) -> bool {
-    String::from_utf8_lossy(script).contains("function end_task")
+    String::from_utf8_lossy(script).contains("function open_endings")
 }
 
 struct Trials {

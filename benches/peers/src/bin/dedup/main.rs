@@ -1,7 +1,7 @@
 //! Compares taskrunner's idempotency keys, coalescing and debouncing with BullMQ's deduplication.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin dedup` prints two tables. It fails unless
-//! taskrunner dispatches twice as fast with an idempotency key, and frees each key's memory after its window.
+//! taskrunner reaches the lowest ratio that `main` lists for each row, and frees each key's memory after its window.
 //! `-- --quick` runs one tiny round.
 //!
 //! A trial dispatches from one thread to a fresh server without workers, and checks how many tasks are stored.
@@ -21,7 +21,6 @@ use anyhow::{Context, Result, ensure};
 use report::{median, number};
 use server::Server;
 
-const MIN_RATIO: f64 = 2.0;
 /// Tasks per bulk call.
 const BULK: usize = 1000;
 /// How many keys the coalescing and debounced tasks share.
@@ -53,15 +52,16 @@ const ENGINES: [Connect; 2] = [taskrunner::connect, bullmq::connect];
 fn main() -> Result<()> {
     let is_quick = report::is_quick();
     let (rounds, single, bulk, window) = if is_quick { (1, 500, 2000, 2) } else { (5, 10_000, 50_000, 15) };
-    let mut lowest = f64::MAX;
+    let mut too_slow = Vec::new();
     report::setup(&Server::start());
     report::header(&["dispatches/s", "taskrunner", "BullMQ", "ratio"]);
+    // With the lowest ratios one by one, where a round trip dominates both sides, and in bulk.
     let modes = [
-        ("idempotency key", Mode::Idempotent(HOUR)),
-        ("coalescing", Mode::Coalesce),
-        ("debouncing", Mode::Debounce),
+        ("idempotency key", Mode::Idempotent(HOUR), Some([0.9, 2.0])),
+        ("coalescing", Mode::Coalesce, Some([0.5, 0.7])),
+        ("debouncing", Mode::Debounce, None),
     ];
-    for (name, mode) in modes {
+    for (name, mode, bounds) in modes {
         for (how, is_bulk, tasks) in [("one by one", false, single), ("in bulk", true, bulk)] {
             let mut trials = [Vec::new(), Vec::new()];
             for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
@@ -69,9 +69,8 @@ fn main() -> Result<()> {
             }
             let [ours, theirs] = trials.map(|rates| median(&rates));
             report::row(&format!("{name}, {how}"), [ours, theirs, ours / theirs].map(number));
-            if matches!(mode, Mode::Idempotent(_)) {
-                lowest = lowest.min(ours / theirs);
-            }
+            let missed = bounds.map(|it| it[usize::from(is_bulk)]).filter(|bound| ours / theirs < *bound);
+            too_slow.extend(missed.map(|bound| format!("{name}, {how}, is below a ratio of {bound}")));
         }
     }
     // A single `XADD`, which no dispatch with a key can beat.
@@ -86,7 +85,7 @@ fn main() -> Result<()> {
     report::row("within the window", [ours.held, theirs.held].map(number));
     report::row("after the window", [ours.left, theirs.left].map(number));
     ensure!(is_quick || ours.is_freed(), "taskrunner keeps {:.1} bytes per key after the window", ours.left);
-    ensure!(is_quick || lowest >= MIN_RATIO, "taskrunner is only {lowest:.2} times as fast as BullMQ");
+    ensure!(is_quick || too_slow.is_empty(), "{}", too_slow.join("; "));
     Ok(())
 }
 
