@@ -16,6 +16,7 @@ use super::error::{CallError, ErrorClass, Misconfigured, Outcome, failed};
 use super::lookup::Lookups;
 use super::server::Address;
 use super::server_error::{Usage, classify};
+use super::size_limit::{self, LOWEST_LIMIT, TOO_LARGE};
 use super::stream::Stream;
 use crate::clock::Instant;
 use crate::log;
@@ -364,6 +365,7 @@ impl Connection {
                     }
                 }
                 (Some(Redirect::Ask(_) | Redirect::Later), _) => {}
+                (None, Err(error)) if error.is_too_large() => {}
                 // It was not reached, does not work, or gave no reply: another node may know more.
                 (Some(Redirect::Elsewhere), _) | (None, Err(_)) => {
                     self.connected.remove(&attempt.address);
@@ -463,7 +465,8 @@ impl Connection {
                     end += asking(route).len() + request.command(*index).len();
                     Err(error.clone().with_outcome(outcome))
                 });
-                return Attempt { address, results: results.collect(), wait: None };
+                let attempt = Attempt { address, results: results.collect(), wait: None };
+                return self.check_size(attempt, request, pending, deadline);
             }
         };
         log::trace!("sent {} commands to {}", pending.len(), connected.address);
@@ -475,7 +478,8 @@ impl Connection {
         if let Some(Err(error)) = results.last() {
             // The connection is not put back, since what arrives later cannot be matched to a command.
             let wait = wait.map(|_| Err(error.clone()));
-            return Attempt { address: Some(address), results, wait };
+            let attempt = Attempt { address: Some(address), results, wait };
+            return self.check_size(attempt, request, pending, deadline);
         }
 
         // If nothing was done, waiting for the last reply would take the time that another node needs.
@@ -489,11 +493,43 @@ impl Connection {
             !skips_wait && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown);
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
-        if is_complete && (is_cluster || !results.iter().any(|result| self.is_wrong_node(result))) {
+        let is_closing =
+            matches!(results.last(), Some(Ok(Value::ServerError(error))) if size_limit::is_refusal(error));
+        if is_complete
+            && !is_closing
+            && (is_cluster || !results.iter().any(|result| self.is_wrong_node(result)))
+        {
             let node = self.keep(route, connected);
             self.last_route = Some(Route { node, is_asking: route.is_asking, needs_kept: true });
         }
         Attempt { address: Some(address), results, wait }
+    }
+
+    /// After a lost connection, marks the first large command without a reply as refused if the server cannot read it.
+    fn check_size(
+        &mut self,
+        mut attempt: Attempt,
+        request: &Request,
+        pending: &[usize],
+        deadline: &Deadline,
+    ) -> Attempt {
+        let commands = pending.iter().map(|index| request.command(*index));
+        let suspect = commands.zip(&mut attempt.results).find(|(command, result)| {
+            command.len() > LOWEST_LIMIT
+                && result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
+        });
+        if let Some((command, result)) = suspect
+            && deadline.remaining().is_some()
+            && let Some(address) = &attempt.address
+            && let Ok(probe) =
+                self.connector.connect(self.connector.endpoint.is_cluster().then_some(address), deadline)
+            && probe.address == *address
+            && size_limit::refuses(probe.stream, command, deadline)
+        {
+            let message = format!("{address} refused it: {TOO_LARGE}");
+            *result = Err(CallError::new(Outcome::Refused, ErrorClass::Permanent, message));
+        }
+        attempt
     }
 
     /// Sends bytes over the kept connection to a server, or over a new one. The connection is kept no longer, unless the caller

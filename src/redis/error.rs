@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::deadline::Deadline;
 use super::server::Address;
+use super::size_limit::TOO_LARGE;
 use crate::causes::with_causes;
 
 /// What may have happened to a command that failed.
@@ -81,6 +82,11 @@ impl CallError {
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.class
+    }
+
+    /// Whether the server has refused a command for its size.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.message.ends_with(TOO_LARGE)
     }
 
     /// Whether the server has refused a command because it has reached `maxmemory`.

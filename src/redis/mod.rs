@@ -24,6 +24,7 @@ mod resp;
 mod sentinel;
 mod server;
 mod server_error;
+mod size_limit;
 mod stream;
 mod subscription;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use redis::ServerError;
 use super::error::ErrorClass;
 #[cfg(feature = "runner")]
 use super::error::{CallError, Outcome};
+use super::size_limit::{self, TOO_LARGE};
 
 /// How many characters of a server's text are kept. Its own errors are shorter than 600.
 const MAX_TEXT: usize = 1000;
@@ -79,6 +80,9 @@ impl Usage {
 
 /// Whether trying again can help, and the error's text as it may be shown.
 pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, String) {
+    if size_limit::is_refusal(error) {
+        return (ErrorClass::Permanent, TOO_LARGE.to_owned());
+    }
     let code = error.code();
     let details = error.details().unwrap_or_default();
     let lower = details.to_lowercase();
@@ -245,6 +249,7 @@ mod tests {
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
             Permanent,
         ),
+        ("ERR Protocol error: invalid bulk length", Permanent),
         ("ERR DB index is out of range", Permanent),
         ("ERR SELECT is not allowed in cluster mode", Permanent),
         ("ERR unknown command 'FOO', with args beginning with: 'BAR' ", Permanent),

@@ -29,7 +29,8 @@ pub enum ErrorKind {
     /// No reply came in time, so the command may have been carried out or may still be; or too few replicas
     /// [confirmed](super::ClientBuilder::wait_for_replicas) a task. Trying again may do it twice.
     Unknown,
-    /// An option, the URL, a password, a missing right or a key's type. It stays until somebody changes it.
+    /// An option, the URL, a password, a missing right, a key's type or the server's size limit. It stays until somebody
+    /// changes it.
     Permanent,
     /// A unique task was not dispatched, because one with its key has not ended.
     Duplicate,
@@ -81,6 +82,11 @@ impl Error {
             _ => ErrorKind::Transient,
         };
         Self::with(kind, format!("could not {}", action.into()), error)
+    }
+
+    /// Whether the server has refused the call for its size.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.source().and_then(|source| source.downcast_ref()).is_some_and(CallError::is_too_large)
     }
 
     /// A failed look-up of the leader. The election's own message is complete, so nothing is added to it.

@@ -1,7 +1,8 @@
 //! Draining the user's table of stored dispatches, as leader work.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::error::Error as StdError;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use super::dispatch::StoredDispatch;
@@ -20,6 +21,8 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How many rows that cannot be sent are read again in each pass.
 const MAX_SKIPPED: usize = 10_000;
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// The longest pause before a row that was too large is sent again.
+const LONGEST_ROW_PAUSE: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Sends the tasks that your transactions have stored with [`to_text`](super::Dispatch::to_text), until the term ends.
@@ -29,8 +32,9 @@ impl Client {
     /// `select` gets a number, and returns at most that many committed rows, oldest first, each as an id of yours and its
     /// text. `delete` gets the ids of the rows that were sent. An empty table is read ten times a second.
     ///
-    /// While Redis is unavailable or full, the rows stay. So do rows that cannot be read, and those for a queue that the
-    /// server refuses: they are logged, and hold up no others. A [duplicate](ErrorKind::Duplicate) is logged and deleted.
+    /// While Redis is unavailable or full, the rows stay. So do rows that cannot be read or are too large for the server,
+    /// and those for a queue that the server refuses: they are logged, and hold up no others. A
+    /// [duplicate](ErrorKind::Duplicate) is logged and deleted.
     ///
     /// # Errors
     ///
@@ -48,11 +52,12 @@ impl Client {
     {
         let (mut skipped, mut pause, mut warn_at) = (0, Duration::ZERO, Instant::now());
         let mut warn_of_duplicate_at = warn_at;
+        let mut oversized = OversizedRows::default();
         while leadership.sleep(pause).is_ok() {
             let wanted = ROWS + skipped;
             let rows = select(wanted).map_err(Into::into)?;
             let has_more = rows.len() >= wanted;
-            let pass = self.send_rows(rows, leadership);
+            let pass = self.send_rows(rows, &mut oversized, leadership);
             if !pass.done.is_empty() {
                 delete(&pass.done).map_err(Into::into)?;
             }
@@ -63,7 +68,8 @@ impl Client {
             skipped = pass.skipped;
             pause = match pass.is_cut_short {
                 false if has_more => Duration::ZERO,
-                false if skipped < ROWS => POLL_EVERY,
+                // Every pass reads the skipped rows again.
+                false if skipped < ROWS && !pass.has_oversized => POLL_EVERY,
                 _ => FAILURE_PAUSE,
             };
             let Some(error) = pass.error else { continue };
@@ -80,31 +86,62 @@ impl Client {
         Ok(())
     }
 
-    fn send_rows<Id>(&self, rows: Vec<(Id, String)>, leadership: &Leadership) -> RelayPass<Id> {
-        let mut pass =
-            RelayPass { done: Vec::new(), duplicate: None, skipped: 0, error: None, is_cut_short: false };
+    fn send_rows<Id>(
+        &self,
+        rows: Vec<(Id, String)>,
+        oversized: &mut OversizedRows,
+        leadership: &Leadership,
+    ) -> RelayPass<Id> {
+        let mut pass = RelayPass {
+            done: Vec::new(),
+            duplicate: None,
+            skipped: 0,
+            has_oversized: false,
+            error: None,
+            is_cut_short: false,
+        };
         // The later rows of such a queue must not overtake the one that was refused.
         let mut refused_queues = HashSet::new();
-        for (id, text) in rows.into_iter().take_while(|_| leadership.is_valid()) {
+        oversized.forget_old(Instant::now());
+        for (number, (id, text)) in (1_usize..).zip(rows).take_while(|_| leadership.is_valid()) {
             let stored = StoredDispatch::read(&text, self);
             let queue = stored.as_ref().ok().map(|stored| stored.queue().to_owned());
             if refused_queues.contains(&queue) {
                 pass.skipped += 1;
                 continue;
             }
-            match stored.and_then(|stored| stored.send(self)).map_err(|error| (error.kind(), error)) {
+            let key = stored.as_ref().ok().map(|stored| stored.idempotency_key().to_owned());
+            let of_row = |error: Error| {
+                let key = key.as_ref().map(|key| format!(" (idempotency key {key:?})")).unwrap_or_default();
+                Error::with(error.kind(), format!("could not send the row at position {number}{key}"), error)
+            };
+            let now = Instant::now();
+            let sent = oversized.check(&text, now).and(stored).and_then(|stored| stored.send(self));
+            match sent.map_err(|error| (error.kind(), error)) {
                 Ok(_) => pass.done.push(id),
                 Err((ErrorKind::Duplicate, error)) => {
                     log::debug!("{error}");
                     pass.duplicate.get_or_insert(error);
                     pass.done.push(id);
                 }
-                Err((kind @ (ErrorKind::Payload | ErrorKind::Permanent), error)) => {
-                    refused_queues.extend((kind == ErrorKind::Permanent).then_some(queue));
-                    pass.error.get_or_insert(error);
+                Err((_, error)) if error.is_too_large() => {
+                    // The regular warning names only the first row that was skipped.
+                    if oversized.record(&text, &error, now) {
+                        log::warn!("{}", of_row(error).and("; the relay leaves it in the table"));
+                    } else {
+                        pass.error.get_or_insert_with(|| of_row(error));
+                    }
+                    pass.has_oversized = true;
                     pass.skipped += 1;
                 }
-                Err((_, error)) => return RelayPass { error: Some(error), is_cut_short: true, ..pass },
+                Err((kind @ (ErrorKind::Payload | ErrorKind::Permanent), error)) => {
+                    refused_queues.extend((kind == ErrorKind::Permanent).then_some(queue));
+                    pass.error.get_or_insert_with(|| of_row(error));
+                    pass.skipped += 1;
+                }
+                Err((_, error)) => {
+                    return RelayPass { error: Some(of_row(error)), is_cut_short: true, ..pass };
+                }
             }
         }
         leadership.alive_until(Instant::now());
@@ -118,7 +155,45 @@ struct RelayPass<Id> {
     /// The first row among those whose unique task was refused.
     duplicate: Option<Error>,
     skipped: usize,
+    has_oversized: bool,
     /// Why the first row was skipped, or why the pass was cut short.
     error: Option<Error>,
     is_cut_short: bool,
+}
+
+/// The rows that were too large for the server, by a hash of their text. Each attempt costs megabytes and a connection, so
+/// they back off.
+#[derive(Default)]
+struct OversizedRows(HashMap<u64, OversizedRow>);
+
+struct OversizedRow {
+    error: Error,
+    pause: Duration,
+    retry_at: Instant,
+}
+
+impl OversizedRows {
+    /// Returns the row's refusal until its pause is over.
+    fn check(&self, text: &str, now: Instant) -> Result<(), Error> {
+        match self.0.get(&self.0.hasher().hash_one(text)) {
+            Some(row) if now < row.retry_at => Err(row.error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts the row's next pause, unless it is in one. Returns whether the row is new.
+    fn record(&mut self, text: &str, error: &Error, now: Instant) -> bool {
+        let hash = self.0.hasher().hash_one(text);
+        let pause = match self.0.get(&hash) {
+            Some(row) if now < row.retry_at => return false,
+            Some(row) => (2 * row.pause).min(LONGEST_ROW_PAUSE),
+            None => FAILURE_PAUSE,
+        };
+        self.0.insert(hash, OversizedRow { error: error.clone(), pause, retry_at: now + pause }).is_none()
+    }
+
+    /// A row that is no longer refused has been sent or deleted.
+    fn forget_old(&mut self, now: Instant) {
+        self.0.retain(|_, row| now < row.retry_at + LONGEST_ROW_PAUSE);
+    }
 }

@@ -7,8 +7,8 @@ use taskrunner::election::{Elector, MemoryStore};
 use taskrunner::runner::{Task, TestClient};
 
 use super::*;
-use crate::support::in_own_process;
 use crate::support::warnings::warnings;
+use crate::support::{Proxy, in_own_process};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -86,6 +86,25 @@ fn what_could_not_be_sent_fails_before_the_commit() {
     }
 }
 
+type Table = Arc<Mutex<Vec<(usize, String)>>>;
+
+/// The channel gets a message for each `select`.
+fn start_relay(client: &Client, table: &Table) -> (Elector, Receiver<()>) {
+    let (client, table, (selected, selects)) = (client.clone(), Arc::clone(table), unbounded());
+    let elector = Elector::builder(MemoryStore::new(), "relay").lead(move |leadership| {
+        let table = || table.lock().expect("no panic with it");
+        client.relay(
+            &leadership,
+            |limit| selected.send(()).map(|()| table().iter().take(limit).cloned().collect()),
+            |ids| -> TaskResult {
+                table().retain(|(id, _)| !ids.contains(id));
+                Ok(())
+            },
+        )
+    });
+    (elector.start().expect("it starts"), selects)
+}
+
 #[test]
 fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResult {
     let server = Server::start();
@@ -100,19 +119,7 @@ fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResu
     let rows = || table.lock().expect("no panic with it").len();
     server.command(&["SET", "g:refused", ""]);
     server.command(&["CONFIG", "SET", "maxmemory", "1"]);
-    let (relay, shared, (selected, selects)) = (client.clone(), Arc::clone(&table), unbounded());
-    let elector = Elector::builder(MemoryStore::new(), "relay").lead(move |leadership| {
-        let table = || shared.lock().expect("no panic with it");
-        relay.relay(
-            &leadership,
-            |limit| selected.send(()).map(|()| table().iter().take(limit).cloned().collect()),
-            |ids| -> TaskResult {
-                table().retain(|(id, _)| !ids.contains(id));
-                Ok(())
-            },
-        )
-    });
-    let _elector = elector.start()?;
+    let (_elector, selects) = start_relay(&client, &table);
     selects.recv_timeout(CAP).and(selects.recv_timeout(CAP))?;
     assert_eq!(rows(), 270);
     server.command(&["CONFIG", "SET", "maxmemory", "0"]);
@@ -125,6 +132,115 @@ fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResu
     wait_until(|| rows() == 90);
     assert_eq!(client.for_queue("refused")?.stats()?.waiting, 90);
     Ok(())
+}
+
+const SIZE_LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
+
+#[test]
+fn a_task_that_is_too_large_for_the_server_is_a_permanent_error() {
+    on_server_and_cluster(|server, url| {
+        let (client, task) = (client_at(url), Task::<String>::new("job"));
+        for setting in SIZE_LIMITS {
+            server.command(&["CONFIG", "SET", setting, "1mb"]);
+            for (dispatch, bytes) in [
+                (task.prepare(&client), 1_100_000),
+                // The server closes the connection before this one is written.
+                (task.prepare(&client), 8_000_000),
+                (task.prepare(&client).delay(HOUR), 1_100_000),
+                (task.clone().unique(HOUR).prepare(&client).idempotency_key("k", HOUR), 1_100_000),
+            ] {
+                let error = dispatch.send(&"x".repeat(bytes)).expect_err("refused");
+                assert!(
+                    error.kind() == ErrorKind::Permanent && error.to_string().contains(setting),
+                    "{error}"
+                );
+                task.dispatch(&client, "small")?;
+            }
+            server.command(&["CONFIG", "SET", setting, "512mb"]);
+        }
+        assert_eq!(payloads(&client, TaskState::Waiting), ["\"small\""; 8]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_large_task_whose_reply_is_lost_is_not_called_too_large() -> TaskResult {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    let (client, task) = (client_at(&proxy.url()), Task::<String>::new("job"));
+    task.dispatch(&client, "small")?;
+    proxy.hold_replies();
+    let sent = std::thread::spawn(move || task.dispatch(&client, &"x".repeat(1_100_000)));
+    let length = || server.command(&["XLEN", "g:queue"]).int();
+    wait_until(|| length() == 2);
+    proxy.reset_all();
+    proxy.pass();
+    assert_eq!(sent.join().expect("no panic").expect_err("no reply").kind(), ErrorKind::Unknown);
+    assert_eq!(length(), 2);
+    Ok(())
+}
+
+#[test]
+fn a_relay_gets_past_a_row_that_is_too_large_and_sends_it_once_it_fits() {
+    in_own_process(|| {
+        let warnings = warnings();
+        for setting in SIZE_LIMITS {
+            let server = Server::with(&[&format!("--{setting}"), "1mb"]);
+            let (client, task) = (client_at(&server.url()), Task::<String>::new("job"));
+            let text = |key, payload: &str| {
+                task.prepare(&client).idempotency_key(key, HOUR).to_text(payload).expect("a text")
+            };
+            // The relay needs 30 passes to reach the last row.
+            let mut texts = vec!["damaged".to_owned(); 3000];
+            (texts[1], texts[2999]) = (text(setting, &"x".repeat(1_100_000)), text("last", "small"));
+            let table = Arc::new(Mutex::new(Vec::from_iter(texts.into_iter().enumerate())));
+            let rows = || table.lock().expect("no panic with it").len();
+            let connections = || {
+                let info = server.command(&["INFO", "stats"]);
+                let count =
+                    info.text().lines().find_map(|line| line.strip_prefix("total_connections_received:"));
+                count.and_then(|count| count.parse::<u32>().ok()).expect("a count")
+            };
+            let before = connections();
+            let _relay = start_relay(&client, &table);
+            wait_until(|| rows() == 2999);
+            assert!(connections() - before < 25, "the row was sent in every pass");
+            assert_eq!(payloads(&client, TaskState::Waiting), ["\"small\""]);
+            server.command(&["CONFIG", "SET", setting, "512mb"]);
+            wait_until(|| rows() == 2998);
+            assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 2);
+        }
+        let warnings = warnings.lock().expect("no panic").clone();
+        for setting in SIZE_LIMITS {
+            let row = format!("the row at position 2 (idempotency key {setting:?})");
+            let count = warnings.iter().filter(|it| it.contains(&row) && it.contains("too large")).count();
+            assert_eq!(count, 1, "{warnings:?}");
+        }
+    });
+}
+
+#[test]
+fn a_relay_names_the_row_that_an_acl_refuses_and_keeps_the_order_of_its_queue() {
+    in_own_process(|| {
+        let (warnings, server) = (warnings(), Server::start());
+        server.command(&["ACL", "SETUSER", "default", "resetkeys", "~*taskrunner:*", "~g:other*"]);
+        let (client, task) = (client_at(&server.url()), Task::<usize>::new("job"));
+        let rows = ["queue", "queue", "other"].into_iter().enumerate().map(|(id, queue)| {
+            let dispatch = task.prepare(&client).queue(queue).idempotency_key(format!("k{id}"), HOUR);
+            (id, dispatch.to_text(&id).expect("a text"))
+        });
+        let table = Arc::new(Mutex::new(Vec::from_iter(rows)));
+        let rows = || table.lock().expect("no panic with it").len();
+        let relay = start_relay(&client, &table);
+        wait_until(|| rows() == 2);
+        server.command(&["ACL", "SETUSER", "default", "allkeys"]);
+        wait_until(|| rows() == 0);
+        assert_eq!(payloads(&client, TaskState::Waiting), ["0", "1"]);
+        drop(relay);
+        let warnings = warnings.lock().expect("no panic").clone();
+        let expected = "the row at position 1 (idempotency key \"k0\"); the relay leaves 2 rows";
+        assert!(warnings.iter().any(|it| it.contains(expected) && it.contains("NOPERM")), "{warnings:?}");
+    });
 }
 
 #[test]

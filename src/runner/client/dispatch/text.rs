@@ -123,6 +123,10 @@ impl<'a> StoredDispatch<'a> {
         &self.task.queue
     }
 
+    pub(in crate::runner::client) fn idempotency_key(&self) -> &str {
+        &self.idempotency_key
+    }
+
     pub(in crate::runner::client) fn send(self, client: &Client) -> Result<Dispatched, Error> {
         let key = Some(IdempotencyKey { text: self.idempotency_key, window: self.window });
         let message = MessageOptions { key, expires_at: self.expires_at, is_bulk: false };
