@@ -7,8 +7,11 @@ use std::sync::Arc;
 
 use super::deadline::Deadline;
 use super::server::Address;
-use super::size_limit::TOO_LARGE;
 use crate::causes::with_causes;
+
+/// The end of every error about a command that is refused for its size.
+pub(super) const TOO_LARGE: &str =
+    "it is too large for this server; send less, or raise proto-max-bulk-len and client-query-buffer-limit";
 
 /// What may have happened to a command that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

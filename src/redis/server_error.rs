@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 use redis::ServerError;
 
-use super::error::ErrorClass;
 #[cfg(feature = "runner")]
 use super::error::{CallError, Outcome};
-use super::size_limit::{self, TOO_LARGE};
+use super::error::{ErrorClass, TOO_LARGE};
+use super::size_limit;
 
 /// How many characters of a server's text are kept. Its own errors are shorter than 600.
 const MAX_TEXT: usize = 1000;

@@ -14,10 +14,6 @@ use super::stream::Stream;
 /// Neither setting can be lower than this many bytes.
 pub(super) const LOWEST_LIMIT: usize = 1 << 20;
 
-/// Part of every error about such a command.
-pub(super) const TOO_LARGE: &str =
-    "it is too large for this server; send less, or raise proto-max-bulk-len and client-query-buffer-limit";
-
 /// Whether this reply refuses a command for its size.
 pub(super) fn is_refusal(error: &ServerError) -> bool {
     error.details() == Some("Protocol error: invalid bulk length")
