@@ -1,5 +1,6 @@
 -- Tries to win the lease.
--- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+-- KEYS: lease, term.
+-- ARGV: the fields of a caller, which includes/attempt.lua describes.
 --#include "includes/attempt.lua"
 
 local lease, term_key = unpack(KEYS)

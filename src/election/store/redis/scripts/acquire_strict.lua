@@ -1,5 +1,6 @@
 -- Tries to win the lease in strict mode, and may park it instead.
--- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+-- KEYS: lease, term.
+-- ARGV: the fields of a caller, which includes/attempt.lua describes.
 --#include "includes/attempt.lua"
 --#include "includes/park.lua"
 

@@ -1,6 +1,7 @@
 -- Records that enough replicas have acknowledged the lease that this instance has parked, and parks it for the
 -- longest ttl from now on: until now, replicas could still acknowledge a lease in an earlier data set.
--- KEYS: lease, term. ARGV: id, the data set that acknowledged it, the longest ttl (ms), the number of replicas.
+-- KEYS: lease, term.
+-- ARGV: id, the data set that acknowledged it, the longest ttl (ms), the number of replicas.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"

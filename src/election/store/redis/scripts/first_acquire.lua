@@ -1,5 +1,6 @@
 -- A session's first attempt: does what acquire.lua does, and reads the eviction policy.
--- KEYS: lease, term. ARGV: the fields of a caller, which includes/attempt.lua describes.
+-- KEYS: lease, term.
+-- ARGV: the fields of a caller, which includes/attempt.lua describes.
 --#include "includes/attempt.lua"
 --#include "includes/eviction.lua"
 

@@ -1,4 +1,5 @@
--- Reads the server's time, and the last run that was recorded. KEYS: lease, term.
+-- Reads the server's time, and the last run that was recorded.
+-- KEYS: lease, term.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 

@@ -1,6 +1,7 @@
 -- Updates an instance's entry in a sharded group's membership record, and reads the live entries.
--- KEYS: the record. ARGV: the digests that the caller knows, separated by spaces. To write, also the group's name, the
--- channel, the id, the lifetime (ms; 0 to leave), two digests, and their two texts ('' if they should be stored already).
+-- KEYS: the record.
+-- ARGV: the digests that the caller knows, separated by spaces. To write, also the group's name, the channel, the id,
+-- the lifetime (ms; 0 to leave), two digests, and their two texts ('' if they should be stored already).
 --#include "../../../../lua/time.lua"
 
 local key = KEYS[1]

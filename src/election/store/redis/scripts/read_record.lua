@@ -1,5 +1,6 @@
 -- Reads the server's time, the lease and fields of the term key. A user without the right to TIME gets no time.
--- KEYS: lease, term. ARGV: whether to refuse a replica (1 or 0), then the fields.
+-- KEYS: lease, term.
+-- ARGV: whether to refuse a replica (1 or 0), then the fields.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 

@@ -1,5 +1,6 @@
 -- Records why the latest term has failed, if it has this id and token. store/record.rs has the format.
--- KEYS: lease, term. ARGV: id, token, reason, error.
+-- KEYS: lease, term.
+-- ARGV: id, token, reason, error.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 

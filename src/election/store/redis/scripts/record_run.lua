@@ -1,5 +1,6 @@
 -- Records a run, if the holder of this token still has the lease.
--- KEYS: lease, term. ARGV: token, when the run was requested (µs).
+-- KEYS: lease, term.
+-- ARGV: token, when the run was requested (µs).
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 

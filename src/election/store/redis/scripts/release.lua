@@ -1,5 +1,6 @@
 -- Deletes the lease, if this id holds it with this token. Then wakes the successor, or else all followers.
--- KEYS: lease, term. ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended.
+-- KEYS: lease, term.
+-- ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"

@@ -1,5 +1,6 @@
 -- Sets the lease's expiry again, if this id holds the lease with this token. Never creates a lease.
--- KEYS: lease, term. ARGV: id, token, ttl (ms).
+-- KEYS: lease, term.
+-- ARGV: id, token, ttl (ms).
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 

@@ -1,6 +1,7 @@
 -- Does what renew.lua does in strict mode, and records the expiry and the data set.
--- KEYS: lease, term. ARGV: id, token, ttl (ms), the number of replicas, and the data set that has
--- acknowledged this term's renewals for the longest ttl, or an empty string.
+-- KEYS: lease, term.
+-- ARGV: id, token, ttl (ms), the number of replicas, and the data set that has acknowledged this term's renewals for
+-- the longest ttl, or an empty string.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"

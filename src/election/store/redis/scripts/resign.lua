@@ -1,5 +1,6 @@
 -- Asks the leader to step down. It reads the request with its next renewal. A Go instance has no token and reads none.
--- KEYS: lease, term. ARGV: the successor's id, or nothing.
+-- KEYS: lease, term.
+-- ARGV: the successor's id, or nothing.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 

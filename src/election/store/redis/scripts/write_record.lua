@@ -1,5 +1,6 @@
 -- Sets fields of the term key, unless another term has begun or the fields have changed since they were read.
--- KEYS: lease, term. ARGV: token, the revision that was read, then fields and values, which include a new revision.
+-- KEYS: lease, term.
+-- ARGV: token, the revision that was read, then fields and values, which include a new revision.
 --#include "includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)
