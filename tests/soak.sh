@@ -53,7 +53,7 @@ soak() { cargo test --test soak -- --test-threads=1 --show-output "$@"; }
 # A short slice takes less time than a build of its own.
 simulate() {
     cargo test --profile "$( ((short)) && echo test || echo simulation)" --lib -- \
-        --include-ignored --test-threads=$((short ? 2 : 1)) --nocapture "$@"
+        --include-ignored --test-threads=$((short ? 2 : 1)) "$@"
 }
 
 # Takes a release, its data format, the program of its instances, and arguments for the tests.
@@ -111,12 +111,12 @@ run() {
         SIMULATED_LEASES=${SIMULATED_LEASES:-$((short ? 200000 : 3000000))} \
             SIMULATED_FAILOVERS=${SIMULATED_FAILOVERS:-$((short ? 10000 : 100000))} \
             EXPLORED_CHOICES=${EXPLORED_CHOICES:-$((short ? 1 : 2))} MODEL_SEQUENCES=${MODEL_SEQUENCES:-$((short ? 50 : 100))} \
-            simulate simulation:: --skip planted
+            simulate --nocapture simulation:: --skip planted
         ;;
     models)
         # A short slice bounds the search, which then takes less time than an optimized build.
         ((!short)) || export LOOM_MAX_PREEMPTIONS=2
-        RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=target/loom simulate loom_models::
+        RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=target/loom simulate --nocapture loom_models::
         ;;
     bugs) simulate planted simulation::stories ;;
     mutants)

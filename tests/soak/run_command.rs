@@ -28,7 +28,7 @@ use signal_hook::consts::SIGTERM;
 use crate::support::candidates::{ms, now_us, us};
 use crate::support::process::{freeze, signal, thaw};
 use crate::support::{
-    CAP, Process, Proxy, Server, Stalls, eventually, median, rounds, test_command, unique_group,
+    CAP, Process, Proxy, Server, Stalls, eventually, median, rounds, test_command, unique_group, wait_until,
 };
 
 /// Makes a process of this binary be the command; the value is what it does.
@@ -67,7 +67,19 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
         // At any time until shortly after the first renewal.
         thread::sleep(TTL.mul_f64(random.random_range(0.0..0.7)));
         let index = supervisors.iter().position(|it| it.is_above(started.pid));
-        let index = index.unwrap_or_else(|| panic!("no supervisor has process {}", started.pid));
+        let Some(index) = index else {
+            assert!(
+                stalls.within(started.at_us, now_us()) >= us(TTL / 10),
+                "no supervisor has process {}",
+                started.pid
+            );
+            // A stalled machine has ended the term, and with it the supervisor.
+            let ended = eventually(CAP, || {
+                supervisors.iter_mut().position(|it| it.process.try_wait().is_some()).ok_or("all run")
+            });
+            supervisors[ended] = start();
+            continue;
+        };
         let (elector, keeper) = (supervisors[index].pid(), supervisors[index].keeper());
         let fault = [
             "kill elector",
@@ -105,7 +117,9 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
                 excused.push(token);
                 freeze(elector);
                 freeze(keeper);
-                reader.wait_for_command_after(token);
+                let next = reader.wait_for_command_after(token);
+                // The judge must get an overlap to see, however soon the command is ended.
+                wait_until(|| reader.terms()[&token].1 > next.at_us);
                 // In this order, because a resumed elector kills its keeper.
                 thaw(keeper);
                 thaw(elector);
@@ -296,24 +310,20 @@ impl Supervisor {
     }
 
     fn is_above(&self, pid: u32) -> bool {
-        let mut all = vec![self.pid()];
-        while let Some(next) = all.pop() {
-            if next == pid {
-                return true;
-            }
-            all.extend(children(next));
-        }
-        false
+        std::iter::successors(Some(pid), |pid| parent(*pid)).any(|pid| pid == self.pid())
     }
 }
 
-/// The children of a process, as all of its threads have started them.
+/// The children of a process. Unlike a list of threads or of their children, /proc skips nothing when a thread ends.
 fn children(pid: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let lists = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
-    lists
-        .flat_map(|list| list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>())
+    let all = fs::read_dir("/proc").expect("Linux has it").flatten();
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|child| parent(*child) == Some(pid))
         .collect()
+}
+
+fn parent(pid: u32) -> Option<u32> {
+    fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
 }
 
 /// A line of the journal: a process of the command of this term was running.
