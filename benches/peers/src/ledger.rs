@@ -1,12 +1,20 @@
 //! Records when each task ran, and checks that it ran exactly once.
 
+#![allow(dead_code, reason = "not every benchmark uses all of it")]
+
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+/// How long the task with this number waits.
+pub type Work = fn(usize) -> Duration;
+
 pub struct Ledger {
+    work: Option<Work>,
+    ends: Vec<OnceLock<Instant>>,
     starts: Vec<OnceLock<Instant>>,
     padding: usize,
     invalid: AtomicUsize,
@@ -14,10 +22,41 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(tasks: usize, padding: usize) -> Self {
-        Self { starts: vec![OnceLock::new(); tasks], padding, invalid: AtomicUsize::new(0) }
+        let starts = vec![OnceLock::new(); tasks];
+        Self { work: None, ends: starts.clone(), starts, padding, invalid: AtomicUsize::new(0) }
     }
 
-    /// The whole body of a task, for every queue.
+    pub fn with_work(self, work: Option<Work>) -> Self {
+        Self { work, ..self }
+    }
+
+    /// The whole body of a task on a thread.
+    pub fn run(&self, id: usize, padding: &str) {
+        self.record(id, padding);
+        if let Some(work) = self.work {
+            thread::sleep(work(id));
+            self.ends[id].get_or_init(Instant::now);
+        }
+    }
+
+    /// The same on Tokio.
+    pub async fn run_async(&self, id: usize, padding: &str) {
+        self.record(id, padding);
+        if let Some(work) = self.work {
+            tokio::time::sleep(work(id)).await;
+            self.ends[id].get_or_init(Instant::now);
+        }
+    }
+
+    /// How many tasks ran at once on average, from the first start to the last. After that, no queue has work to give out.
+    pub fn busy_workers(&self) -> Option<f64> {
+        let runs =
+            self.starts.iter().zip(&self.ends).filter_map(|(start, end)| Some((*start.get()?, *end.get()?)));
+        let (first, last) = (runs.clone().min()?.0, runs.clone().max()?.0);
+        Some(runs.map(|(start, end)| end.min(last) - start).sum::<Duration>().div_duration_f64(last - first))
+    }
+
+    /// The whole body of an empty task.
     pub fn record(&self, id: usize, padding: &str) {
         let is_first = self.starts.get(id).is_some_and(|start| start.set(Instant::now()).is_ok());
         if !is_first || padding.len() != self.padding {

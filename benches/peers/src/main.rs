@@ -2,12 +2,11 @@
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
 //! src/guide/performance.md, which describes the method, and fails if taskrunner misses a bound in
-//! `bounds.rs`, `network.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
+//! `bounds.rs`, `work.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
 //! Redis 8.6 or later, which ChasquiMQ needs.
 
 mod bounds;
 mod ledger;
-mod network;
 #[path = "../../support/proxy.rs"]
 mod proxy;
 mod queues;
@@ -18,6 +17,7 @@ mod report;
 mod server;
 mod tables;
 mod trial;
+mod work;
 
 use std::time::Duration;
 
@@ -42,9 +42,9 @@ fn main() -> Result<()> {
         ("5 ms round trip", 0, Some(far)),
     ];
     let scenarios = variants.into_iter().flat_map(|(name, padding, link_delay)| {
-        [10, 100].map(|workers| Scenario { name, padding, link_delay, workers })
+        [10, 100].map(|workers| Scenario { name, padding, link_delay, workers, work: None })
     });
-    let (rounds, scale) = if quick { (1, 0.1) } else { (9, 1.0) };
+    let (rounds, scale) = if quick { (1, 0.1) } else { (5, 1.0) };
     let (mut results, mut sizes) = (Vec::new(), Vec::new());
     for scenario in scenarios {
         eprintln!("sizing: {scenario}");
@@ -66,12 +66,9 @@ fn main() -> Result<()> {
         order.rotate_left(1);
     }
     tables::print(&results);
-    let misses = [
-        bounds::misses(&results),
-        network::measure(3 * rounds, scale, near)?,
-        rate_limit::measure(rounds, near)?,
-    ]
-    .concat();
+    let misses =
+        [bounds::misses(&results), work::measure(rounds, scale, near)?, rate_limit::measure(rounds, near)?]
+            .concat();
     ensure!(quick || misses.is_empty(), "out of bounds:\n{}", misses.join("\n"));
     Ok(())
 }

@@ -18,10 +18,7 @@ pub fn print(results: &[Results]) {
     let tasks: f64 = samples(results, |it| it.tasks as f64).concat().iter().sum();
     println!("About {} tasks were dispatched, and each ran exactly once.", number(tasks));
 
-    header("drain, tasks/s");
-    for result in results.chunks(1) {
-        rate_row(&result[0].scenario.to_string(), &samples(result, |it| it.drain_rate));
-    }
+    rate_table("drain, tasks/s", results, |it| it.drain_rate);
     header("dispatch, tasks/s");
     // No worker runs during dispatch, so scenarios that differ only in workers share a row.
     for alike in results.chunk_by(|a, b| a.scenario.name == b.scenario.name) {
@@ -31,6 +28,13 @@ pub fn print(results: &[Results]) {
     }
     latency_table("pickup, p50 / p99, ms", results, |it| &it.pickup_ms);
     latency_table("lateness, p50 / p99, ms", results, |it| &it.lateness_ms);
+}
+
+pub fn rate_table(title: &str, results: &[Results], figure: fn(&Figures) -> f64) {
+    header(title);
+    for result in results.chunks(1) {
+        rate_row(&result[0].scenario.to_string(), &samples(result, figure));
+    }
 }
 
 fn header(title: &str) {

@@ -7,7 +7,7 @@ use std::{fmt, thread};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Work};
 use crate::proxy::{self, Proxy};
 use crate::queues::{Payload, Queue};
 use crate::server::Server;
@@ -29,6 +29,8 @@ pub struct Scenario {
     pub padding: usize,
     /// The proxy's one-way delay, if there is a proxy.
     pub link_delay: Option<Duration>,
+    /// Without it, the tasks are empty.
+    pub work: Option<Work>,
 }
 
 impl fmt::Display for Scenario {
@@ -74,6 +76,8 @@ pub struct Figures {
     pub single_rate: f64,
     pub bulk_rate: f64,
     pub drain_rate: f64,
+    /// The share of the time for which the workers ran tasks, unless those are empty.
+    pub busy_share: f64,
     pub pickup_ms: Vec<f64>,
     pub lateness_ms: Vec<f64>,
 }
@@ -92,7 +96,7 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
             tasks += count;
             tasks - count..tasks
         });
-    let ledger = Arc::new(Ledger::new(tasks, scenario.padding));
+    let ledger = Arc::new(Ledger::new(tasks, scenario.padding).with_work(scenario.work));
     let payload = |id| Payload { id, padding: "x".repeat(scenario.padding) };
 
     let producer = queue.producer(&url)?;
@@ -114,6 +118,7 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
         wait_for("the backlog to drain", || (queue.unfinished(&mut admin) == 0).then(Instant::now))?;
     let first_start = (0..backlog).filter_map(|id| ledger.start_of(id)).min().context("no task ran")?;
     let drain_rate = rate(backlog, drained - first_start);
+    let busy_share = ledger.busy_workers().unwrap_or_default() / scenario.workers as f64;
 
     let pickup_ms = latencies(&ledger, immediate, Duration::ZERO, |id| producer.dispatch(payload(id)))?;
     let lateness_ms = latencies(&ledger, delayed, DELAY, |id| producer.dispatch_after(payload(id), DELAY))?;
@@ -121,7 +126,16 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     wait_for("the last acknowledgement", || (queue.unfinished(&mut admin) == 0).then_some(()))?;
     stop()?;
     ledger.verify()?;
-    Ok(Figures { tasks, round_trip_ms, single_rate, bulk_rate, drain_rate, pickup_ms, lateness_ms })
+    Ok(Figures {
+        tasks,
+        round_trip_ms,
+        single_rate,
+        bulk_rate,
+        drain_rate,
+        busy_share,
+        pickup_ms,
+        lateness_ms,
+    })
 }
 
 fn rate(tasks: usize, took: Duration) -> f64 {

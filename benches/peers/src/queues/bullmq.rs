@@ -1,6 +1,5 @@
 //! BullMQ for Rust, with its defaults, except that it deletes completed jobs as the other queues do.
 
-use std::future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,10 +35,13 @@ impl Queue for BullMq {
             ..Default::default()
         };
         let processor = move |job: Job, _: CancellationToken| {
-            // BullMQ has parsed the JSON already; converting it to a `Payload` would charge it twice.
-            let id = job.data()["id"].as_u64().expect("a number");
-            ledger.record(id as usize, job.data()["padding"].as_str().expect("a string"));
-            future::ready(Ok(Value::Null))
+            let ledger = Arc::clone(&ledger);
+            async move {
+                // BullMQ has parsed the JSON already; converting it to a `Payload` would charge it twice.
+                let id = job.data()["id"].as_u64().expect("a number");
+                ledger.run_async(id as usize, job.data()["padding"].as_str().expect("a string")).await;
+                Ok(Value::Null)
+            }
         };
         let runtime = Runtime::new()?;
         let worker = runtime.block_on(Worker::with_options(QUEUE, processor, options))?;

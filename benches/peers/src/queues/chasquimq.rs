@@ -1,6 +1,5 @@
 //! ChasquiMQ.
 
-use std::future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,8 +43,11 @@ impl Queue for ChasquiMq {
             },
         };
         let handler = move |job: Job<Payload>| {
-            ledger.record(job.payload.id, &job.payload.padding);
-            future::ready(Ok(Default::default()))
+            let ledger = Arc::clone(&ledger);
+            async move {
+                ledger.run_async(job.payload.id, &job.payload.padding).await;
+                Ok(Default::default())
+            }
         };
         let (runtime, shutdown) = (Runtime::new()?, CancellationToken::new());
         let consumer = runtime.spawn(Consumer::new(url, config).run(handler, shutdown.clone()));

@@ -27,7 +27,7 @@ impl Queue for Taskrunner {
             .queue(runner::Queue::new(GROUP, QUEUE))
             .workers(workers.try_into()?)
             .task(TASK, move |_: &Context, payload: Payload| {
-                ledger.record(payload.id, &payload.padding);
+                ledger.run(payload.id, &payload.padding);
                 Ok::<(), Infallible>(())
             })
             .start()?;
