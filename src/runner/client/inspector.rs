@@ -148,8 +148,11 @@ impl Inspector {
     /// Deletes the queue's tasks in these states, usually [`TaskState::QUEUED`], and releases their unique locks.
     /// Returns how many it deleted, and passes the number so far to `progress` after each step of up to 1,000.
     ///
-    /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Other groups that share
-    /// the stream still run its tasks, unless this group's runners have [`Queue::delete_on_ack`] on.
+    /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Then it also waits for
+    /// the instances to hand back their prefetched tasks, and logs a warning with the number that they still hold.
+    ///
+    /// Other groups that share the stream still run its tasks, unless this group's runners have
+    /// [`Queue::delete_on_ack`] on.
     ///
     /// # Errors
     ///

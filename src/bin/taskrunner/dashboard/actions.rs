@@ -178,7 +178,13 @@ fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageErr
         )));
     }
     let deleted = queue.client.inspector().purge(&queue.stats.queue, &[state], drop)?;
-    Ok(Notice::done(format!("Deleted {}.", counted(deleted, "task"))))
+    let deleted = counted(deleted, "task");
+    Ok(Notice::done(match queue.client.stats().map(|stats| stats.running) {
+        Ok(running @ 1..) if state == TaskState::Waiting => {
+            format!("Deleted {deleted}. Instances still hold {running}.")
+        }
+        _ => format!("Deleted {deleted}."),
+    }))
 }
 
 fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageError> {

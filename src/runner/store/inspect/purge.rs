@@ -1,8 +1,11 @@
 //! Deleting the tasks of a queue.
 
+use std::time::Duration;
+
 use redis::Value;
 
 use super::queue::InspectedQueue;
+use crate::clock::Instant;
 use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -27,7 +30,27 @@ const ORDER: [TaskState; 6] = [
     TaskState::Dead,
 ];
 
+/// How long a purge waits for the next prefetched tasks of a paused queue to be handed back, and how long for all.
+const HAND_BACK_WAIT: Duration = Duration::from_secs(1);
+const LONGEST_HAND_BACK: Duration = Duration::from_secs(10);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
 impl InspectedQueue {
+    /// Waits until the instances have handed back what they had prefetched. The server cannot tell that from running tasks,
+    /// so this ends when the number of both is zero or stays the same.
+    fn wait_for_prefetched(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let (end, mut changed_at, mut before) = (Instant::now() + LONGEST_HAND_BACK, Instant::now(), None);
+        loop {
+            let held = self.store.read_backlog(connection)?.running();
+            if before.replace(held) != Some(held) {
+                changed_at = Instant::now();
+            }
+            if held == 0 || !connection.pause_before(CHECK_EVERY, end.min(changed_at + HAND_BACK_WAIT)) {
+                return Ok(());
+            }
+        }
+    }
+
     pub(crate) fn purge(
         &self,
         connection: &mut BoundedConnection,
@@ -56,7 +79,13 @@ impl InspectedQueue {
             }
         }
         let (mut deleted, mut can_release) = (0, true);
-        for state in ORDER.into_iter().filter(|state| states.contains(state)) {
+        let is_paused =
+            states.contains(&TaskState::Waiting) && store.is_queue_paused(connection).unwrap_or(false);
+        let passes = ORDER.into_iter().filter(|state| states.contains(state)).map(|state| (state, false));
+        for (state, is_for_prefetched) in passes.chain(is_paused.then_some((TaskState::Waiting, true))) {
+            if is_for_prefetched {
+                self.wait_for_prefetched(connection)?;
+            }
             for key in self.keys_of(state) {
                 let mut cursor = Some(Vec::new());
                 while let Some(from) = cursor {
@@ -75,6 +104,13 @@ impl InspectedQueue {
                     }
                 }
             }
+        }
+        if is_paused && let Ok(held @ 1..) = store.read_backlog(connection).map(|backlog| backlog.running()) {
+            log::warn!(
+                "the purge of queue {:?} has left {} that instances are running or have fetched",
+                store.name,
+                counted(held, "task")
+            );
         }
         // Also for the locks that an earlier step or purge has left.
         let after = format!(" (after deleting {})", counted(deleted, "task"));

@@ -178,7 +178,7 @@ fn parse(
         waiting: length.saturating_sub(backlog.fetched),
         longest_wait,
         unattended: since_return.min(longest_wait).max(backlog.oldest_new),
-        running: backlog.fetched.saturating_sub(backlog.unhandled),
+        running: backlog.running(),
         unhandled: backlog.unhandled,
         failing: unsigned(&failing)?,
         limited,
@@ -244,6 +244,11 @@ pub(crate) struct Backlog {
 const FIRST_START: Duration = Duration::from_secs(60);
 
 impl Backlog {
+    /// How many entries an instance runs or has prefetched.
+    pub(crate) fn running(&self) -> u64 {
+        self.fetched.saturating_sub(self.unhandled)
+    }
+
     /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
     /// workers. The ages of the waiting and running tasks do.
     pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
