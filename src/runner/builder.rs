@@ -221,13 +221,10 @@ impl Builder {
     /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms and two
     /// round trips at their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
-    /// It also asks for about 8 MiB at most, judging by the previous fetch. For at least ten minutes after a large
-    /// task, it asks for only as many as would fit into 64 MiB at that size. This limit never drops below 100.
+    /// Whatever this is, a reply has at most 100 tasks, or 1 MiB plus 20 tasks. A fetch of more than 100 takes a script
+    /// that counts the bytes, and about three times as much of the server's time for each task.
     ///
-    /// Redis cannot limit a reply by size, so lower this if a backlog of tiny, fast tasks can be followed without warning by
-    /// hundreds of very large ones. A reply of a gigabyte blocks Redis for seconds, which can cost a leader its lease.
-    ///
-    /// Defaults to 1,000, or to 2,500 if even the fastest fetch has taken half a millisecond or more.
+    /// Defaults to 100, or to 1,000 if even the fastest fetch has taken half a millisecond or more.
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = Some(batch);
         self

@@ -237,14 +237,14 @@ const MAX_QUEUES: usize = 100;
 const MAX_BATCH: u32 = 100_000;
 /// A server counts as far away if a round trip takes at least this long.
 const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
-const NEAR_BATCH: u32 = 1000;
-/// One command acknowledges a whole fetch, and must have fewer than 3,000 arguments.
-pub(crate) const FAR_BATCH: u32 = 2500;
+/// The most entries that are read without a script that counts their bytes.
+pub(crate) const MAX_PLAIN_READ: u32 = 100;
+const FAR_BATCH: u32 = 1000;
 
 impl Settings {
-    /// The most entries that one fetch asks for. The default is larger for a distant server, which idles between fetches.
+    /// The most entries that one fetch asks for. Only for a distant server does the script save more than it costs.
     pub(crate) fn batch_for(&self, round_trip: Duration) -> u32 {
-        self.batch.unwrap_or(if round_trip < FAR_ROUND_TRIP { NEAR_BATCH } else { FAR_BATCH })
+        self.batch.unwrap_or(if round_trip < FAR_ROUND_TRIP { MAX_PLAIN_READ } else { FAR_BATCH })
     }
 
     pub(crate) fn largest_batch(&self) -> u32 {
@@ -386,6 +386,6 @@ mod tests {
             let settings = Settings { batch, ..Settings::default() };
             [100, 1000].map(|micros| settings.batch_for(Duration::from_micros(micros)))
         };
-        assert_eq!([None, Some(1000), Some(5000)].map(sizes), [[1000, 2500], [1000; 2], [5000; 2]]);
+        assert_eq!([None, Some(1000), Some(5000)].map(sizes), [[100, 1000], [1000; 2], [5000; 2]]);
     }
 }

@@ -69,11 +69,6 @@ impl Entry {
         self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().is_unstarted
     }
 
-    /// Whether no run can have begun before this delivery.
-    pub(crate) fn is_first_start(&self) -> bool {
-        self.deliveries <= 1 && !self.has_run()
-    }
-
     /// The number of this attempt, from 1.
     pub(crate) fn attempt(&self) -> u32 {
         self.counts().attempts

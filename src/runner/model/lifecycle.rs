@@ -117,7 +117,7 @@ pub(crate) struct RetryLimits {
 }
 
 /// How many crashes a task survives at least. There is a limit because the task may be what kills its processes.
-const MIN_CRASHES: u32 = 3;
+pub(crate) const MIN_CRASHES: u32 = 3;
 /// How long a task waits for an instance that knows it and can read its payload, before it is given up.
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
 /// The range of the pauses before an unreadable payload is offered again. They grow slowly, since it is chance which

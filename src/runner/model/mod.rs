@@ -47,7 +47,8 @@ pub(crate) use history::{LongRun, RunReport};
 pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
-    FailureKind, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT, belongs_to_other_group,
+    FailureKind, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
+    belongs_to_other_group,
 };
 pub(crate) use message::{
     DUE_FIELD, DelayedDraft, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage,

@@ -28,6 +28,15 @@ impl Turns {
         self.next([queue, other].into_iter()) == Some(queue)
     }
 
+    /// An empty queue owes nothing, and no queue owes more than `most_held` tasks: as many as the instance would now hold.
+    /// Otherwise a large fetch, of short tasks or of ones that were handed back, would cost it the wait for as many long ones.
+    pub(crate) fn limit_debts(&mut self, most_held: u64, is_empty: impl Fn(usize) -> bool) {
+        for (queue, position) in self.positions.iter_mut().enumerate() {
+            let tasks = if is_empty(queue) { 0 } else { most_held };
+            *position = (STEP / u128::from(self.weights[queue]) * u128::from(tasks)).min(*position);
+        }
+    }
+
     /// Records that this many tasks were fetched from a queue.
     pub(crate) fn fetched(&mut self, queue: usize, tasks: usize) {
         if !self.is_strict && tasks > 0 {
@@ -59,6 +68,16 @@ mod tests {
         assert_eq!(shares(&mut turns, &[0, 1, 2], 1000), [100, 600, 300]);
         assert_eq!(shares(&mut turns, &[1, 2], 900), [0, 600, 300]);
         assert!(matches!(shares(&mut turns, &[0, 1, 2], 100), [10..=11, 59..=60, 29..=30]));
+    }
+
+    #[test]
+    fn an_emptied_queue_owes_nothing_and_another_no_more_than_the_instance_holds() {
+        for (is_empty, owed) in [(true, 0), (false, 10)] {
+            let mut turns = Turns::new(vec![1, 1, 1], false);
+            turns.fetched(0, 1000);
+            turns.limit_debts(10, |queue| is_empty && queue == 0);
+            assert_eq!(shares(&mut turns, &[0, 1], owed + 1), [1, owed, 0]);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The entries that the server has delivered to this instance, until it knows how each of them has ended.
 //!
-//! Each delivery is an [`EntryBatch`]. The pool keeps it while entries wait for a worker; then each [`FetchedEntry`] does, until
+//! A delivery is split into [`EntryBatch`]es. The pool keeps one while entries wait for a worker; then each [`FetchedEntry`] does, until
 //! its task has run and is settled. [`FetchedBatches`] knows all batches that still exist, and so which entries need heartbeats.
 
 use std::collections::{BTreeMap, HashSet};
@@ -16,6 +16,9 @@ use crate::runner::threads::StopSignal;
 
 /// The shortest time between two heartbeats, whatever a message asks for.
 const SHORTEST_HEARTBEAT: Duration = Duration::from_millis(10);
+
+/// The most bytes in a batch of several entries. One long task keeps its whole batch in memory.
+const BATCH_BYTES: usize = 128 << 10;
 
 /// Entries that were delivered together, to one consumer.
 #[derive(Debug)]
@@ -57,6 +60,10 @@ pub(crate) struct TaskRun {
     pub(crate) task: Arc<str>,
     pub(crate) began: Instant,
     pub(crate) timeout: Option<Duration>,
+    /// It is the first run of a task with a deadline to start.
+    pub(crate) could_expire: bool,
+    /// The server has a record of its start.
+    is_recorded: AtomicBool,
     /// Wakes the task when it should end. Most tasks never wait for that.
     end: OnceLock<Box<StopSignal>>,
     /// The task has returned.
@@ -71,6 +78,8 @@ impl TaskRun {
             task: Arc::clone(task),
             began,
             timeout,
+            could_expire: false,
+            is_recorded: AtomicBool::new(false),
             end: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
@@ -96,6 +105,14 @@ impl TaskRun {
     pub(crate) fn is_hung(&self, hung_after: Duration) -> bool {
         self.is_reported.load(Ordering::Relaxed)
             || self.timeout.is_none() && self.began.elapsed() > hung_after
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.is_recorded.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_recorded(&self) {
+        self.is_recorded.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether this is the first call.
@@ -135,6 +152,25 @@ impl EntryBatch {
             heartbeat_interval: AtomicU64::new(millis(heartbeat_interval).max(1)),
             confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
         })
+    }
+
+    /// Splits a delivery into batches of a bounded size.
+    pub(crate) fn split(
+        consumer: &Arc<str>,
+        entries: Vec<Entry>,
+        heartbeat_interval: Duration,
+    ) -> Vec<Arc<Self>> {
+        let (mut rest, mut batches) = (entries.into_iter(), Vec::new());
+        while rest.len() > 0 {
+            let mut bytes = 0;
+            let fitting = rest.as_slice().iter().take_while(|entry| {
+                bytes += entry.size();
+                bytes <= BATCH_BYTES
+            });
+            let count = fitting.count().max(1);
+            batches.push(Self::new(consumer, rest.by_ref().take(count).collect(), heartbeat_interval));
+        }
+        batches
     }
 
     pub(crate) fn confirmation(&self) -> Confirmation {
@@ -267,6 +303,10 @@ impl FetchedEntry {
     /// Whether another server has delivered it. Then it must not be acknowledged or changed on the present one.
     pub(crate) fn is_foreign(&self) -> bool {
         self.batch.entries[self.index].is_foreign.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        self.batch.entries[self.index].state.load(Ordering::Acquire) == RELEASED
     }
 
     pub(crate) fn is_uncharged(&self) -> bool {

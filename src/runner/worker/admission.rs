@@ -1,16 +1,16 @@
-//! Checking a fetched task against its deadline and its limits, just before it starts.
+//! Checking a fetched task against its limits, just before it starts.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::handler::Handler;
 use super::instance::Instance;
 use super::limits::set_timer;
 use super::queue::QueueState;
-use super::settlement::{Reassignment, Settlement, StartedTask};
+use super::settlement::{Settlement, StartedTask};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance, TaskMessage, millis};
+use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance, TaskMessage};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, StartRequest, fits_script};
 
@@ -20,23 +20,6 @@ pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// Whether the entry's task needs or may hold permits.
 pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
-}
-
-/// Whether the task has missed its deadline to start. The server has to agree, since this machine's clock may be ahead.
-pub(super) fn is_expired(
-    instance: &Instance,
-    queue: &QueueState,
-    entry: &Entry,
-    message: &TaskMessage<'_>,
-) -> bool {
-    let Some(deadline) = message.expires_at.filter(|_| entry.is_first_start()) else { return false };
-    if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
-        return false;
-    }
-    let settings = &instance.settings;
-    let mut connection =
-        queue.store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
-    queue.store.server_millis(&mut connection).is_ok_and(|now| now > deadline)
 }
 
 /// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.
@@ -84,10 +67,7 @@ pub(super) fn admit(
         let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
         return Err(refuse(FailureKind::Permanent, error));
     }
-    // One of the client's connections, so that many workers delay no heartbeat.
-    let settings = &instance.settings;
-    let mut connection =
-        store.client_connection(&instance.exiting, settings.call_limit, settings.max_connections);
+    let mut connection = instance.worker_connection(queue);
     let request = StartRequest {
         entry,
         consumer: &fetched.batch.consumer,
@@ -120,6 +100,6 @@ pub(super) fn admit(
             NextInstance::AnyAtOnce
         }
     };
-    instance.settle(queue, Settlement::Reassign(Reassignment { entry: fetched.clone(), to }));
+    instance.reassign(queue, fetched.clone(), to);
     Ok(false)
 }

@@ -4,8 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{FAILURE_PAUSE, admit, is_expired, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, is_limited};
 use super::confirm::confirm_for_start;
+use super::crashes::count_start;
+use super::expiry::{RECORD_AFTER, is_expired, record_start};
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
@@ -46,7 +48,7 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 fn work(instance: &Instance) {
     let pool = &instance.pool;
     while let Some((shared, capped)) = pool.next_batch() {
-        let (queue, began, mut tasks) = (&instance.queues[shared.queue], Instant::now(), 0);
+        let queue = &instance.queues[shared.queue];
         while let Some((index, busy)) = pool.take(&shared) {
             // Panics of the user's code are caught closer to it. After one of ours the entry stays pending.
             if let Err(panic) = caught(|| run(instance, queue, &shared.batch, index)) {
@@ -55,12 +57,10 @@ fn work(instance: &Instance) {
                 instance.report_worker_panic(&full_id(queue, shared.batch.entry(index)), &panic);
             }
             drop(busy);
-            tasks += 1;
             if capped.is_some() {
                 instance.wake_fetcher.wake();
             }
         }
-        pool.record_pace(tasks, began);
     }
 }
 
@@ -87,10 +87,10 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
             .settle(queue, Settlement::Acknowledge(Acknowledgement { entry: fetched, lock: None }));
     }
     if queue.is_paused() || !is_confirmed {
-        return instance.settle(
-            queue,
-            Settlement::Reassign(Reassignment { entry: fetched, to: NextInstance::AnyAtOnce }),
-        );
+        return instance.reassign(queue, fetched, NextInstance::AnyAtOnce);
+    }
+    if !count_start(instance, queue, &fetched) {
+        return;
     }
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
@@ -180,7 +180,10 @@ fn ended(
     // An earlier run may have left a checkpoint.
     let may_have_saved = queue.has_records.load(Ordering::Relaxed)
         && (entry.batch.is_reclaimed() || entry.entry().retried().is_some());
-    let has_workflow = !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
+    let may_have_record =
+        entry.run().is_some_and(|run| run.could_expire && run.began.elapsed() >= RECORD_AFTER);
+    let has_workflow =
+        may_have_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
     let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
     match is_tracked {
         true => Settlement::End(Box::new(EndedTask { entry, ending, effects, lock })),
@@ -238,6 +241,8 @@ fn settle_failure(
         Transition::Abandon => {
             let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
+            record_start(instance, queue, &mut instance.worker_connection(queue), &fetched)
+                .unwrap_or_else(report);
             queue.leave_pending(&entry.id);
             return fetched.end_heartbeats();
         }
@@ -311,7 +316,9 @@ fn run_task<'a>(
     if let Some(interval) = message.heartbeat_interval() {
         fetched.batch.limit_heartbeat_interval(interval);
     }
-    let run = fetched.begin(TaskRun::new(name, Instant::now(), handler.timeout()));
+    let mut run = TaskRun::new(name, Instant::now(), handler.timeout());
+    run.could_expire = message.expires_at.is_some() && !entry.has_run();
+    let run = fetched.begin(run);
     let waited = time_in_queue(entry);
     let context = Context {
         entry: fetched.clone(),

@@ -19,8 +19,9 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turns};
+use crate::runner::settings::MAX_PLAIN_READ;
 use crate::runner::shared::fetched::Confirmation;
-use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server, read_new};
+use crate::runner::store::{BoundedConnection, READ_BYTES, may_lack_group, on_one_server, read_new};
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
@@ -40,6 +41,8 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
         let round_trip = fetcher.round_trip.unwrap_or_default();
         throughput.measure(finished, workers, round_trip, Instant::now());
         let batch = instance.settings.batch_for(round_trip);
+        let most_held = workers.saturating_add(throughput.ahead());
+        fetcher.turns.limit_debts(most_held, |index| instance.queues[index].is_empty.load(Ordering::Relaxed));
         // Dropped only when the entries are accepted, and so count as waiting: in between, other fetchers would take the
         // workers for idle and fetch entries for them, too.
         match instance
@@ -189,8 +192,9 @@ impl<'a> Fetcher<'a> {
             if empty.len() < self.sources.len() { settings.block.min(SHORT_BLOCK) } else { settings.block };
         match empty.len() {
             0 => _ = wake_fetcher.wait(stopping, SHORT_SLEEP),
+            1 => _ = self.read(empty, count.min(MAX_PLAIN_READ), Some(block)),
             // The count applies to each queue.
-            queues => _ = self.read(empty, if queues == 1 { count } else { 1 }, Some(block)),
+            _ => _ = self.read(empty, 1, Some(block)),
         }
     }
 
@@ -273,12 +277,12 @@ impl<'a> Fetcher<'a> {
         *read_at = Instant::now();
         retry.succeeded(*read_at);
         queue.has_group.store(true, Ordering::Release);
-        // A short read has emptied the queue, and reading again to confirm that would delay the next task. Several queues
-        // are read again anyway, since a wait for them fetches only one entry.
-        let is_empty = count == 0 || count < asked as usize && self.instance.queues.len() == 1;
+        let bytes: usize = entries.iter().map(Entry::size).sum();
+        // Reading again to confirm that would delay the next task.
+        let is_empty = count < asked as usize && bytes < READ_BYTES;
         queue.is_empty.store(is_empty, Ordering::Relaxed);
         if count > 0 {
-            queue.fetch_sizes().record(count, entries.iter().map(Entry::size).sum());
+            queue.fetch_sizes().record(count, bytes);
             // The members of a cancelled batch stay in the stream. If this read fails, the first heartbeat repeats it.
             let cancelled = match entries.iter().any(|entry| entry.tag().batch.is_some()) {
                 true => queue.store.read_cancelled(&mut self.connection).unwrap_or_default(),

@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use crossbeam_channel::select;
 
+use super::crashes::LastSuspect;
 use super::handler::Handler;
 use super::health::HealthState;
 use super::metrics::QueueCounters;
 use super::pool::Pool;
 use super::queue::QueueState;
-use super::settlement::Settlement;
-use crate::clock::Instant;
+use super::settlement::{Reassignment, Settlement};
 use crate::election::{Elector, Leader};
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{DeclaredSchedule, Entry, FailedTaskCallback, RetryLimits, TasksByName};
+use crate::runner::model::{
+    DeclaredSchedule, Entry, FailedTaskCallback, NextInstance, RetryLimits, TasksByName,
+};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry};
@@ -62,6 +64,7 @@ pub(crate) struct Instance {
     /// Ends all calls and threads.
     pub(crate) exiting: Arc<StopSignal>,
     pub(crate) pool: Pool,
+    pub(crate) last_suspect: LastSuspect,
     pub(crate) timing_reporter: SharedReporter,
     pub(crate) counters: TaskCounters,
     pub(crate) health: HealthState,
@@ -143,26 +146,25 @@ impl Instance {
     }
 
     /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks
-    /// with the ids in `cancelled` are not run.
+    /// with the ids in `cancelled` are not run. Returns the last batch.
     pub(crate) fn accept(
         &self,
         queue: &QueueState,
         consumer: &Arc<str>,
         (entries, confirmation): (Vec<Entry>, Confirmation),
         cancelled: &HashSet<String>,
-    ) -> Arc<EntryBatch> {
-        queue
-            .fetch_sizes()
-            .record_largest(entries.iter().map(Entry::size).fold(0, usize::max), Instant::now());
-        let batch = EntryBatch::new(consumer, entries, queue.heartbeat_interval());
-        batch.confirm(confirmation);
-        batch.cancel(cancelled);
-        queue.fetched.add(&batch);
+    ) -> Option<Arc<EntryBatch>> {
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
-        if !self.pool.add(queue.index, priority, queue.cap.as_ref(), &batch) {
-            queue.fetched.withdraw(&batch);
+        let mut batches = EntryBatch::split(consumer, entries, queue.heartbeat_interval());
+        for batch in &batches {
+            batch.confirm(confirmation);
+            batch.cancel(cancelled);
+            queue.fetched.add(batch);
+            if !self.pool.add(queue.index, priority, queue.cap.as_ref(), batch) {
+                queue.fetched.withdraw(batch);
+            }
         }
-        batch
+        batches.pop()
     }
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
@@ -231,6 +233,16 @@ impl Instance {
             },
             recv(self.exiting.receiver()) -> _ => {}
         }
+    }
+
+    /// Hands an entry back to the group. This delivery does not count.
+    pub(super) fn reassign(&self, queue: &QueueState, entry: FetchedEntry, to: NextInstance) {
+        self.settle(queue, Settlement::Reassign(Reassignment { entry, to }));
+    }
+
+    /// One of the client's connections, so that many workers delay no heartbeat.
+    pub(super) fn worker_connection(&self, queue: &QueueState) -> BoundedConnection {
+        queue.store.client_connection(&self.exiting, self.settings.call_limit, self.settings.max_connections)
     }
 
     /// Reports an error, unless this stop signal is set: then the stop has caused it.

@@ -2,8 +2,8 @@
 //!
 //! 1. `tr-fetch-N` reads new entries ([`fetch`]), and `tr-reclaim` takes over idle ones ([`reclaim`]). Both add them to
 //!    the [`pool`].
-//! 2. `tr-work-N` checks a task's limits ([`admission`]), runs it, and asks the model what happens to it next
-//!    ([`execute`]).
+//! 2. `tr-work-N` checks a task's earlier [`crashes`], its [`expiry`] and its limits ([`admission`]), runs it, and asks the
+//!    model what happens to it next ([`execute`]).
 //! 3. `tr-settle` tells the server, in batches ([`settle`]).
 //!
 //! Each queue has its own `tr-reclaim`, `tr-settle` and `tr-heartbeat`. The [`keeper`] and the others serve all queues.
@@ -14,8 +14,10 @@
 mod admission;
 mod cap;
 mod confirm;
+pub(crate) mod crashes;
 mod custody;
 pub(crate) mod execute;
+mod expiry;
 pub(crate) mod fetch;
 pub(crate) mod handler;
 pub(crate) mod health;
@@ -29,7 +31,6 @@ pub(crate) mod listen;
 pub(crate) mod metrics;
 mod operations;
 mod overdue;
-mod pace;
 mod poll;
 pub(crate) mod pool;
 pub(crate) mod queue;

@@ -10,7 +10,6 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::cap::{CappedWorker, WorkerCap};
-use super::pace::Pace;
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
@@ -21,7 +20,6 @@ use crate::runner::threads::{GracePeriod, Threads};
 ///
 /// To wake a thread takes longer than to run a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes. Workers take entries from a batch without the lock.
-/// They leave a batch of tiny tasks to the first worker for a moment, see [`Pace`].
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// How many entries wait for a worker.
@@ -55,7 +53,6 @@ struct PoolState {
     sleeping: Vec<Thread>,
     /// The worker that was woken and does not run yet.
     waking: Option<ThreadId>,
-    pace: Pace,
     is_closed: bool,
 }
 
@@ -71,10 +68,6 @@ pub(crate) struct SharedBatch {
     cap: Option<Arc<WorkerCap>>,
     /// A batch with a higher priority has arrived, so the workers have to leave this one.
     is_overtaken: AtomicBool,
-    /// A worker has begun it.
-    has_worker: AtomicBool,
-    /// Until then, one worker is enough.
-    solo_until: Option<Instant>,
 }
 
 impl SharedBatch {
@@ -101,14 +94,6 @@ impl SharedBatch {
         let count = self.batch.len().saturating_sub(self.next.swap(self.batch.len(), Ordering::Relaxed));
         self.cap.iter().for_each(|cap| cap.remove_entries(count));
         count
-    }
-
-    /// How much longer the batch is left to the worker that it has.
-    fn solo_time_left(&self) -> Option<Duration> {
-        let has_worker =
-            self.has_worker.load(Ordering::Relaxed) && !self.is_overtaken.load(Ordering::Relaxed);
-        let left = self.solo_until.filter(|_| has_worker)?.saturating_duration_since(Instant::now());
-        (!left.is_zero()).then_some(left)
     }
 
     fn is_startable(&self) -> bool {
@@ -311,18 +296,14 @@ impl Pool {
         cap.iter().for_each(|cap| cap.add_entries(batch.len()));
         let at = state.batches.partition_point(|other| other.priority >= priority);
         state.batches.range(at..).for_each(|later| later.is_overtaken.store(true, Ordering::Relaxed));
-        let (next, is_overtaken, has_worker) = Default::default();
-        let added = Instant::now();
         let shared = SharedBatch {
             queue,
             batch: Arc::clone(batch),
-            next,
-            added,
+            next: AtomicUsize::new(0),
+            added: Instant::now(),
             priority,
             cap: cap.cloned(),
-            is_overtaken,
-            has_worker,
-            solo_until: state.pace.solo_until(batch.len(), added),
+            is_overtaken: AtomicBool::new(false),
         };
         state.batches.insert(at, Arc::new(shared));
         Self::wake_worker(state);
@@ -376,17 +357,13 @@ impl Pool {
         workers.iter().for_each(Thread::unpark);
     }
 
-    /// Releases the lock until this worker is woken or `timeout` passes. It may also return earlier.
-    fn sleep(
-        &self,
-        mut state: MutexGuard<'_, PoolState>,
-        timeout: Option<Duration>,
-    ) -> MutexGuard<'_, PoolState> {
+    /// Releases the lock until this worker is woken. It may also return earlier.
+    fn sleep(&self, mut state: MutexGuard<'_, PoolState>) -> MutexGuard<'_, PoolState> {
         let worker = thread::current();
         let id = worker.id();
         state.sleeping.push(worker);
         drop(state);
-        timeout.map_or_else(thread::park, thread::park_timeout);
+        thread::park();
         let mut state = self.lock();
         if state.waking == Some(id) {
             state.waking = None;
@@ -408,8 +385,7 @@ impl Pool {
             if state.is_closed || state.workers > state.most_workers() {
                 state.workers -= 1;
                 self.count_excess(&state);
-                // This worker may have had a batch to itself, or been woken for entries that another one has to take now.
-                state.batches.iter().for_each(|shared| shared.has_worker.store(false, Ordering::Relaxed));
+                // This worker may have been woken for entries that another one has to take now.
                 if !state.batches.is_empty() {
                     Self::wake_worker(state);
                 }
@@ -419,10 +395,7 @@ impl Pool {
                 // Finished batches would pile up behind one that has reached its cap.
                 state.batches.retain(|shared| shared.left() > 0);
             }
-            let first = state.batches.iter().find(|shared| shared.is_startable());
-            let solo_time = first.and_then(|shared| shared.solo_time_left());
-            if let (Some(shared), None) = (first, solo_time) {
-                shared.has_worker.store(true, Ordering::Relaxed);
+            if let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()) {
                 shared.is_overtaken.store(false, Ordering::Relaxed);
                 let shared = (Arc::clone(shared), shared.cap.as_ref().map(WorkerCap::enter));
                 if has_more {
@@ -430,14 +403,8 @@ impl Pool {
                 }
                 return Some(shared);
             }
-            state = self.sleep(state, solo_time);
+            state = self.sleep(state);
         }
-    }
-
-    /// Records that a worker has run this many tasks in a row.
-    pub(crate) fn record_pace(&self, tasks: u32, began: Instant) {
-        let now = Instant::now();
-        self.lock().pace.record(tasks, began, now);
     }
 
     /// Takes the next entry of a batch. `None` if there is no other, another batch comes first, or a worker has to end.

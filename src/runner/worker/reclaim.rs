@@ -238,7 +238,7 @@ fn read_claimed(
                     entries.into_iter().flatten().partition(|entry| entry.fields.is_empty());
                 deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
                 if !entries.is_empty() {
-                    accepted = Some(instance.accept(queue, consumer, (entries, confirmation), &cancelled));
+                    accepted = instance.accept(queue, consumer, (entries, confirmation), &cancelled);
                 }
             }
             Err(error) if error.outcome() == Outcome::Unknown => {
@@ -249,6 +249,7 @@ fn read_claimed(
                 }
                 let ClaimedEntry { id, deliveries, .. } = claimed.remove(0);
                 queue.leave_pending(&id);
+                queue.store.count_delivery(connection, consumer, &id, deliveries)?;
                 if deliveries >= highest_limits(instance, queue).last_delivery() {
                     give_up_unread(instance, queue, connection, consumer, &id, deliveries);
                 } else {

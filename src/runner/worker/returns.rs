@@ -1,14 +1,17 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 
+use std::time::Duration;
+
 use super::confirm::confirm;
+use super::expiry::record_starts;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, NextInstance, ReturnedEntry, TaskMessage};
+use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
 use crate::runner::text::counted;
 
@@ -125,7 +128,8 @@ pub(crate) fn return_running(
     let mut running = queue.fetched.running();
     running.retain(|fetched| {
         !fetched.batch.is_lost(fetched.index)
-            && !could_expire(fetched.entry())
+            // A task without a counted delivery looks as if it had never started.
+            && !fetched.run().is_some_and(|run| run.could_expire)
             && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
     });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
@@ -135,13 +139,7 @@ pub(crate) fn return_running(
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
         check(queue, "return entries to", consumer, returned)?;
     }
-    Ok(())
-}
-
-/// Only its delivery shows that such a task has started.
-fn could_expire(entry: &Entry) -> bool {
-    let has_deadline = |message| TaskMessage::parse(message).is_ok_and(|it| it.expires_at.is_some());
-    entry.is_first_start() && entry.message().is_some_and(has_deadline)
+    record_starts(instance, queue, connection, Duration::ZERO)
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,

@@ -123,17 +123,18 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-fn a_very_large_task_lowers_the_fetch_limit_of_its_queue() {
-    let (server, (ran, of_ran)) = (Server::start(), unbounded());
-    let runner = TaskRunner::builder(server.url(), "group")
-        .task("note", move |_: &Context, text: String| ran.send(text.len()));
-    let runner = runner.start().expect("it starts");
-    let is_limited = [1, 1 << 20, 1].map(|size| {
-        runner.dispatch("note", &"x".repeat(size)).expect("it is dispatched");
-        assert_eq!(of_ran.recv_timeout(CAP), Ok(size));
-        let mut sizer = runner.instance.queues[0].fetch_sizes().clone();
-        sizer.record(1000, 200_000);
-        sizer.next() == 100
-    });
-    assert_eq!(is_limited, [false, true, true]);
+fn a_long_task_does_not_keep_the_payloads_of_its_fetch_in_memory() {
+    let (server, (go, held)) = (Server::start(), unbounded::<()>());
+    for number in 0..60 {
+        let message = format!(r#"{{"task_name":"note","payload":[{number},"{}"]}}"#, "x".repeat(100_000));
+        server.command(&["XADD", "group:queue", "*", "payload", &message]);
+    }
+    let work = move |_: &Context, (number, _): (u32, String)| {
+        if number == 50 { held.recv_timeout(2 * CAP) } else { Ok(()) }
+    };
+    let runner =
+        TaskRunner::builder(server.url(), "group").workers(60).task("note", work).start().expect("it starts");
+    let in_memory = || runner.instance.queues[0].fetched.all().iter().map(|batch| batch.len()).sum::<usize>();
+    crate::server::wait::wait_until(|| runner.activity().done == 59 && in_memory() == 1);
+    drop(go);
 }

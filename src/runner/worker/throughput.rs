@@ -48,7 +48,7 @@ impl Throughput {
     }
 
     /// The lower measurement, since long tasks that end at the same time by chance look fast once.
-    fn ahead(&self) -> u64 {
+    pub(super) fn ahead(&self) -> u64 {
         self.ahead[0].min(self.ahead[1]).max(self.short)
     }
 

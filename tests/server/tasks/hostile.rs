@@ -134,7 +134,7 @@ fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_
 }
 
 /// Adds messages of the task `note` whose payloads are as long as this.
-fn add_large(bench: &Bench, count: u32, length: usize) {
+pub(super) fn add_large(bench: &Bench, count: u32, length: usize) {
     let script = "local text = string.rep('x', ARGV[2]) for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', \
                   'payload', '{\"task_name\":\"note\",\"payload\":\"' .. text .. '\"}') end";
     bench.server.command(&["EVAL", script, "1", STREAM, &count.to_string(), &length.to_string()]);

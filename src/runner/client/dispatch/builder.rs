@@ -72,7 +72,8 @@ impl<'a, T> Dispatch<'a, T> {
     }
 
     /// Drops each task that has not started by this time. It ends as cancelled when a worker reaches it, and the worker
-    /// reports that. A task that has started keeps its retries.
+    /// reports that. A task that has started keeps its retries, unless its process dies within the first second of
+    /// its first run.
     ///
     /// Defaults to never.
     pub fn expires_at(mut self, time: SystemTime) -> Self {

@@ -13,12 +13,16 @@ use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, S
 use crate::redis::{CallError, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, millis};
+use crate::runner::settings::MAX_PLAIN_READ;
 use crate::runner::threads::StopSignal;
 
 pub(crate) const OTHER_GROUPS: Script = script!("fetch/other_groups");
 const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
+const READ_NEW: Script = script!("fetch/read_new");
+/// The bytes after which that script stops.
+pub(crate) const READ_BYTES: usize = 1 << 20;
 /// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
 const ENTRY_DEPTH: usize = 3;
 
@@ -64,7 +68,8 @@ impl FencedStore<'_> {
 }
 
 /// Reads up to `count` undelivered entries from each of these queues, waiting up to `block` for the first. There must be
-/// at least one queue, and [may be several](QueueStore::reads_queues_together).
+/// at least one queue, and [may be several](QueueStore::reads_queues_together). A count above
+/// [`MAX_PLAIN_READ`] reads only the first queue, and does not wait.
 pub(crate) fn read_new(
     queues: &[&QueueStore],
     connection: &mut BoundedConnection,
@@ -74,14 +79,17 @@ pub(crate) fn read_new(
     stopping: &StopSignal,
 ) -> Result<Vec<Vec<Entry>>, CallError> {
     let keys = &queues[0].keys;
-    let mut read = cmd("XREADGROUP");
-    read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
-    if let Some(block) = block {
-        read.arg("BLOCK").arg(millis(block));
+    let mut read;
+    if count > MAX_PLAIN_READ {
+        read = READ_NEW.eval(&[&keys.stream]);
+        read.arg(&keys.group).arg(consumer).arg(count).arg(READ_BYTES);
+    } else {
+        read = cmd("XREADGROUP");
+        read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
+        read.arg(block.map(|block| ("BLOCK", millis(block)))).arg("STREAMS");
+        queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
+        queues.iter().for_each(|_| _ = read.arg(">"));
     }
-    read.arg("STREAMS");
-    queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
-    queues.iter().for_each(|_| _ = read.arg(">"));
     let read = Request::one(&keys.stream, &read).pack_lists_at(ENTRY_DEPTH);
     // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
     // command after later ones from another connection, such as those that return entries.

@@ -16,6 +16,7 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
+const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
@@ -35,6 +36,18 @@ pub(crate) enum Holding {
     Deleted,
     /// This server has never delivered it, and its id may name another task.
     Foreign,
+}
+
+impl Holding {
+    fn parse(value: &Value) -> Option<Self> {
+        match text(value)? {
+            "held" => Some(Self::Held),
+            "lost" => Some(Self::Lost),
+            "deleted" => Some(Self::Deleted),
+            "foreign" => Some(Self::Foreign),
+            _ => None,
+        }
+    }
 }
 
 /// An entry that needs a heartbeat, and whether another server may have delivered it.
@@ -83,16 +96,9 @@ impl QueueStore {
             count += 1;
         }
         let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
-        let parse = |value: &Value| match text(value)? {
-            "held" => Some(Holding::Held),
-            "lost" => Some(Holding::Lost),
-            "deleted" => Some(Holding::Deleted),
-            "foreign" => Some(Holding::Foreign),
-            _ => None,
-        };
         let found = list(reply)
             .filter(|found| found.len() == count)
-            .and_then(|found| found.iter().map(parse).collect());
+            .and_then(|found| found.iter().map(Holding::parse).collect());
         Ok((found.ok_or_else(malformed)?, cancelled))
     }
 
@@ -122,6 +128,21 @@ impl QueueStore {
             has_waited,
         });
         Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
+    }
+
+    /// Counts the delivery of a claimed entry. A first delivery is counted already, and needs no call.
+    pub(crate) fn count_delivery(
+        &self,
+        connection: &mut BoundedConnection,
+        consumer: &str,
+        id: &str,
+        delivery: u32,
+    ) -> Result<Holding, CallError> {
+        if delivery <= 1 {
+            return Ok(Holding::Held);
+        }
+        let mut eval = COUNT_DELIVERY.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer, id]);
+        Holding::parse(&connection.send(&self.keys.stream, eval.arg(delivery))?).ok_or_else(malformed)
     }
 
     /// Reads the first entries, as many as fit into one call, and the ids of cancelled tasks. An entry is `None` if this

@@ -1,5 +1,6 @@
 -- Claims pending entries for a consumer: first those that were handed back or wait for a task that its instance knows,
 -- then those that have been idle for the reclaim delay. It does not read them.
+-- Only a first delivery is counted here. A later one counts once its task starts, see `count_delivery.lua`.
 --
 -- Only one consumer at a time searches through all pending entries, 1000 per call. The key `search` has the id at which
 -- the search continues, and the consumer. It expires if that consumer stops searching.
@@ -27,7 +28,7 @@ local now = server_millis()
 
 local claimed, deleted = {}, {}
 local function claim(id, count, has_waited)
-  if #redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', count + 1, 'JUSTID') == 0 then
+  if #redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', math.max(count, 1), 'JUSTID') == 0 then
     redis.call('XACK', stream, group, id)
     deleted[#deleted + 1] = id
     return

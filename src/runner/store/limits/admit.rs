@@ -54,7 +54,7 @@ impl QueueStore {
         request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
         let StartRequest { entry, consumer, lanes, expires, may_be_uncharged } = *request;
-        let is_unstarted = expires && entry.is_first_start();
+        let is_unstarted = expires && !entry.has_run();
         let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
         let mut eval = self.eval_ending(START, &[]);

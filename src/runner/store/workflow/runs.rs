@@ -11,6 +11,8 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 pub(crate) enum RunUpdate {
+    /// Only makes the record exist.
+    Start,
     Progress(Progress),
     /// As JSON.
     Checkpoint(String),
@@ -26,6 +28,7 @@ impl QueueStore {
         update: RunUpdate,
     ) -> Result<bool, Error> {
         let (line, what, value) = match update {
+            RunUpdate::Start => (0, "start", String::new()),
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
@@ -37,10 +40,19 @@ impl QueueStore {
             == Value::Int(1))
     }
 
-    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
+    /// Whether a run of this task has saved anything.
+    pub(crate) fn has_run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
+        Ok(self.run_record(connection, id)? != Value::Nil)
+    }
+
+    fn run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<Value, Error> {
         let key = self.keys.records();
         let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Run(id).to_string()));
-        let reply = reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))?;
+        reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))
+    }
+
+    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
+        let reply = self.run_record(connection, id)?;
         let (progress, checkpoint) =
             text(&reply).and_then(|record| record.split_once('\n')).unwrap_or_default();
         let parse = |(done, total): (&str, &str)| {

@@ -1,6 +1,6 @@
 -- Stores a task's progress or checkpoint, if this delivery still holds its entry. The record has a line for each.
 -- KEYS: records, expiries, stream.
--- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1 or 2), its text.
+-- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1, 2 or 0 for none), its text.
 -- Returns whether it was stored.
 --#include "records.lua"
 --#include "../includes/access.lua"

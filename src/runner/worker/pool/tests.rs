@@ -36,51 +36,11 @@ fn the_worker_that_fell_asleep_last_is_woken_first() {
 }
 
 #[test]
-fn all_workers_join_a_batch_whose_tasks_are_not_tiny_after_all() {
+fn one_batch_wakes_all_workers() {
     let pool = Arc::default();
     let workers = [(); 5].map(|()| sleeping_worker(&pool));
-    let later = Instant::now() + CAP;
-    pool.lock().pace.record(100, later, later);
     add(&pool, 0, 100);
     workers.iter().for_each(|worker| assert_eq!(worker.recv_timeout(CAP), Ok(Some(0))));
-    assert!(pool.lock().batches[0].solo_until.is_some_and(|until| until <= Instant::now()));
-}
-
-/// A pool whose batch is left to its first worker for longer than a test waits.
-fn solo_pool() -> Arc<Pool> {
-    let pool = Arc::<Pool>::default();
-    add(&pool, 0, 100);
-    Arc::get_mut(&mut pool.lock().batches[0]).expect("no worker has it").solo_until =
-        Some(Instant::now() + 10 * CAP);
-    assert_eq!(worker(&pool).recv_timeout(CAP), Ok(Some(0)));
-    pool
-}
-
-#[test]
-fn an_urgent_entry_interrupts_a_batch_that_is_left_to_one_worker() {
-    let pool = solo_pool();
-    let waiting = sleeping_worker(&pool);
-    add(&pool, 1, 1);
-    assert_eq!(waiting.recv_timeout(CAP), Ok(Some(1)));
-    // Its worker has had to leave it, so another goes on at once.
-    assert_eq!(worker(&pool).recv_timeout(CAP), Ok(Some(0)));
-}
-
-#[test]
-fn a_stop_ends_the_workers_that_wait_to_join_a_batch() {
-    let pool = solo_pool();
-    let waiting = [(); 2].map(|()| sleeping_worker(&pool));
-    assert_eq!(pool.close().len(), 1);
-    assert_eq!(waiting.map(|worker| worker.recv_timeout(CAP)), [Ok(None); 2]);
-}
-
-#[test]
-fn another_worker_takes_over_a_batch_whose_only_worker_has_to_end() {
-    let pool = solo_pool();
-    let waiting = sleeping_worker(&pool);
-    pool.lock().target = 1;
-    assert!(pool.next_batch().is_none());
-    assert_eq!(waiting.recv_timeout(CAP), Ok(Some(0)));
 }
 
 #[test]

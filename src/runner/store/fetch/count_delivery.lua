@@ -1,0 +1,10 @@
+-- Counts a delivery that `reclaim.lua` has left uncounted.
+-- KEYS: stream.
+-- ARGV: group, consumer, the entry's id, the number of this delivery.
+-- Returns the name of a `Holding`.
+local stream = KEYS[1]
+local group, consumer, id, delivery = unpack(ARGV)
+
+local row = redis.call('XPENDING', stream, group, id, id, 1, consumer)[1]
+if not row or row[4] ~= delivery - 1 then return 'lost' end
+return redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', delivery, 'JUSTID')[1] and 'held' or 'deleted'

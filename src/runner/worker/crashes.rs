@@ -1,0 +1,99 @@
+//! Charging a crash only to the tasks that had started, and finding the one that causes it.
+//!
+//! The server counts an entry's first delivery when it is fetched, so healthy tasks need no further call. It counts each
+//! later one when the task starts. A task that was present at several crashes is a suspect, and an instance runs one suspect
+//! at a time.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use super::admission::FAILURE_PAUSE;
+use super::instance::Instance;
+use super::queue::QueueState;
+use crate::clock::Instant;
+use crate::panics::locked;
+use crate::runner::error::Error;
+use crate::runner::model::{MIN_CRASHES, NextInstance};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::store::Holding;
+
+/// How long a worker waits for another suspect to end, and how often it checks.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+
+/// The batch and index of the suspect that this instance has started last.
+#[derive(Debug, Default)]
+pub(crate) struct LastSuspect(Mutex<(Weak<EntryBatch>, usize)>);
+
+impl LastSuspect {
+    /// Succeeds once the last one is settled or hangs. Until it is settled, a crash would be charged to it.
+    fn try_replace(&self, next: &FetchedEntry, hung_after: Duration) -> bool {
+        let mut slot = locked(&self.0);
+        let last = slot.0.upgrade().map(|batch| FetchedEntry { batch, index: slot.1 });
+        let is_free = last
+            .is_none_or(|last| last.is_settled() || last.run().is_some_and(|run| run.is_hung(hung_after)));
+        if is_free {
+            *slot = (Arc::downgrade(&next.batch), next.index);
+        }
+        is_free
+    }
+}
+
+/// Counts the delivery of an entry that has come back. Returns whether the caller goes on with it.
+pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
+    let entry = fetched.entry();
+    if entry.deliveries <= 1 {
+        return true;
+    }
+    if is_suspect(instance, fetched)
+        && let Err(to) = wait_for_turn(instance, queue, fetched)
+    {
+        instance.reassign(queue, fetched.clone(), to);
+        return false;
+    }
+    let mut connection = instance.worker_connection(queue);
+    match queue.store.count_delivery(&mut connection, &fetched.batch.consumer, &entry.id, entry.deliveries) {
+        Ok(Holding::Held) => return true,
+        Ok(Holding::Deleted) => {
+            if fetched.batch.set_deleted(fetched.index) {
+                instance.report_deleted(queue, &entry.id);
+            }
+            return true;
+        }
+        Ok(Holding::Lost | Holding::Foreign) => fetched.end_heartbeats(),
+        Err(error) => {
+            let action =
+                format!("start the reclaimed task {} in queue {:?}", entry.task_id(), queue.store.name);
+            instance.report_unless(&instance.exiting, Error::call(action, error));
+            instance.stopping.wait(FAILURE_PAUSE);
+            instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
+        }
+    }
+    false
+}
+
+/// Under a Go leader, ordinary failures look like crashes. A cancelled task does not run.
+fn is_suspect(instance: &Instance, fetched: &FetchedEntry) -> bool {
+    fetched.entry().counts().crashes >= MIN_CRASHES
+        && fetched.cancelled_at().is_none()
+        && instance.go_leader().is_none()
+}
+
+/// The error says who gets the suspect instead.
+fn wait_for_turn(
+    instance: &Instance,
+    queue: &QueueState,
+    fetched: &FetchedEntry,
+) -> Result<(), NextInstance> {
+    let end = Instant::now() + LONGEST_WAIT;
+    while !instance.last_suspect.try_replace(fetched, instance.settings.hung_after) {
+        if instance.stopping.wait(CHECK_EVERY) || queue.is_paused() {
+            return Err(NextInstance::AnyAtOnce);
+        }
+        // If it came back at once, it would keep new tasks from the workers.
+        if Instant::now() >= end {
+            return Err(NextInstance::AnyAfterDelay);
+        }
+    }
+    Ok(())
+}

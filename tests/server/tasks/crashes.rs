@@ -1,0 +1,133 @@
+//! A crash is charged only to the tasks that had started.
+
+use std::env;
+use std::time::SystemTime;
+
+use rustix::process::{Signal, getpid, kill_process};
+use taskrunner::runner::Task;
+
+use super::*;
+use crate::support::{Gate, Process, Proxy, test_command};
+
+/// The number of deliveries of each pending entry.
+fn deliveries(bench: &Bench) -> Vec<i64> {
+    let rows = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "9999"]);
+    rows.list().iter().map(|row| row.list()[3].int()).collect()
+}
+
+/// Makes all pending entries look as if the reclaim delay had passed, perhaps after this many deliveries.
+fn abandon(bench: &Bench, deliveries: &str) {
+    let script = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], ARGV[1], '-', '+', 9999)) do \
+        redis.call('XCLAIM', KEYS[1], ARGV[1], 'gone', 0, row[1], 'IDLE', 60000, 'RETRYCOUNT', tonumber(ARGV[2]) or row[4], 'JUSTID') end \
+        for _, key in ipairs(redis.call('KEYS', '*:reclaim*')) do redis.call('DEL', key) end";
+    assert_eq!(bench.server.command(&["EVAL", script, "1", STREAM, &bench.group, deliveries]), Reply::Nil);
+}
+
+fn with_fetched(count: u32, deliveries: &str) -> Bench {
+    let bench = Bench::new("crashes");
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    bench.pour(count);
+    leave_all(&bench);
+    abandon(&bench, deliveries);
+    bench
+}
+
+#[test]
+fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
+    if let (Ok(url), Ok(group)) = (env::var("CRASH_URL"), env::var("CRASH_GROUP")) {
+        let work = |context: &Context, number: u32| {
+            context.sleep(Duration::from_millis(if number == 4 { 20 } else { 50 }))?;
+            TaskResult::Ok(if number == 4 { kill_process(getpid(), Signal::KILL) } else { Ok(()) }?)
+        };
+        let queue = Queue::new("tests", "queue").reclaim_delay(5 * RECLAIM);
+        let runner =
+            TaskRunner::builder(url, group).queue(queue).task(Task::new("note").retries(0), work).start()?;
+        wait_until(|| runner.client().stats().is_ok_and(|stats| stats.length == 0));
+        return Ok(runner.stop(CAP)?);
+    }
+    let bench = with_fetched(30, "0");
+    let mut worker =
+        test_command("tasks::crashes::only_the_task_that_kills_its_process_becomes_a_dead_letter");
+    worker.env("CRASH_URL", bench.server.url()).env("CRASH_GROUP", &bench.group);
+    let crashes = (0..10)
+        .take_while(|_| Process::capture(&mut worker).exit_code() == 137)
+        .inspect(|_| abandon(&bench, ""));
+    assert_eq!((crashes.count(), bench.left()), (5, (0, 0)));
+    let dead = bench.dead();
+    assert_eq!(
+        Vec::from_iter(dead.iter().map(|it| field(it, "payload"))),
+        [r#"{"task_name":"note","payload":4}"#]
+    );
+    Ok(())
+}
+
+#[test]
+fn a_reclaimed_task_is_charged_when_it_starts() -> TaskResult {
+    let (bench, gate) = (with_fetched(1500, "1"), Gate::new());
+    let held = gate.clone();
+    let work = move |_: &Context, number: u32| if number == 500 { held.pass() } else { Ok(()) };
+    let _runner = bench.builder().workers(1).task("note", work).start()?;
+    gate.hold(|| assert_eq!(deliveries(&bench).iter().rev().position(|count| *count == 2), Some(1000)));
+    Ok(())
+}
+
+#[test]
+fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
+    let (bench, (ran, runs), (go, held)) = (with_fetched(2, "3"), unbounded(), unbounded::<()>());
+    let work = move |context: &Context, number: u32| {
+        ran.send((number, context.attempt()))?;
+        if number != 0 {
+            held.recv_timeout(CAP).ok();
+        }
+        TaskResult::Ok(())
+    };
+    let runner = bench
+        .builder()
+        .queue(bench.queue().reclaim_delay(3 * RECLAIM))
+        .workers(2)
+        .task("note", work)
+        .start()?;
+    let (first, _) = runs.recv_timeout(CAP)?;
+    runner.dispatch("note", &0)?;
+    assert_eq!(runs.recv_timeout(CAP)?, (0, 1));
+    drop(go);
+    assert_eq!(runs.recv_timeout(CAP)?, (3 - first, 4));
+    Ok(())
+}
+
+#[test]
+fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> TaskResult {
+    let (bench, gate, (note, ran)) = (Bench::new("crashes"), Gate::new(), noting::<u32>());
+    let (client, proxy, held) = (bench.client().connect()?, Proxy::to(&bench.server), gate.clone());
+    let (task, deadline) = (Task::<u32>::new("note"), SystemTime::now() + Duration::from_secs(4));
+    let has_record = || !bench.server.command(&["KEYS", "*records*"]).list().is_empty();
+    assert!(task.prepare(&client).expires_at(deadline).send_many(0..20).iter().all(Result::is_ok));
+    let crashing = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).workers(1);
+    let _crashing = crashing.task(&task, move |_: &Context, _| held.pass()).start()?;
+    gate.hold(|| {
+        wait_until(has_record);
+        proxy.refuse(true);
+        proxy.reset_all();
+        leave_all(&bench);
+        abandon(&bench, "");
+        wait_until(|| SystemTime::now() > deadline + Duration::from_millis(2));
+        let _runner = bench.builder().task(&task, note).start().expect("it starts");
+        bench.is_emptied();
+        proxy.refuse(false);
+    });
+    assert_eq!((Vec::from_iter(ran.try_iter()), has_record()), (vec![(0, 2)], false));
+    Ok(())
+}
+
+#[test]
+fn the_record_of_a_start_ends_with_its_task() -> TaskResult {
+    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    let (held, has_record) =
+        (gate.clone(), || !bench.server.command(&["KEYS", "*records*"]).list().is_empty());
+    let runner = bench.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
+    task.prepare(runner.client()).expires_at(SystemTime::now() + CAP).send(&())?;
+    gate.hold(|| wait_until(has_record));
+    bench.is_emptied();
+    assert!(!has_record());
+    Ok(())
+}

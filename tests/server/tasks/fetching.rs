@@ -1,0 +1,95 @@
+//! Fetching ahead harms neither the server nor other tasks.
+
+use serde::de::IgnoredAny;
+
+use super::hostile::{add_large, limit_replies};
+use super::*;
+use crate::support::{Gate, Proxy};
+
+#[test]
+fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
+    for are_left in [false, true] {
+        let bench = Bench::new("bounded");
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+        bench.pour(1100);
+        add_large(&bench, 600, 30_000);
+        if are_left {
+            leave_all(&bench);
+        }
+        limit_replies(&bench, "5mb");
+        // So many workers make large fetches at any speed.
+        let runner =
+            bench.builder().workers(300).batch(1000).task("note", noting::<IgnoredAny>().0).start()?;
+        bench.is_emptied();
+        assert!(!bench.server.log().contains("output buffer limits"), "left by another instance: {are_left}");
+        assert_eq!(runner.activity().done, 1700);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
+    let bench = Bench::new("bounded");
+    let mut commands = bench.server.monitor(CAP);
+    bench.pour(200);
+    let _runner = bench.builder().workers(320).batch(1000).task("note", noting::<u32>().0).start()?;
+    let fetch = commands.find(|line| line.contains("BLOCK")).expect("it waits");
+    assert!(fetch.contains(r#""COUNT" "100""#), "{fetch}");
+    Ok(())
+}
+
+#[test]
+fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskResult {
+    for weight in [1, 6] {
+        let (bench, (ran, runs), (go, held)) = (Bench::new("emptied"), unbounded(), unbounded::<()>());
+        let [tiny, urgent] =
+            ["tiny", "note"].map(|name| taskrunner::runner::Task::<u32>::new(name).queue("urgent"));
+        let client = bench.client().connect()?;
+        assert!(tiny.dispatch_many(&client, 0..5000).iter().all(Result::is_ok));
+        let runner = bench
+            .builder()
+            .add_queue(Queue::named("urgent").weight(weight))
+            .workers(1)
+            .task(&tiny, noting().0);
+        let runner = runner
+            .task("note", move |_: &Context, number: u32| {
+                ran.send(number).ok();
+                held.recv_timeout(Duration::from_millis(100)).ok();
+                TaskResult::Ok(())
+            })
+            .start()?;
+        wait_until(|| runner.activity().done == 5000);
+        bench.pour(1000);
+        // By then the instance has handed back what it fetched at the speed of the tiny tasks.
+        wait_until(|| client.stats().is_ok_and(|it| it.running == 1 && it.length < 998));
+        urgent.dispatch(&client, &0)?;
+        runs.try_iter().count();
+        assert!((0..4).any(|_| runs.recv_timeout(CAP) == Ok(0)), "weight {weight}");
+        drop(go);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_purge_of_a_paused_queue_covers_prefetched_tasks() -> TaskResult {
+    let (bench, gate) = (Bench::new("purge"), Gate::new());
+    let (client, proxy, held) = (bench.client().connect()?, Proxy::to(&bench.server), gate.clone());
+    let stats = || client.stats().expect("the server answers");
+    proxy.delay(Duration::from_millis(10));
+    bench.pour(2000);
+    let runner =
+        TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).call_limit(CAP).workers(1);
+    let _runner = runner
+        .task("note", move |_: &Context, number: u32| if number == 1000 { held.pass() } else { Ok(()) })
+        .start()?;
+    gate.hold(|| {
+        let (inspector, queue) = (client.inspector(), client.queue_name());
+        let purged = inspector
+            .pause(queue)
+            .and(inspector.purge(queue, TaskState::QUEUED, drop))
+            .expect("it is purged");
+        wait_until(|| stats().running == 1);
+        assert_eq!((purged, stats().length), (1000, 1));
+    });
+    Ok(())
+}
