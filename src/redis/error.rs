@@ -9,6 +9,10 @@ use super::deadline::Deadline;
 use super::server::Address;
 use crate::causes::with_causes;
 
+/// The end of every error about a command that is refused for its size.
+pub(super) const TOO_LARGE: &str =
+    "it is too large for this server; send less, or raise proto-max-bulk-len and client-query-buffer-limit";
+
 /// What may have happened to a command that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -81,6 +85,11 @@ impl CallError {
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.class
+    }
+
+    /// Whether the server has refused a command for its size.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.message.ends_with(TOO_LARGE)
     }
 
     /// Whether the server has refused a command because it has reached `maxmemory`.
