@@ -6,6 +6,9 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
+#[path = "support/proxy.rs"]
+#[allow(dead_code, reason = "the round trip need not be exact")]
+mod proxy;
 #[path = "support/report.rs"]
 mod report;
 #[path = "../tests/support/server.rs"]
@@ -14,10 +17,11 @@ mod server;
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::{env, fs, thread};
 
 use report::{STAGE_LIMIT, number};
 use server::{Reply, Server};
+use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
     Builder, Client, Completion, Context, ErrorKind, Retention, Retry, Schedule, Stats, Task, TaskQuery,
     TaskResult, TaskRunner, TaskState,
@@ -26,6 +30,8 @@ use taskrunner::runner::{
 const LIMIT_MS: f64 = 50.0;
 /// For the operations whose names start with `*`.
 const EXCEPTION_MS: f64 = 500.0;
+/// How much the server may grow while large tasks are fetched.
+const GROWTH_MB: f64 = 140.0;
 const HOUR: Duration = Duration::from_secs(3600);
 const STATES: [&str; 9] =
     ["waiting", "delayed", "limited", "failing", "unhandled", "dead", "outbox", "deleted", "migrated"];
@@ -64,6 +70,23 @@ fn main() -> ExitCode {
     ];
     for (name, run) in many.into_iter().filter(|(name, _)| wanted(name)) {
         is_within &= print(name, &counts.map(|count| run(Trial::new(), count)));
+    }
+    if wanted("behind tiny ones") {
+        report::header(&[
+            "tasks of 1 MB behind tiny ones",
+            "growth, MB",
+            "slowest command, ms",
+            "demoted leaders",
+        ]);
+        for (name, delay) in [("loopback", None), ("1 ms round trip", Some(Duration::from_micros(500)))] {
+            // A fetch can have any mix of both kinds.
+            let trials = [0, 25, 50, 75]
+                .map(|more| Trial::new().large_behind_tiny(100_000 + more, 1000 / scale, delay));
+            let worst @ [growth, ms, demoted] =
+                [0, 1, 2].map(|at| trials.iter().map(|it| it[at]).fold(0.0, f64::max));
+            report::row(name, worst.map(number));
+            is_within &= growth < GROWTH_MB && ms < EXCEPTION_MS && demoted == 0.0;
+        }
     }
     if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -282,6 +305,42 @@ impl Trial {
             if state == "outbox" { "purge --yes --queue next" } else { "purge --yes --queue queue" },
         );
         self.slowest
+    }
+
+    /// Returns by how many MB the server grew, the ms of the slowest command, and how many of eight leaders were demoted.
+    fn large_behind_tiny(mut self, tiny: usize, large: usize, delay: Option<Duration>) -> [f64; 3] {
+        self.fill("waiting", tiny, 0);
+        self.fill("waiting", large, 1_000_000);
+        let mut admin = self.server.admin_within(STAGE_LIMIT);
+        let mut megabytes = |name| {
+            let info = admin.command(&["INFO", "memory"]);
+            report::field(info.text(), name).and_then(|it| it.parse::<f64>().ok()).expect("a number") / 1e6
+        };
+        let store = RedisStore::open(&self.server.url()).expect("a good URL");
+        let elector = |group: u8| {
+            Elector::builder(store.clone(), group.to_string()).ttl(Duration::from_secs(1)).start()
+        };
+        let electors = Vec::from_iter((0..8).map(|group| elector(group).expect("it starts")));
+        let terms =
+            Vec::from_iter(electors.iter().map(|it| it.wait_for_leadership(STAGE_LIMIT).expect("it leads")));
+        let proxy = delay.map(|delay| proxy::Proxy::start(&self.server, delay).expect("it listens"));
+        let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(self.server.port(), |it| it.port));
+        let before = megabytes("used_memory");
+        let runner =
+            TaskRunner::builder(url, "bench").task("job", |_: &Context, _: Payload| TaskResult::Ok(()));
+        // The server's own count leaves out the memory of scripts.
+        let path = format!("/proc/{}/status", self.server.pid());
+        let resident_mb = |name| {
+            let status = fs::read_to_string(&path).expect("Linux has it");
+            report::field(&status, name)
+                .and_then(|it| it.strip_suffix(" kB")?.parse::<f64>().ok())
+                .expect("a number")
+                * 1024e-6
+        };
+        let resident = resident_mb("VmRSS");
+        self.run_until("run", runner, |it| it.length == 0);
+        let growth = (megabytes("used_memory_peak") - before).max(resident_mb("VmHWM") - resident);
+        [growth, self.slowest["run"].0, terms.iter().filter(|term| !term.is_valid()).count() as f64]
     }
 
     fn schedules(mut self, count: usize) -> Slowest {

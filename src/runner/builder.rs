@@ -224,7 +224,7 @@ impl Builder {
     /// Whatever this is, a reply has at most 100 tasks, or 1 MiB plus 20 tasks. A fetch of more than 100 takes a script
     /// that counts the bytes, and about three times as much of the server's time for each task.
     ///
-    /// Defaults to 100, or to 1,000 if even the fastest fetch has taken half a millisecond or more.
+    /// Defaults to 100, or to 2,500 if even the fastest fetch has taken half a millisecond or more.
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = Some(batch);
         self

@@ -239,7 +239,8 @@ const MAX_BATCH: u32 = 100_000;
 const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
 /// The most entries that are read without a script that counts their bytes.
 pub(crate) const MAX_PLAIN_READ: u32 = 100;
-const FAR_BATCH: u32 = 1000;
+/// One command acknowledges a whole fetch, and must have fewer than 3,000 arguments.
+pub(crate) const FAR_BATCH: u32 = 2500;
 
 impl Settings {
     /// The most entries that one fetch asks for. Only for a distant server does the script save more than it costs.
@@ -386,6 +387,6 @@ mod tests {
             let settings = Settings { batch, ..Settings::default() };
             [100, 1000].map(|micros| settings.batch_for(Duration::from_micros(micros)))
         };
-        assert_eq!([None, Some(1000), Some(5000)].map(sizes), [[100, 1000], [1000; 2], [5000; 2]]);
+        assert_eq!([None, Some(1000), Some(5000)].map(sizes), [[100, 2500], [1000; 2], [5000; 2]]);
     }
 }

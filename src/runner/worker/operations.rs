@@ -17,6 +17,7 @@ use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{NextInstance, UniqueLock, belongs_to_other_group};
+use crate::runner::settings::FAR_BATCH;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
@@ -26,9 +27,9 @@ use crate::runner::text::counted;
 
 /// How many settlements one call carries, unless its kind says otherwise.
 pub(super) const BATCH: usize = 1000;
-/// How many settlements of one kind the settler takes. Acknowledgements are sent that many at a time, in a command that
-/// must have fewer than 3,000 arguments.
-pub(super) const CAPACITY: usize = 2500;
+/// How many settlements of one kind the settler takes. Acknowledgements are sent that many at a time, so that they keep up with
+/// full fetches.
+pub(super) const CAPACITY: usize = FAR_BATCH as usize;
 /// How long one kind of operation can go on before the others get their turn.
 pub(super) const TURN: Duration = Duration::from_millis(50);
 
