@@ -2,17 +2,17 @@
 
 -- A lane's line: its held-back tasks, as a doubly linked list of their records. The first one's `before` is meaningless,
 -- so that taking a task from the front changes no other.
-local line = {}
 
 -- How many tasks are searched from each end for the place of a task that arrives out of order.
 local REACH = 100
 
-local function is_older(task, other) return is_before(task.first_entry, other.first_entry) end
+local function has_earlier_entry(task, other) return is_before(task.first_entry, other.first_entry) end
 
 -- The ids of the two tasks between which this one was dispatched. If those are out of reach, it goes `REACH` places from
--- the back.
+-- the back. Coalescing has its own order, and sets the lane's `is_older`.
 local function find_place(limits, lane, task)
   local front, back, behind = lane.first, lane.last, nil
+  local is_older = lane.is_older or has_earlier_entry
   for _ = 1, REACH do
     local late = back and limits.peek(back)
     if not late or not is_older(task, late) then break end
@@ -32,7 +32,7 @@ end
 
 -- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
 -- With `ahead`, it goes right behind that task.
-function line.add(limits, lane, task, ahead)
+local function join_line(limits, lane, task, ahead)
   local before, after = ahead and ahead.id or lane.last, ahead and ahead.after
   if task.passed == 0 then before, after = find_place(limits, lane, task) end
   connect(limits, lane, before, task.id)
@@ -40,7 +40,7 @@ function line.add(limits, lane, task, ahead)
   lane.limit.waiting = lane.limit.waiting + 1
 end
 
-function line.remove(limits, lane, task)
+local function leave_line(limits, lane, task)
   connect(limits, lane, lane.first ~= task.id and task.before, task.after)
   task.before, task.after, lane.limit.waiting = nil, nil, math.max(lane.limit.waiting - 1, 0)
 end
