@@ -102,6 +102,8 @@ pub(crate) enum Transition {
 pub(crate) enum NextInstance {
     /// Any instance, after the reclaim delay.
     AnyAfterDelay,
+    /// Any instance, after this time or the reclaim delay, whichever is shorter.
+    AnyAfter(Duration),
     /// Any instance, at once.
     AnyAtOnce,
     /// An instance that knows this task, at once, and any other one after the entry has waited for that.

@@ -29,7 +29,7 @@ impl Turns {
     }
 
     /// An empty queue owes nothing, and no queue owes more than `most_held` tasks: as many as the instance would now hold.
-    /// Otherwise a large fetch, of short tasks or of ones that were handed back, would cost it the wait for as many long ones.
+    /// Otherwise, after fetching 1,000 short tasks, a queue would wait for 1,000 long ones of another.
     pub(crate) fn limit_debts(&mut self, most_held: u64, is_empty: impl Fn(usize) -> bool) {
         for (queue, position) in self.positions.iter_mut().enumerate() {
             let tasks = if is_empty(queue) { 0 } else { most_held };

@@ -226,6 +226,10 @@ impl EntryBatch {
         self.set_lost(index);
     }
 
+    pub(crate) fn has_started(&self, index: usize) -> bool {
+        self.entries[index].run.get().is_some()
+    }
+
     pub(crate) fn is_lost(&self, index: usize) -> bool {
         self.entries[index].state.load(Ordering::Acquire) == RUNNING_LOST
     }
@@ -305,7 +309,12 @@ impl FetchedEntry {
         self.batch.entries[self.index].is_foreign.load(Ordering::Acquire)
     }
 
-    pub(crate) fn is_settled(&self) -> bool {
+    /// Whether the task was delivered before, as this entry or another.
+    pub(crate) fn may_have_run(&self) -> bool {
+        self.batch.is_reclaimed() || self.entry().retried().is_some()
+    }
+
+    fn is_settled(&self) -> bool {
         self.batch.entries[self.index].state.load(Ordering::Acquire) == RELEASED
     }
 
@@ -342,6 +351,24 @@ impl FetchedEntry {
     /// counts from the last heartbeat.
     pub(crate) fn end_heartbeats(&self) {
         self.batch.end_heartbeats(self.index);
+    }
+}
+
+/// The batch and index of the suspect of a crash that this instance has started last.
+#[derive(Debug, Default)]
+pub(crate) struct LastSuspect(Mutex<(Weak<EntryBatch>, usize)>);
+
+impl LastSuspect {
+    /// Succeeds once the last one is settled or hangs. Until it is settled, a crash would be charged to it.
+    pub(crate) fn try_replace(&self, next: &FetchedEntry, hung_after: Duration) -> bool {
+        let mut slot = locked(&self.0);
+        let last = slot.0.upgrade().map(|batch| FetchedEntry { batch, index: slot.1 });
+        let is_free = last
+            .is_none_or(|last| last.is_settled() || last.run().is_some_and(|run| run.is_hung(hung_after)));
+        if is_free {
+            *slot = (Arc::downgrade(&next.batch), next.index);
+        }
+        is_free
     }
 }
 

@@ -5,7 +5,7 @@ use super::queue::QueueState;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::EntryBatch;
-use crate::runner::store::{BoundedConnection, Holding, on_one_server};
+use crate::runner::store::{BoundedConnection, HeartbeatRequest, Holding, on_one_server};
 
 /// Sends heartbeats for the batches that still need them once it is the caller's turn, and marks the entries that this
 /// instance has lost. The connection must be kept [on one server](on_one_server) in this generation.
@@ -31,7 +31,11 @@ pub(super) fn confirm(
         }
         let mut rest = &entries[..];
         while !rest.is_empty() {
-            let requests = rest.iter().map(|(batch, index, is_in_doubt)| (batch.entry(*index), *is_in_doubt));
+            let requests = rest.iter().map(|&(batch, index, is_in_doubt)| HeartbeatRequest {
+                entry: batch.entry(index),
+                is_in_doubt,
+                has_started: batch.has_started(index),
+            });
             let (found, cancelled) = queue.store.heartbeat(connection, &batches[0].consumer, requests)?;
             queue.fetched.cancel(&cancelled);
             for (holding, &(batch, index, _)) in found.iter().zip(rest) {

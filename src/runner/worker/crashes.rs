@@ -4,40 +4,23 @@
 //! later one when the task starts. A task that was present at several crashes is a suspect, and an instance runs one suspect
 //! at a time.
 
-use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use super::admission::FAILURE_PAUSE;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
-use crate::panics::locked;
+use crate::log;
 use crate::runner::error::Error;
 use crate::runner::model::{MIN_CRASHES, NextInstance};
-use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::Holding;
 
 /// How long a worker waits for another suspect to end, and how often it checks.
-const LONGEST_WAIT: Duration = Duration::from_secs(1);
+const LONGEST_WAIT: Duration = Duration::from_millis(100);
 const CHECK_EVERY: Duration = Duration::from_millis(5);
-
-/// The batch and index of the suspect that this instance has started last.
-#[derive(Debug, Default)]
-pub(crate) struct LastSuspect(Mutex<(Weak<EntryBatch>, usize)>);
-
-impl LastSuspect {
-    /// Succeeds once the last one is settled or hangs. Until it is settled, a crash would be charged to it.
-    fn try_replace(&self, next: &FetchedEntry, hung_after: Duration) -> bool {
-        let mut slot = locked(&self.0);
-        let last = slot.0.upgrade().map(|batch| FetchedEntry { batch, index: slot.1 });
-        let is_free = last
-            .is_none_or(|last| last.is_settled() || last.run().is_some_and(|run| run.is_hung(hung_after)));
-        if is_free {
-            *slot = (Arc::downgrade(&next.batch), next.index);
-        }
-        is_free
-    }
-}
+/// When a suspect that got no turn is offered again. If it came back at once, it would keep new tasks from the workers.
+const OFFER_AFTER: Duration = Duration::from_secs(1);
 
 /// Counts the delivery of an entry that has come back. Returns whether the caller goes on with it.
 pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
@@ -79,7 +62,7 @@ fn is_suspect(instance: &Instance, fetched: &FetchedEntry) -> bool {
         && instance.go_leader().is_none()
 }
 
-/// The error says who gets the suspect instead.
+/// Waits until no other suspect runs. On failure, returns how to hand the entry back.
 fn wait_for_turn(
     instance: &Instance,
     queue: &QueueState,
@@ -90,10 +73,14 @@ fn wait_for_turn(
         if instance.stopping.wait(CHECK_EVERY) || queue.is_paused() {
             return Err(NextInstance::AnyAtOnce);
         }
-        // If it came back at once, it would keep new tasks from the workers.
         if Instant::now() >= end {
-            return Err(NextInstance::AnyAfterDelay);
+            return Err(NextInstance::AnyAfter(OFFER_AFTER));
         }
     }
+    let (id, crashes) = (fetched.entry().task_id(), fetched.entry().counts().crashes);
+    log::warn!(
+        "task {id} in queue {:?} has been through {crashes} crashes, so other such tasks wait while it runs here",
+        queue.store.name
+    );
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::admission::{FAILURE_PAUSE, admit, is_limited};
 use super::confirm::confirm_for_start;
 use super::crashes::count_start;
-use super::expiry::{RECORD_AFTER, is_expired, record_start};
+use super::expiry::{RECORD_AFTER, is_expired, record_starts};
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
@@ -96,7 +96,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     let message = message.and_then(TaskMessage::parse);
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
-    let is_expired = message.as_ref().is_ok_and(|message| is_expired(instance, queue, entry, message));
+    let is_expired = message.as_ref().is_ok_and(|message| is_expired(instance, queue, &fetched, message));
     let admitted = match (handler, &message) {
         _ if is_expired => Ok(true),
         // Skipping the members of a cancelled batch must not use up their rate.
@@ -118,7 +118,9 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     if is_expired {
         handler.iter().for_each(|handler| handler.metrics.of(queue.index).record_expired());
         let (name, id) = (message.as_ref().map_or("", |it| &it.task_name), full_id(queue, entry));
-        let what = format!("task {name:?} ({id}) has expired, because it did not start in time");
+        let unless =
+            if entry.deliveries > 1 { ", or its process died before it had recorded the start" } else { "" };
+        let what = format!("task {name:?} ({id}) has expired, because it did not start in time{unless}");
         instance
             .callbacks
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
@@ -178,8 +180,7 @@ fn ended(
     effects: Effects,
 ) -> Settlement {
     // An earlier run may have left a checkpoint.
-    let may_have_saved = queue.has_records.load(Ordering::Relaxed)
-        && (entry.batch.is_reclaimed() || entry.entry().retried().is_some());
+    let may_have_saved = queue.has_records.load(Ordering::Relaxed) && entry.may_have_run();
     let may_have_record =
         entry.run().is_some_and(|run| run.could_expire && run.began.elapsed() >= RECORD_AFTER);
     let has_workflow =
@@ -241,7 +242,7 @@ fn settle_failure(
         Transition::Abandon => {
             let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
-            record_start(instance, queue, &mut instance.worker_connection(queue), &fetched)
+            record_starts(instance, queue, &mut instance.worker_connection(queue), [&fetched])
                 .unwrap_or_else(report);
             queue.leave_pending(&entry.id);
             return fetched.end_heartbeats();

@@ -1,7 +1,7 @@
 //! Tasks with a deadline to start.
 //!
 //! A crash hides which fetched tasks had started. So a task with a deadline gets a record on the server once it has run
-//! for a while, and one without that record expires.
+//! for a while. After a crash, one without that record counts as not started.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,9 +9,9 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, TaskMessage, millis};
-use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{BoundedConnection, RunUpdate};
+use crate::runner::model::{TaskMessage, millis};
+use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
+use crate::runner::store::{BoundedConnection, MAX_IDS};
 
 /// Tasks that end sooner need no record.
 pub(super) const RECORD_AFTER: Duration = Duration::from_millis(250);
@@ -20,50 +20,50 @@ pub(super) const RECORD_AFTER: Duration = Duration::from_millis(250);
 pub(super) fn is_expired(
     instance: &Instance,
     queue: &QueueState,
-    entry: &Entry,
+    fetched: &FetchedEntry,
     message: &TaskMessage<'_>,
 ) -> bool {
+    let entry = fetched.entry();
     let Some(deadline) = message.expires_at.filter(|_| !entry.has_run()) else { return false };
     if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
         return false;
     }
     let (store, connection) = (&queue.store, &mut instance.worker_connection(queue));
     store.server_millis(connection).is_ok_and(|now| now > deadline)
-        && (entry.counts().crashes == 0
-            || store.has_run_record(connection, entry.task_id()).is_ok_and(|has| !has))
+        && !(fetched.may_have_run()
+            && store.has_run_record(connection, entry.task_id()).unwrap_or(entry.deliveries > 1))
 }
 
-/// Records the starts of the tasks that could expire, and have been running for at least this long.
-pub(super) fn record_starts(
+/// Records the starts of the tasks that have run for a while. Returns when to do so again.
+pub(super) fn record_long_runs(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
-    age: Duration,
-) -> Result<(), Error> {
+) -> Result<Instant, Error> {
     // Read first, so that a worker can tell from the length of a run whether it may have a record.
-    let now = Instant::now();
-    let is_due = |fetched: &&FetchedEntry| fetched.run().is_some_and(|run| run.began + age <= now);
-    queue
-        .fetched
-        .running()
-        .iter()
-        .filter(is_due)
-        .try_for_each(|fetched| record_start(instance, queue, connection, fetched))
+    let (now, running) = (Instant::now(), queue.fetched.running());
+    let due =
+        running.iter().filter(|fetched| fetched.run().is_some_and(|run| run.began + RECORD_AFTER <= now));
+    record_starts(instance, queue, connection, due).map(|()| now + 2 * RECORD_AFTER)
 }
 
-/// Records the start of a task, if it could expire and has no record yet.
-pub(super) fn record_start(
+/// Records the starts of those tasks that could expire and have no record yet.
+pub(super) fn record_starts<'a>(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
-    fetched: &FetchedEntry,
+    tasks: impl IntoIterator<Item = &'a FetchedEntry>,
 ) -> Result<(), Error> {
-    if let Some(run) =
-        fetched.run().filter(|run| run.could_expire && !run.is_recorded() && !fetched.is_foreign())
-    {
-        queue.store.save_run(connection, fetched.entry(), &fetched.batch.consumer, RunUpdate::Start)?;
+    let needs_record = |fetched: &&FetchedEntry| {
+        !fetched.is_foreign() && fetched.run().is_some_and(|run| run.could_expire && !run.is_recorded())
+    };
+    for part in Vec::from_iter(tasks.into_iter().filter(needs_record)).chunks(MAX_IDS) {
+        queue.store.save_starts(
+            connection,
+            part.iter().map(|fetched| (fetched.entry(), &*fetched.batch.consumer)),
+        )?;
         instance.note_records(queue);
-        run.set_recorded();
+        part.iter().filter_map(|fetched| fetched.run()).for_each(TaskRun::set_recorded);
     }
     Ok(())
 }

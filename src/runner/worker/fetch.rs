@@ -278,7 +278,7 @@ impl<'a> Fetcher<'a> {
         retry.succeeded(*read_at);
         queue.has_group.store(true, Ordering::Release);
         let bytes: usize = entries.iter().map(Entry::size).sum();
-        // Reading again to confirm that would delay the next task.
+        // A short read has emptied the queue, and reading again to confirm that would delay the next task.
         let is_empty = count < asked as usize && bytes < READ_BYTES;
         queue.is_empty.store(is_empty, Ordering::Relaxed);
         if count > 0 {

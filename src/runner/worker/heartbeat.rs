@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::confirm::confirm;
-use super::expiry::{RECORD_AFTER, record_starts};
+use super::expiry::record_long_runs;
 use super::instance::Instance;
 use super::limits::{LimitUpkeep, run_timers};
 use super::queue::QueueState;
@@ -17,9 +17,6 @@ use crate::runner::text::counted;
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
-
-/// So a start is on record within a second.
-const RECORD_STARTS_EVERY: Duration = Duration::from_millis(500);
 
 /// How often the pause is read, in case a message was missed.
 const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
@@ -52,10 +49,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         .woken_by(Topic::TaskCancelled),
         chore(now, |(instance, queue, connection, upkeep)| Ok(upkeep.run(instance, queue, connection)?))
             .woken_by(Topic::LimitTimerSet),
-        chore(now, |(instance, queue, connection, _)| {
-            record_starts(instance, queue, connection, RECORD_AFTER)?;
-            Ok(Instant::now() + RECORD_STARTS_EVERY)
-        }),
+        chore(now, |(instance, queue, connection, _)| Ok(record_long_runs(instance, queue, connection)?)),
         chore(Instant::NEVER, |(_, queue, connection, _)| Ok(run_timers(queue, connection)?)),
     ];
     let limit_timer = chores.len() - 1;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crossbeam_channel::select;
 
-use super::crashes::LastSuspect;
 use super::handler::Handler;
 use super::health::HealthState;
 use super::metrics::QueueCounters;
@@ -22,7 +21,7 @@ use crate::runner::model::{
 };
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry};
+use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry, LastSuspect};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};

@@ -14,7 +14,7 @@
 mod admission;
 mod cap;
 mod confirm;
-pub(crate) mod crashes;
+mod crashes;
 mod custody;
 pub(crate) mod execute;
 mod expiry;

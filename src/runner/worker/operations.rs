@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::confirm::confirm;
+use super::expiry::record_starts;
 use super::instance::Instance;
 use super::limits::{CHARGES_PER_CALL, charge_starts, set_timer};
 use super::queue::QueueState;
@@ -168,10 +169,12 @@ impl OperationContext<'_> {
     }
 
     /// Leaves the items to the reclaim delay after a permanent error. A permission may come back, so those wait for it.
-    fn give_up_if_permanent<T: Operation>(&self, items: &mut Vec<T>, error: Error) -> Result<(), Error> {
+    fn give_up_if_permanent<T: Operation>(&mut self, items: &mut Vec<T>, error: Error) -> Result<(), Error> {
         if error.kind() != ErrorKind::Permanent || is_denied(&error) && !self.is_flushing {
             return Err(error);
         }
+        record_starts(self.instance, self.queue, self.connection, items.iter().filter_map(T::entry))
+            .unwrap_or_else(|error| self.report(error));
         items.iter().filter_map(T::entry).for_each(|fetched| self.queue.leave_pending(fetched.id()));
         done(items);
         self.report(error);

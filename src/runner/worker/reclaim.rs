@@ -249,8 +249,8 @@ fn read_claimed(
                 }
                 let ClaimedEntry { id, deliveries, .. } = claimed.remove(0);
                 queue.leave_pending(&id);
-                queue.store.count_delivery(connection, consumer, &id, deliveries)?;
-                if deliveries >= highest_limits(instance, queue).last_delivery() {
+                let is_counted = queue.store.count_delivery(connection, consumer, &id, deliveries).is_ok();
+                if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
                     give_up_unread(instance, queue, connection, consumer, &id, deliveries);
                 } else {
                     let action = format!("read the entry {id} of the stream {:?}", queue.store.keys.stream);

@@ -1,8 +1,6 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 
-use std::time::Duration;
-
 use super::confirm::confirm;
 use super::expiry::record_starts;
 use super::instance::Instance;
@@ -25,7 +23,7 @@ pub(super) fn hand_back(
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
     let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
-    if *to == NextInstance::AnyAfterDelay {
+    if matches!(to, NextInstance::AnyAfterDelay | NextInstance::AnyAfter(_)) {
         entries.iter().for_each(|(id, _)| queue.leave_pending(id));
     }
     match queue.store.return_entries(connection, consumer, to, entries) {
@@ -126,10 +124,11 @@ pub(crate) fn return_running(
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
     let mut running = queue.fetched.running();
+    let recorded = record_starts(instance, queue, connection, &running);
     running.retain(|fetched| {
         !fetched.batch.is_lost(fetched.index)
-            // A task without a counted delivery looks as if it had never started.
-            && !fetched.run().is_some_and(|run| run.could_expire)
+            // For e903b6a8, only a counted delivery shows that it has started.
+            && !fetched.run().is_some_and(|run| run.could_expire && fetched.entry().deliveries <= 1)
             && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
     });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
@@ -139,7 +138,7 @@ pub(crate) fn return_running(
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
         check(queue, "return entries to", consumer, returned)?;
     }
-    record_starts(instance, queue, connection, Duration::ZERO)
+    recorded
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,

@@ -1,6 +1,8 @@
 //! A crash is charged only to the tasks that had started.
 
 use std::env;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use rustix::process::{Signal, getpid, kill_process};
@@ -64,10 +66,11 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
 #[test]
 fn a_reclaimed_task_is_charged_when_it_starts() -> TaskResult {
     let (bench, gate) = (with_fetched(1500, "1"), Gate::new());
-    let held = gate.clone();
-    let work = move |_: &Context, number: u32| if number == 500 { held.pass() } else { Ok(()) };
+    let (held, starts) = (gate.clone(), AtomicU32::new(1));
+    let work =
+        move |_: &Context, _: u32| if starts.fetch_add(1, Relaxed) == 500 { held.pass() } else { Ok(()) };
     let _runner = bench.builder().workers(1).task("note", work).start()?;
-    gate.hold(|| assert_eq!(deliveries(&bench).iter().rev().position(|count| *count == 2), Some(1000)));
+    gate.hold(|| assert_eq!(deliveries(&bench).iter().filter(|count| **count == 1).count(), 1000));
     Ok(())
 }
 
@@ -81,12 +84,7 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
         }
         TaskResult::Ok(())
     };
-    let runner = bench
-        .builder()
-        .queue(bench.queue().reclaim_delay(3 * RECLAIM))
-        .workers(2)
-        .task("note", work)
-        .start()?;
+    let runner = bench.builder().workers(2).task("note", work).start()?;
     let (first, _) = runs.recv_timeout(CAP)?;
     runner.dispatch("note", &0)?;
     assert_eq!(runs.recv_timeout(CAP)?, (0, 1));
@@ -99,7 +97,7 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
 fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> TaskResult {
     let (bench, gate, (note, ran)) = (Bench::new("crashes"), Gate::new(), noting::<u32>());
     let (client, proxy, held) = (bench.client().connect()?, Proxy::to(&bench.server), gate.clone());
-    let (task, deadline) = (Task::<u32>::new("note"), SystemTime::now() + Duration::from_secs(4));
+    let (task, deadline) = (Task::<u32>::new("note"), SystemTime::now() + Duration::from_secs(8));
     let has_record = || !bench.server.command(&["KEYS", "*records*"]).list().is_empty();
     assert!(task.prepare(&client).expires_at(deadline).send_many(0..20).iter().all(Result::is_ok));
     let crashing = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).workers(1);
@@ -129,5 +127,19 @@ fn the_record_of_a_start_ends_with_its_task() -> TaskResult {
     gate.hold(|| wait_until(has_record));
     bench.is_emptied();
     assert!(!has_record());
+    Ok(())
+}
+
+#[test]
+fn only_the_first_stop_that_an_expiring_task_outlives_counts_as_a_crash() -> TaskResult {
+    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&())?;
+    for _ in 0..3 {
+        let held = gate.clone();
+        let runner = bench.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
+        gate.hold(|| _ = runner.stop(Duration::ZERO));
+        assert_eq!(deliveries(&bench), [1]);
+        abandon(&bench, "");
+    }
     Ok(())
 }

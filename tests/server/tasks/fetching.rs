@@ -4,7 +4,7 @@ use serde::de::IgnoredAny;
 
 use super::hostile::{add_large, limit_replies};
 use super::*;
-use crate::support::{Gate, Proxy};
+use crate::support::warnings::warnings;
 
 #[test]
 fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
@@ -71,25 +71,19 @@ fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskRe
 }
 
 #[test]
-fn a_purge_of_a_paused_queue_covers_prefetched_tasks() -> TaskResult {
-    let (bench, gate) = (Bench::new("purge"), Gate::new());
-    let (client, proxy, held) = (bench.client().connect()?, Proxy::to(&bench.server), gate.clone());
-    let stats = || client.stats().expect("the server answers");
-    proxy.delay(Duration::from_millis(10));
-    bench.pour(2000);
-    let runner =
-        TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).call_limit(CAP).workers(1);
-    let _runner = runner
-        .task("note", move |_: &Context, number: u32| if number == 1000 { held.pass() } else { Ok(()) })
-        .start()?;
-    gate.hold(|| {
-        let (inspector, queue) = (client.inspector(), client.queue_name());
-        let purged = inspector
-            .pause(queue)
-            .and(inspector.purge(queue, TaskState::QUEUED, drop))
-            .expect("it is purged");
-        wait_until(|| stats().running == 1);
-        assert_eq!((purged, stats().length), (1000, 1));
-    });
+fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_reports_the_rest() -> TaskResult
+{
+    let (bench, warnings) = (Bench::new("purge"), warnings());
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    let (client, prefetched) = (bench.client().connect()?, bench.add("payload", "{}"));
+    bench.pour(37);
+    leave_all(&bench);
+    bench.pour(5);
+    client.inspector().pause(STREAM)?;
+    let returned = format!("{}:returned", bench.group);
+    let hand_back =
+        |_| _ = bench.server.command(&["XCLAIM", STREAM, &bench.group, &returned, "0", &prefetched]);
+    assert_eq!(client.inspector().purge(STREAM, TaskState::QUEUED, hand_back)?, 6);
+    assert!(warnings.lock().expect("no panic").iter().any(|line| line.contains("has left 37 tasks")));
     Ok(())
 }

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::runner::{Context, TaskRunner};
+use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner, TaskState};
 
-use crate::support::{CAP, Server, eventually, rounds};
+use crate::support::{CAP, Gate, Proxy, Server, eventually, rounds};
 
 /// Pauses two busy instances. Returns how long after each pause the last task started, in ascending order.
 fn pauses(server: &Server, count: usize, watched_for: Duration) -> Vec<Duration> {
@@ -60,4 +60,21 @@ fn no_task_starts_later_than_5_s_after_a_pause_whose_notification_is_lost() {
     server.command(&["ACL", "SETUSER", "default", "-publish"]);
     let lateness = pauses(&server, rounds(3, 1), Duration::from_secs(6));
     assert!(lateness.iter().all(|late| *late < Duration::from_secs(5)), "{lateness:?}");
+}
+
+#[test]
+fn a_purge_right_after_a_pause_covers_what_a_distant_instance_has_prefetched() -> TaskResult {
+    let (server, gate, task) = (Server::start(), Gate::new(), Task::<u32>::new("note"));
+    let (client, proxy, held) =
+        (Client::builder(server.url(), "g").connect()?, Proxy::to(&server), gate.clone());
+    proxy.delay(Duration::from_millis(10));
+    assert!(task.dispatch_many(&client, 1..=2000).iter().all(Result::is_ok));
+    let work = move |_: &Context, number: u32| if number == 1000 { held.pass() } else { Ok(()) };
+    let _runner = TaskRunner::builder(proxy.url(), "g").workers(1).task(&task, work).start()?;
+    gate.hold(|| {
+        let inspector = client.inspector();
+        let purged = inspector.pause("queue").and(inspector.purge("queue", TaskState::QUEUED, drop));
+        assert_eq!(purged.expect("it is purged"), 1000);
+    });
+    Ok(())
 }

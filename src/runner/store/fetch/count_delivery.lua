@@ -1,7 +1,7 @@
 -- Counts a delivery that `reclaim.lua` has left uncounted.
 -- KEYS: stream.
 -- ARGV: group, consumer, the entry's id, the number of this delivery.
--- Returns the name of a `Holding`.
+-- Returns 'held', 'lost' or 'deleted'.
 local stream = KEYS[1]
 local group, consumer, id, delivery = unpack(ARGV)
 

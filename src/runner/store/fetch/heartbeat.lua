@@ -1,7 +1,7 @@
 -- Resets the idle time of a consumer's entries, so that no other instance reclaims them.
 -- KEYS: stream.
 -- ARGV: group, consumer, the idle time in ms that marks returned entries; then for each entry its id and, if another server
--- may have delivered it, its number of deliveries and its digest (either can be empty).
+-- may have delivered it, its number of deliveries and its digest (either can be empty); and whether its task has started (1 or 0).
 -- Returns for each the name of a `Holding`.
 --#include "../includes/streams.lua"
 
@@ -17,16 +17,16 @@ local function is_foreign(id, digest)
   return entry and redis.sha1hex(table.concat(entry[2])) ~= digest
 end
 
-local function check(id, deliveries, digest)
+local function check(id, deliveries, digest, has_started)
   if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
   local row = redis.call('XPENDING', key, group, id, id, 1)[1]
   if not row or row[2] ~= consumer or row[3] >= tonumber(returned_idle) then return 'lost' end
   -- A delivery after the first is not counted until its task starts.
   local delivery = tonumber(deliveries) or row[4]
-  if row[4] ~= delivery and row[4] ~= math.max(delivery - 1, 1) then return 'lost' end
+  if row[4] ~= delivery and (has_started == '1' or row[4] ~= math.max(delivery - 1, 1)) then return 'lost' end
   return redis.call('XCLAIM', key, group, consumer, 0, id, 'JUSTID')[1] and 'held' or 'deleted'
 end
 
 local found = {}
-for i = 4, #ARGV, 3 do found[#found + 1] = check(unpack(ARGV, i, i + 2)) end
+for i = 4, #ARGV, 4 do found[#found + 1] = check(unpack(ARGV, i, i + 3)) end
 return found

@@ -50,8 +50,13 @@ impl Holding {
     }
 }
 
-/// An entry that needs a heartbeat, and whether another server may have delivered it.
-pub(crate) type HeartbeatRequest<'a> = (&'a Entry, bool);
+/// An entry that needs a heartbeat.
+pub(crate) struct HeartbeatRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    /// Another server may have delivered it.
+    pub(crate) is_in_doubt: bool,
+    pub(crate) has_started: bool,
+}
 
 /// An entry that this consumer has claimed and not read.
 pub(crate) struct ClaimedEntry {
@@ -84,7 +89,7 @@ impl QueueStore {
         let (keys, mut count, mut bytes) = (&self.keys, 0, 0);
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
-        for (entry, is_in_doubt) in entries.take(MAX_IDS) {
+        for HeartbeatRequest { entry, is_in_doubt, has_started } in entries.take(MAX_IDS) {
             // Reading a large entry blocks the server, and our own ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
             bytes += if compares { entry.size() } else { 0 };
@@ -92,7 +97,7 @@ impl QueueStore {
                 break;
             }
             eval.arg(&*entry.id).arg(if is_in_doubt { entry.deliveries.to_string() } else { String::new() });
-            eval.arg(if compares { digest(entry) } else { String::new() });
+            eval.arg(if compares { digest(entry) } else { String::new() }).arg(has_started);
             count += 1;
         }
         let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
@@ -182,6 +187,9 @@ impl QueueStore {
         let keys = &self.keys;
         let (next, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
+            NextInstance::AnyAfter(pause) => {
+                (consumer.to_owned(), self.options.reclaim_delay.saturating_sub(*pause))
+            }
             NextInstance::AnyAtOnce => (keys.returned(), self.returned_idle()),
             // Go instances claim entries that have been idle for the reclaim delay.
             NextInstance::KnowsTask(task) => (keys.waiting_for(task), self.options.reclaim_delay),

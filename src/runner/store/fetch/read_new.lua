@@ -11,7 +11,8 @@ local group, consumer, most, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), t
 local STEP = 20
 local entries, count = {}, 0
 while count < most and bytes_left > 0 do
-  local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', math.min(STEP, most - count), 'STREAMS', stream, '>')
+  local step = math.min(STEP, most - count)
+  local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
   if not found then break end
   for _, entry in ipairs(found[1][2]) do
     count, bytes_left = count + 1, bytes_left - size_of(entry[2])

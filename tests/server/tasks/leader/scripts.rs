@@ -54,8 +54,12 @@ fn no_script_builds_a_key_or_takes_one_from_its_arguments() {
             let mut arguments = call.split([',', ')']).map(str::trim);
             let command = arguments.next().expect("a command");
             if command.starts_with('\'') && !KEYLESS.contains(&command) {
-                let key =
-                    arguments.nth(usize::from(["'XINFO'", "'XGROUP'"].contains(&command))).expect("a key");
+                let position = match command {
+                    "'XINFO'" | "'XGROUP'" => 1,
+                    "'XREADGROUP'" => 6,
+                    _ => 0,
+                };
+                let key = arguments.nth(position).expect("a key");
                 assert!(!is_built(key) && !built.contains(&key), "{}: {command} uses {key}", path.display());
                 checked += 1;
             }
