@@ -1,8 +1,6 @@
 //! A crash is charged only to the tasks that had started.
 
 use std::env;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use rustix::process::{Signal, getpid, kill_process};
@@ -65,12 +63,24 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
 
 #[test]
 fn a_reclaimed_task_is_charged_when_it_starts() -> TaskResult {
-    let (bench, gate) = (with_fetched(1500, "1"), Gate::new());
-    let (held, starts) = (gate.clone(), AtomicU32::new(1));
-    let work =
-        move |_: &Context, _: u32| if starts.fetch_add(1, Relaxed) == 500 { held.pass() } else { Ok(()) };
-    let _runner = bench.builder().workers(1).task("note", work).start()?;
-    gate.hold(|| assert_eq!(deliveries(&bench).iter().filter(|count| **count == 1).count(), 1000));
+    let (bench, gate) = (Bench::new("crashes"), Gate::new());
+    let (held, queue) = (gate.clone(), bench.queue().reclaim_delay(10 * RECLAIM));
+    bench.pour(2);
+    let _runner = bench
+        .builder()
+        .queue(queue)
+        .workers(1)
+        .task("note", move |_: &Context, _: u32| held.pass())
+        .start()?;
+    gate.hold(|| {
+        let mut commands = bench.server.monitor(CAP);
+        leave_all(&bench);
+        let claim = commands
+            .find(|line| line.contains(r#""RETRYCOUNT""#) && line.contains(" lua]"))
+            .expect("it is reclaimed");
+        assert!(claim.contains(r#""RETRYCOUNT" "1""#), "{claim}");
+    });
+    gate.hold(|| assert_eq!(deliveries(&bench).last(), Some(&2)));
     Ok(())
 }
 
