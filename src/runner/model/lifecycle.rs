@@ -102,6 +102,8 @@ pub(crate) enum Transition {
 pub(crate) enum NextInstance {
     /// Any instance, after the reclaim delay.
     AnyAfterDelay,
+    /// Any instance, after this time or the reclaim delay, whichever is shorter.
+    AnyAfter(Duration),
     /// Any instance, at once.
     AnyAtOnce,
     /// An instance that knows this task, at once, and any other one after the entry has waited for that.
@@ -117,7 +119,7 @@ pub(crate) struct RetryLimits {
 }
 
 /// How many crashes a task survives at least. There is a limit because the task may be what kills its processes.
-const MIN_CRASHES: u32 = 3;
+pub(crate) const MIN_CRASHES: u32 = 3;
 /// How long a task waits for an instance that knows it and can read its payload, before it is given up.
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
 /// The range of the pauses before an unreadable payload is offered again. They grow slowly, since it is chance which

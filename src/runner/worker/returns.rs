@@ -2,13 +2,14 @@
 //! the reclaim delay.
 
 use super::confirm::confirm;
+use super::expiry::record_starts;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, NextInstance, ReturnedEntry, TaskMessage};
+use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
 use crate::runner::text::counted;
 
@@ -22,7 +23,7 @@ pub(super) fn hand_back(
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
     let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
-    if *to == NextInstance::AnyAfterDelay {
+    if matches!(to, NextInstance::AnyAfterDelay | NextInstance::AnyAfter(_)) {
         entries.iter().for_each(|(id, _)| queue.leave_pending(id));
     }
     match queue.store.return_entries(connection, consumer, to, entries) {
@@ -123,9 +124,11 @@ pub(crate) fn return_running(
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
     let mut running = queue.fetched.running();
+    let recorded = record_starts(instance, queue, connection, &running);
     running.retain(|fetched| {
         !fetched.batch.is_lost(fetched.index)
-            && !could_expire(fetched.entry())
+            // For e903b6a8, only a counted delivery shows that it has started.
+            && !fetched.run().is_some_and(|run| run.could_expire && fetched.entry().deliveries <= 1)
             && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
     });
     for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
@@ -135,13 +138,7 @@ pub(crate) fn return_running(
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
         check(queue, "return entries to", consumer, returned)?;
     }
-    Ok(())
-}
-
-/// Only its delivery shows that such a task has started.
-fn could_expire(entry: &Entry) -> bool {
-    let has_deadline = |message| TaskMessage::parse(message).is_ok_and(|it| it.expires_at.is_some());
-    entry.is_first_start() && entry.message().is_some_and(has_deadline)
+    recorded
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,

@@ -16,6 +16,7 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
+const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
@@ -37,8 +38,25 @@ pub(crate) enum Holding {
     Foreign,
 }
 
-/// An entry that needs a heartbeat, and whether another server may have delivered it.
-pub(crate) type HeartbeatRequest<'a> = (&'a Entry, bool);
+impl Holding {
+    fn parse(value: &Value) -> Option<Self> {
+        match text(value)? {
+            "held" => Some(Self::Held),
+            "lost" => Some(Self::Lost),
+            "deleted" => Some(Self::Deleted),
+            "foreign" => Some(Self::Foreign),
+            _ => None,
+        }
+    }
+}
+
+/// An entry that needs a heartbeat.
+pub(crate) struct HeartbeatRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    /// Another server may have delivered it.
+    pub(crate) is_in_doubt: bool,
+    pub(crate) has_started: bool,
+}
 
 /// An entry that this consumer has claimed and not read.
 pub(crate) struct ClaimedEntry {
@@ -71,7 +89,7 @@ impl QueueStore {
         let (keys, mut count, mut bytes) = (&self.keys, 0, 0);
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
-        for (entry, is_in_doubt) in entries.take(MAX_IDS) {
+        for HeartbeatRequest { entry, is_in_doubt, has_started } in entries.take(MAX_IDS) {
             // Reading a large entry blocks the server, and our own ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
             bytes += if compares { entry.size() } else { 0 };
@@ -79,20 +97,13 @@ impl QueueStore {
                 break;
             }
             eval.arg(&*entry.id).arg(if is_in_doubt { entry.deliveries.to_string() } else { String::new() });
-            eval.arg(if compares { digest(entry) } else { String::new() });
+            eval.arg(if compares { digest(entry) } else { String::new() }).arg(has_started);
             count += 1;
         }
         let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
-        let parse = |value: &Value| match text(value)? {
-            "held" => Some(Holding::Held),
-            "lost" => Some(Holding::Lost),
-            "deleted" => Some(Holding::Deleted),
-            "foreign" => Some(Holding::Foreign),
-            _ => None,
-        };
         let found = list(reply)
             .filter(|found| found.len() == count)
-            .and_then(|found| found.iter().map(parse).collect());
+            .and_then(|found| found.iter().map(Holding::parse).collect());
         Ok((found.ok_or_else(malformed)?, cancelled))
     }
 
@@ -122,6 +133,21 @@ impl QueueStore {
             has_waited,
         });
         Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
+    }
+
+    /// Counts the delivery of a claimed entry. A first delivery is counted already, and needs no call.
+    pub(crate) fn count_delivery(
+        &self,
+        connection: &mut BoundedConnection,
+        consumer: &str,
+        id: &str,
+        delivery: u32,
+    ) -> Result<Holding, CallError> {
+        if delivery <= 1 {
+            return Ok(Holding::Held);
+        }
+        let mut eval = COUNT_DELIVERY.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer, id]);
+        Holding::parse(&connection.send(&self.keys.stream, eval.arg(delivery))?).ok_or_else(malformed)
     }
 
     /// Reads the first entries, as many as fit into one call, and the ids of cancelled tasks. An entry is `None` if this
@@ -161,6 +187,9 @@ impl QueueStore {
         let keys = &self.keys;
         let (next, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
+            NextInstance::AnyAfter(pause) => {
+                (consumer.to_owned(), self.options.reclaim_delay.saturating_sub(*pause))
+            }
             NextInstance::AnyAtOnce => (keys.returned(), self.returned_idle()),
             // Go instances claim entries that have been idle for the reclaim delay.
             NextInstance::KnowsTask(task) => (keys.waiting_for(task), self.options.reclaim_delay),

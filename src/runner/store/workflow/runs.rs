@@ -1,6 +1,6 @@
 //! The progress and the checkpoint of a task that has not ended.
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
@@ -29,18 +29,47 @@ impl QueueStore {
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
-        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_RUN, Some(&self.keys.stream)));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
-        let reply = connection
-            .send(&self.keys.stream, eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value));
+        let id = entry.task_id();
+        let reply = connection.send(&self.keys.stream, &self.save_command(entry, consumer, line, &value));
         Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
             == Value::Int(1))
     }
 
-    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
+    /// Makes sure that each of these entries has a record, if its consumer still holds it.
+    pub(crate) fn save_starts<'a>(
+        &self,
+        connection: &mut BoundedConnection,
+        entries: impl Iterator<Item = (&'a Entry, &'a str)>,
+    ) -> Result<(), Error> {
+        let commands = entries.map(|(entry, consumer)| self.save_command(entry, consumer, 0, ""));
+        let saved = connection
+            .send_all(&self.keys.stream, commands)
+            .into_iter()
+            .try_for_each(|reply| reply.map(drop));
+        saved.map_err(|error| {
+            Error::call(format!("record the start of an expiring task in queue {:?}", self.name), error)
+        })
+    }
+
+    fn save_command(&self, entry: &Entry, consumer: &str, line: u8, value: &str) -> Cmd {
+        let mut eval = self.keys.eval_records(SAVE_RUN, Some(&self.keys.stream));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
+        eval.arg(RecordName::Run(entry.task_id()).to_string()).arg(line).arg(value).take()
+    }
+
+    /// Whether a run of this task has saved anything.
+    pub(crate) fn has_run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
+        Ok(self.run_record(connection, id)? != Value::Nil)
+    }
+
+    fn run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<Value, Error> {
         let key = self.keys.records();
         let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Run(id).to_string()));
-        let reply = reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))?;
+        reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))
+    }
+
+    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
+        let reply = self.run_record(connection, id)?;
         let (progress, checkpoint) =
             text(&reply).and_then(|record| record.split_once('\n')).unwrap_or_default();
         let parse = |(done, total): (&str, &str)| {

@@ -1,0 +1,90 @@
+//! Fetching ahead harms neither the server nor other tasks.
+
+use serde::de::IgnoredAny;
+
+use super::hostile::{add_large, limit_replies};
+use super::*;
+use crate::support::warnings::warnings;
+
+#[test]
+fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
+    for are_left in [false, true] {
+        let bench = Bench::new("bounded");
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+        bench.pour(1100);
+        add_large(&bench, 600, 30_000);
+        if are_left {
+            leave_all(&bench);
+        }
+        limit_replies(&bench, "5mb");
+        // So many workers make large fetches at any speed.
+        let runner =
+            bench.builder().workers(300).batch(1000).task("note", noting::<IgnoredAny>().0).start()?;
+        bench.is_emptied();
+        assert!(!bench.server.log().contains("output buffer limits"), "left by another instance: {are_left}");
+        assert_eq!(runner.activity().done, 1700);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
+    let bench = Bench::new("bounded");
+    let mut commands = bench.server.monitor(CAP);
+    bench.pour(200);
+    let _runner = bench.builder().workers(320).batch(1000).task("note", noting::<u32>().0).start()?;
+    let fetch = commands.find(|line| line.contains("BLOCK")).expect("it waits");
+    assert!(fetch.contains(r#""COUNT" "100""#), "{fetch}");
+    Ok(())
+}
+
+#[test]
+fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskResult {
+    for weight in [1, 6] {
+        let (bench, (ran, runs), (go, held)) = (Bench::new("emptied"), unbounded(), unbounded::<()>());
+        let [tiny, urgent] =
+            ["tiny", "note"].map(|name| taskrunner::runner::Task::<u32>::new(name).queue("urgent"));
+        let client = bench.client().connect()?;
+        assert!(tiny.dispatch_many(&client, 0..2000).iter().all(Result::is_ok));
+        let runner = bench
+            .builder()
+            .add_queue(Queue::named("urgent").weight(weight))
+            .workers(1)
+            .task(&tiny, noting().0);
+        let runner = runner
+            .task("note", move |_: &Context, number: u32| {
+                ran.send(number).ok();
+                held.recv_timeout(Duration::from_millis(100)).ok();
+                TaskResult::Ok(())
+            })
+            .start()?;
+        wait_until(|| runner.activity().done == 2000);
+        // The instance forgets its speed.
+        std::thread::sleep(Duration::from_millis(500));
+        bench.pour(1000);
+        wait_until(|| client.stats().is_ok_and(|it| it.running <= 2 && it.length < 998));
+        urgent.dispatch(&client, &0)?;
+        runs.try_iter().count();
+        assert!((0..6).any(|_| runs.recv_timeout(CAP) == Ok(0)), "weight {weight}");
+        drop(go);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_reports_the_rest() -> TaskResult
+{
+    let (bench, warnings) = (Bench::new("purge"), warnings());
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    let (client, prefetched) = (bench.client().connect()?, bench.add("payload", "{}"));
+    bench.pour(37);
+    leave_all(&bench);
+    bench.pour(5);
+    client.inspector().pause(STREAM)?;
+    let returned = format!("{}:returned", bench.group);
+    let hand_back =
+        |_| _ = bench.server.command(&["XCLAIM", STREAM, &bench.group, &returned, "0", &prefetched]);
+    assert_eq!(client.inspector().purge(STREAM, TaskState::QUEUED, hand_back)?, 6);
+    assert!(warnings.lock().expect("no panic").iter().any(|line| line.contains("has left 37 tasks")));
+    Ok(())
+}
