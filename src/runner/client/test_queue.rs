@@ -1,6 +1,5 @@
 //! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
 
-mod coalescing;
 mod workflow;
 
 use std::collections::{BTreeMap, HashSet};
@@ -10,7 +9,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use self::coalescing::{coalesce, end_run};
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
 use crate::clock::Instant;
@@ -319,4 +317,36 @@ fn first_id(tasks: &[DispatchedTask], queue: &str, fingerprint: Option<Fingerpri
         task.queue == queue && task.remembered.is_some_and(|(digest, until)| digest == wanted && now < until)
     };
     tasks.iter().find(is_first).map(|task| task.id.clone())
+}
+
+/// Lets a task that waits or runs meet the others of its key. A task's index is its place in the order of dispatches.
+fn coalesce(tasks: &mut [DispatchedTask], index: usize) {
+    for other in rivals(tasks, index) {
+        let (older, newer) = (other.min(index), other.max(index));
+        let batch = |at: usize| Tag::parse(&tasks[at].tag).batch.filter(|_| !tasks[at].is_sealed);
+        let supersedes =
+            has_joined(&tasks[newer]) && (batch(newer).is_none() || batch(newer) == batch(older));
+        if supersedes && matches!(tasks[older].state, State::Waiting) {
+            tasks[older].cancel();
+        }
+    }
+}
+
+/// Keeps older tasks from running after one that has succeeded or was given up.
+fn end_run(tasks: &mut [DispatchedTask], index: usize) {
+    for other in rivals(tasks, index) {
+        if other < index && !tasks[index].is_cancelled && matches!(tasks[other].state, State::Waiting) {
+            tasks[other].cancel();
+        }
+    }
+}
+
+fn has_joined(task: &DispatchedTask) -> bool {
+    matches!(task.state, State::Waiting | State::Running(_))
+}
+
+fn rivals(tasks: &[DispatchedTask], index: usize) -> Vec<usize> {
+    let DispatchedTask { queue, lane: lane @ Some(_), .. } = &tasks[index] else { return Vec::new() };
+    let is_rival = |task: &DispatchedTask| has_joined(task) && (&task.queue, &task.lane) == (queue, lane);
+    (0..tasks.len()).filter(|&other| other != index && is_rival(&tasks[other])).collect()
 }
