@@ -22,7 +22,7 @@ use fleet::Fleet;
 use instance::basic::{self, GROUP};
 use instance::workflows;
 use ledger::{Build, Ledger};
-use taskrunner::election::{RedisStore, group_status, resign};
+use taskrunner::election::{RedisStore, group_status, resign_to};
 use taskrunner::runner::{Client, Task};
 
 use crate::support::{Server, cluster, rounds, run};
@@ -166,14 +166,22 @@ fn wait_for_standbys(fleet: &mut Fleet, store: &RedisStore) {
 /// Asks leaders to resign until an instance of this build begins a term.
 fn hand_over(fleet: &mut Fleet, store: &RedisStore, build: Build) {
     let before = fleet.ledger.leader();
-    let mut asked = None;
+    let (mut asked, mut named) = (None, Vec::new());
     fleet.wait(|ledger| {
         let latest = ledger.leader();
         if latest != before && latest.is_some_and(|(_, leader)| leader.build == build) {
             return Ok(());
         }
-        if asked != latest && resign(store, GROUP).is_ok() {
-            asked = latest;
+        if asked != latest
+            && let Ok(status) = group_status(store, GROUP)
+        {
+            // Each standby gets its turn, since a release of this build would wake only one of its own.
+            let ids = status.standbys.into_iter().map(|standby| standby.id.to_string());
+            let next = ids.min_by_key(|id| named.iter().rposition(|it| it == id)).unwrap_or_default();
+            if let Ok(Some(_)) = resign_to(store, GROUP, &next) {
+                named.push(next);
+                asked = latest;
+            }
         }
         Err(format!("{latest:?} leads, not the {build:?} build"))
     });
