@@ -79,7 +79,7 @@ fn wait_for_turn(
     }
     let (id, crashes) = (fetched.entry().task_id(), fetched.entry().counts().crashes);
     log::warn!(
-        "task {id} in queue {:?} has been through {crashes} crashes, so other such tasks wait while it runs here",
+        "task {id} in queue {:?} is a suspect after {crashes} crashes, so other suspects wait while it runs here",
         queue.store.name
     );
     Ok(())

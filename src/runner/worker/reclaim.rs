@@ -179,6 +179,10 @@ impl<'a> Reclaimer<'a> {
         }
         returned?;
         queue.prepare(connection)?;
+        if queue.is_paused() {
+            // This hands back what dead instances have left, so that a purge reaches it.
+            self.claim(connection, 0, true)?;
+        }
         if !queue.takes_entries() {
             return Ok(LONGEST_PAUSE);
         }

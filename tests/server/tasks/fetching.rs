@@ -88,3 +88,17 @@ fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_rep
     assert!(warnings.lock().expect("no panic").iter().any(|line| line.contains("has left 37 tasks")));
     Ok(())
 }
+
+#[test]
+fn the_tasks_of_a_dead_instance_can_be_purged_while_the_queue_is_paused() -> TaskResult {
+    let (bench, (note, ran)) = (Bench::new("purge"), noting::<u32>());
+    let client = bench.client().connect()?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    bench.pour(20);
+    leave_all(&bench);
+    client.inspector().pause(STREAM)?;
+    let _runner = bench.builder().task("note", note).start()?;
+    wait_until(|| client.stats().is_ok_and(|stats| stats.waiting == 20));
+    assert_eq!((client.inspector().purge(STREAM, TaskState::QUEUED, drop)?, ran.len()), (20, 0));
+    Ok(())
+}

@@ -51,12 +51,6 @@ pub(super) fn run(options: &PurgeOptions, console: &mut Console<'_>) -> Result<(
     let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
     let count = purged.map_err(unfinished_error)?;
     let running = target.client.stats().ok().map(|stats| stats.running);
-    if let Some(running @ 1..) = running.filter(|_| options.states.contains(&TaskState::Waiting)) {
-        console.note(&format!(
-            "left {} that instances are running or have fetched; `taskrunner queue list --state running` shows them",
-            counted(running, "task")
-        ));
-    }
     console.print([match format {
         Format::Json => {
             JsonObject::new("deleted", count).field("queue", target.queue()).field("running", running).end()
