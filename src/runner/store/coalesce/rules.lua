@@ -3,6 +3,7 @@
 --#include "../includes/ids.lua"
 --#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
+--#include "../limits/line.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/records.lua"
 --#include "../settle/places.lua"
@@ -77,6 +78,15 @@ local function open_coalescing(queue, endings, has_written)
     return is_read and ending, place
   end
 
+  -- Ends the holder, and gives its permits and its place to a task that is in no line. Returns whether that has all its permits.
+  local function take_over(task, holder, ending, place)
+    local limits = limits_of(queue)
+    local is_in_line = limits.inherit(task, holder)
+    limits.lane(task.lanes[1]).place = place
+    end_replaced(queue, endings, holder, ending)
+    return not is_in_line and limits.advance(task)
+  end
+
   -- Takes the place of `advance` for a task that is new to its key. Returns whether it has all its permits, or nil, without a
   -- change, if it is outdated.
   function coalescing.enter(task, batch)
@@ -89,16 +99,11 @@ local function open_coalescing(queue, endings, has_written)
     local ending, place = find_replaced(task, holder, lane, line)
     replace_in_line(queue, endings, task, line)
     queue.added_bytes = (queue.added_bytes or 0) + size_of_fields(task.fields or 0)
-    local inherits = ending and not ending.set and not lane.first
-    local is_in_line = inherits and limits.inherit(task, holder)
-    if inherits then
-      lane.place = place
-    else
-      if not (line[1] and lane.quiet_until) then lane.held_since = limits.now end
-      set_quiet_time(lane, lane.limit.coalescing, limits.now)
-    end
+    if ending and not ending.set and not lane.first then return take_over(task, holder, ending, place) end
+    if not (line[1] and lane.quiet_until) then lane.held_since = limits.now end
+    set_quiet_time(lane, lane.limit.coalescing, limits.now)
     if ending then end_replaced(queue, endings, holder, ending) end
-    return not is_in_line and limits.advance(task)
+    return limits.advance(task)
   end
 
   -- Lets a member of a batch that is now sealed replace the older tasks of its key.
@@ -107,9 +112,12 @@ local function open_coalescing(queue, endings, has_written)
     local lane = limits.lane(task.lanes[1])
     local line, holder = line_of_key(limits, lane), holder_of(limits, lane)
     task.open_batch = nil
-    local ending = find_replaced(task, holder, lane, line)
+    local ending, place = find_replaced(task, holder, lane, line)
     replace_in_line(queue, endings, task, line)
-    if ending then end_replaced(queue, endings, holder, ending) end
+    if not ending then return end
+    if ending.set or lane.first ~= task.id then return end_replaced(queue, endings, holder, ending) end
+    leave_line(limits, lane, task)
+    if take_over(task, holder, ending, place) then table.insert(limits.admitted, task) end
   end
 
   local function enter_or_end(task)

@@ -22,7 +22,9 @@ end
 
 local function open_limits(queue)
   local self = limit_records(queue)
-  local now, checks, admitted = self.now, self.checks, {}
+  -- The tasks that have got all their permits, and that `commit` appends to the stream.
+  self.admitted = {}
+  local now, checks, admitted = self.now, self.checks, self.admitted
   local tasks_left, bytes_left = 500, 1048576
 
   local function count_admitted(lane, change)

@@ -192,3 +192,32 @@ fn an_older_task_waits_until_the_member_of_an_open_batch_has_run() -> TaskResult
     assert_eq!([next(), next()], [2, 3]);
     Ok(())
 }
+
+#[test]
+fn a_member_keeps_the_turn_of_the_task_that_it_replaces() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    server.command(&["XGROUP", "CREATE", "g:queue", "g", "0", "MKSTREAM"]);
+    send(&sync(), &client, [1, 101])?;
+    open_batch(&client, &[2])?.seal()?;
+    // The group reads past the place of the key's first task.
+    server.command(&["XREADGROUP", "GROUP", "g", "busy", "COUNT", "1", "STREAMS", "g:queue", ">"]);
+    open_batch(&client, &[3])?.seal()?;
+    assert_eq!(payloads(&client, TaskState::Waiting), ["2"]);
+    assert_eq!(payloads(&client, TaskState::Limited), ["3"]);
+    Ok(())
+}
+
+#[test]
+fn a_member_keeps_the_place_of_the_task_that_it_replaces_under_another_limit() -> TaskResult {
+    let server = Server::start();
+    let (client, task) = (client_at(&server.url()), sync().concurrency(1));
+    send(&task, &client, [1, 101, 201])?;
+    let mut batch = open_batch(&client, &[])?;
+    batch.add_many(&task, [102, 2])?;
+    batch.seal()?;
+    let (_runner, next) = start(runner_at(&server.url()), &task, |_, _| Ok(()))?;
+    assert_eq!([next(), next(), next()], [2, 102, 201]);
+    is_emptied(&server, &client);
+    Ok(())
+}

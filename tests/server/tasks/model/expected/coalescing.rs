@@ -42,7 +42,7 @@ impl Model {
     }
 
     /// Ends the waiting tasks that this one supersedes. Returns whether one of them was in the queue.
-    pub(super) fn replace_older(&mut self, new: usize) -> bool {
+    fn replace_older(&mut self, new: usize) -> bool {
         let rivals = self.rivals(new);
         let is_replaceable = |&old: &usize| match self.tasks[old].state {
             State::Limited | State::Failing => true,
@@ -72,6 +72,13 @@ impl Model {
             *other > new && rivals.contains(other) && self.tasks[*other].state == State::Limited
         };
         self.lined_up.insert(self.lined_up.iter().position(is_later).unwrap_or(self.lined_up.len()), new);
+    }
+
+    /// A member that takes the place of a task in the queue no longer waits for a quiet time.
+    pub(super) fn seal_member(&mut self, member: usize) {
+        if self.replace_older(member) {
+            self.waits.remove(&self.tasks[member].key());
+        }
     }
 
     /// Applies the end of a run to its key.

@@ -53,7 +53,7 @@ impl Model {
                 && self.tasks[member].is_open()
                 && self.tasks[member].open_batch.take().is_some()
             {
-                self.replace_older(member);
+                self.seal_member(member);
             }
         }
     }
