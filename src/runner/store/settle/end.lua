@@ -2,7 +2,6 @@
 -- One that also writes by itself calls `endings.check` in between, before its own first write.
 --#include "../coalesce/key.lua"
 --#include "../includes/access.lua"
---#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../limits/opened.lua"
@@ -33,7 +32,7 @@ end
 
 -- `QueueStore::eval_ending` explains `queue`.
 local function open_endings(queue, lock_keys)
-  local endings, workflow, is_checked = {}, nil, false
+  local endings, workflow, stream_length, is_checked = {}, nil, nil, false
   local acknowledged, deleted, members, locks, limited, known = {}, {}, {}, {}, {}, {}
   -- The tasks that may be the holders of their lanes.
   local holder_lanes, holder_entries, holder_ids = {}, {}, {}
@@ -96,6 +95,7 @@ local function open_endings(queue, lock_keys)
       plain_limit = limit_of_lane(task.lane)
     else
       noted_lanes[#noted_lanes + 1] = note_last_run(queue, endings, task.id)
+      stream_length = stream_length or noted_lanes[1] and redis.call('XLEN', queue.stream)
     end
   end
 
@@ -150,7 +150,7 @@ local function open_endings(queue, lock_keys)
   function endings.commit(follow_ups, pass_permits, is_quiet)
     endings.check(true)
     -- No older task can be on its way through an empty stream.
-    if noted_lanes[1] and not is_longer(queue.stream, #deleted) then
+    if noted_lanes[1] and stream_length <= #deleted then
       for _, lane in ipairs(noted_lanes) do lane.newest = nil end
     end
     -- First, since a follow-up can end the task that it replaces.
