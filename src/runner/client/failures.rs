@@ -21,6 +21,8 @@ impl Client {
 
     /// Tries failed tasks now that wait for their next attempt: all, or those with this name. Returns how many.
     ///
+    /// A coalescing task that has replaced a postponed one has not failed, and still waits until the postponement ends.
+    ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats), except that some may be tried already. Call it again for the rest.
