@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::context::Context;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Effects, FailedTask};
+use crate::runner::model::FailedTask;
 
 /// The result of a task, as [middleware](crate::runner::Builder::middleware) sees it.
 pub type TaskResult = Result<(), Box<dyn StdError + Send + Sync>>;
@@ -68,14 +68,10 @@ impl Hooks {
         let mut task = || {
             let task = task.take().expect("run() consumes the only Next");
             // Middleware may turn a failure into a success, which must not enqueue half of the follow-ups.
-            let count = |effects: &Effects| (effects.follow_ups.len(), effects.delayed.len());
-            let kept = if self.middleware.is_empty() { (0, 0) } else { count(&context.workflow().effects) };
+            let kept =
+                if self.middleware.is_empty() { 0 } else { context.workflow().effects.follow_up_count() };
             let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
-            result.inspect_err(|_| {
-                let effects = &mut context.workflow().effects;
-                effects.follow_ups.truncate(kept.0);
-                effects.delayed.truncate(kept.1);
-            })
+            result.inspect_err(|_| context.workflow().effects.follow_ups.truncate(kept))
         };
         Next { context, payload, rest: &self.middleware, task: &mut task }.run()
     }

@@ -214,11 +214,16 @@ impl Entry {
     }
 }
 
+pub(crate) enum FollowUp {
+    Now(PreparedTask),
+    After(Duration, DelayedDraft),
+}
+
 /// What is written together with a task's acknowledgement.
 #[derive(Default)]
 pub(crate) struct Effects {
-    pub(crate) follow_ups: Vec<PreparedTask>,
-    pub(crate) delayed: Vec<(Duration, DelayedDraft)>,
+    /// In the order in which the run added them, which decides between those with the same coalescing key.
+    pub(crate) follow_ups: Vec<FollowUp>,
     /// The size of all follow-ups.
     pub(crate) follow_up_bytes: usize,
     /// How many plain follow-ups would take the server as long as these.
@@ -242,7 +247,7 @@ impl Effects {
     }
 
     pub(crate) fn follow_up_count(&self) -> usize {
-        self.follow_ups.len() + self.delayed.len()
+        self.follow_ups.len()
     }
 
     pub(crate) fn size(&self) -> usize {

@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 use super::{DispatchedTask, State, TestQueue, coalesce};
 use crate::panics::locked;
 use crate::runner::model::{
-    BatchInfo, Completion, Effects, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
+    BatchInfo, Completion, Effects, FollowUp, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
 };
 use crate::runner::store::{BatchChange, DueTime};
 
@@ -58,15 +58,19 @@ impl TestQueue {
         };
         end();
         for follow_up in effects.follow_ups.iter().filter(|_| has_succeeded) {
-            if self.enqueue(follow_up).is_none()
+            let is_duplicate = match follow_up {
+                FollowUp::Now(task) => self.enqueue(task).is_none(),
+                FollowUp::After(delay, draft) => {
+                    self.add_delayed(DueTime::After(*delay), draft);
+                    false
+                }
+            };
+            if is_duplicate
                 && let Some(batch) =
                     batches.iter_mut().find(|batch| Tag::parse(&tag).batch == Some(&batch.info.id))
             {
                 batch.info.cancelled += 1;
             }
-        }
-        for (delay, draft) in effects.delayed.iter().filter(|_| has_succeeded) {
-            self.add_delayed(DueTime::After(*delay), draft);
         }
         drop(batches);
         self.update_batches();

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::runner::client::context::Context;
 use crate::runner::client::dispatch::{Dispatcher, SendOptions};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, BatchInfo, Effects, Task};
+use crate::runner::model::{AnyTask, BatchInfo, FollowUp, Task};
 
 /// One script enqueues all of a task's follow-ups, and the server does nothing else meanwhile.
 const MAX_FOLLOW_UPS: usize = 10_000;
@@ -37,7 +37,7 @@ impl Context {
         let prepared = self.dispatcher(&task)?.preparer().prepare(payload)?;
         let bytes = prepared.message.len() + prepared.headers.as_deref().map_or(0, str::len);
         let work = if prepared.lanes.is_coalescing() { COALESCING_WORK } else { 1 };
-        self.add_follow_up(work, bytes, |effects| effects.follow_ups.push(prepared))
+        self.add_follow_up(work, bytes, FollowUp::Now(prepared))
     }
 
     /// Like [`then`](Self::then), with a delay that counts from this task's success, by the server's clock. Until it is
@@ -59,7 +59,7 @@ impl Context {
     {
         let task = AnyTask::from(task.into());
         let draft = self.dispatcher(&task)?.delayed_follow_up(payload, delay, self.queue())?;
-        self.add_follow_up(1, draft.after_time.len(), |effects| effects.delayed.push((delay, draft)))
+        self.add_follow_up(1, draft.after_time.len(), FollowUp::After(delay, draft))
     }
 
     fn dispatcher<'a>(&'a self, task: &'a AnyTask) -> Result<Dispatcher<'a>, Error> {
@@ -67,7 +67,7 @@ impl Context {
         Dispatcher::new(self.client(), task, &SendOptions { headers, batch, ..SendOptions::default() })
     }
 
-    fn add_follow_up(&self, work: usize, bytes: usize, add: impl FnOnce(&mut Effects)) -> Result<(), Error> {
+    fn add_follow_up(&self, work: usize, bytes: usize, follow_up: FollowUp) -> Result<(), Error> {
         let effects = &mut self.workflow().effects;
         let (work, bytes) = (effects.follow_up_work + work, effects.follow_up_bytes + bytes);
         if work > MAX_FOLLOW_UPS || bytes > MAX_FOLLOW_UP_BYTES {
@@ -79,7 +79,7 @@ impl Context {
             return Err(Error::new(ErrorKind::Payload, what));
         }
         (effects.follow_up_work, effects.follow_up_bytes) = (work, bytes);
-        add(effects);
+        effects.follow_ups.push(follow_up);
         Ok(())
     }
 

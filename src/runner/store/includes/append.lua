@@ -10,10 +10,10 @@ local function id_at(micros, seed)
   return string.format('%.0f-%d', math.floor(micros / 1000), 1000 + micros % 1000 * 9 + seed % 9), 100000 + seed % 700001
 end
 
--- Lets the script's ids start at this time. `next_id` does so by itself, but has to read the clock.
+-- Lets the script's next ids start at this time. `next_id` does so by itself, but has to read the clock.
 local function begin_ids(queue, micros)
   local prefix, number = id_at(micros, queue.seed)
-  queue.ids = {format = '%s%d', prefix = prefix, number = number}
+  queue.ids, queue.has_appended = {format = '%s%d', prefix = prefix, number = number}, false
 end
 
 -- Takes the next id. The stream is sure to accept it once `queue.has_appended` is set.

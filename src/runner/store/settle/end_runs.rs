@@ -5,7 +5,7 @@ use std::slice;
 use std::time::Duration;
 
 use crate::redis::CallError;
-use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
+use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
 use crate::runner::store::delayed::micros_of;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::pack::Packer;
@@ -52,11 +52,10 @@ impl EndRequest<'_> {
                 let (range, mut part) = (from..follow_ups.min(from + FOLLOW_UPS_PER_PART), Packer::default());
                 let packer = if parts > 1 { &mut part } else { &mut *values };
                 packer.list(range.len());
-                for index in range {
-                    match effects.follow_ups.get(index) {
-                        Some(task) => task.pack_follow_up(&store.name, packer),
-                        None => {
-                            let (delay, draft) = &effects.delayed[index - effects.follow_ups.len()];
+                for follow_up in &effects.follow_ups[range] {
+                    match follow_up {
+                        FollowUp::Now(task) => task.pack_follow_up(&store.name, packer),
+                        FollowUp::After(delay, draft) => {
                             packer.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
                         }
                     }

@@ -1,7 +1,7 @@
---#include "../../../lua/time.lua"
 --#include "../coalesce/rules.lua"
 --#include "../delayed/add.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
 --#include "../includes/lists.lua"
 --#include "../limits/opened.lua"
 --#include "enqueue.lua"
@@ -12,6 +12,9 @@ local function open_follow_ups(queue, endings)
   local self, parts, uses_outbox, workflow, coalescing = {}, {}, false, endings.workflow(), nil
   workflow.check()
   check_access(queue.workflow_delayed, 'ZADD')
+  -- Each follow-up counts as dispatched 1 µs after the one before, so they keep their order in the stream, the delayed set and
+  -- the outbox. The first comes after this time.
+  local began_at = workflow.records.micros
 
   local function check(text)
     coalescing = coalescing or may_coalesce(text) and open_coalescing(queue, endings, true)
@@ -38,10 +41,14 @@ local function open_follow_ups(queue, endings)
   -- Only one packed part is in memory at a time. Redis 6.2 hashes just a sample of a long string, and so compares each new
   -- one with all similar ones that it has.
   local function each(visit)
+    local time = began_at
     for i = 1, #parts, 2 do
       local part, tag = parts[i], parts[i + 1]
       local is_packed = type(part) == 'string'
-      for _, follow_up in ipairs(is_packed and cmsgpack.unpack(part) or part) do visit(follow_up, tag) end
+      for _, follow_up in ipairs(is_packed and cmsgpack.unpack(part) or part) do
+        time = time + 1
+        visit(follow_up, time, tag)
+      end
       if is_packed then
         flush_limits(queue)
         collectgarbage()
@@ -51,27 +58,30 @@ local function open_follow_ups(queue, endings)
 
   -- Writes those that stay in this queue.
   function self.enqueue()
-    local delayed_at = 0
-    each(function(follow_up)
+    local has_delayed = false
+    if coalescing then begin_ids(queue, began_at) end
+    -- The batches' counts may take the outbox's first numbers.
+    for _ in pairs(workflow.counts) do began_at = began_at + 1 end
+    each(function(follow_up, time)
       if type(follow_up[1]) == 'string' then
-        -- Each later than the one before, so that those with the same delay keep their order.
-        delayed_at = math.max(server_micros(), delayed_at + 1)
-        add_delayed(queue.workflow_delayed, delayed_at, delayed_at + follow_up[1], follow_up[2], follow_up[3])
+        has_delayed = true
+        add_delayed(queue.workflow_delayed, time, time + follow_up[1], follow_up[2], follow_up[3])
+        if coalescing then begin_ids(queue, time + 1) end
       elseif follow_up[2] then
         uses_outbox = true
       else
         enqueue(queue, follow_up[1], coalescing)
       end
     end)
-    if delayed_at > 0 then redis.pcall('PUBLISH', 'taskrunner:' .. queue.group .. ':workflow-delayed:wake', '') end
+    if has_delayed then redis.pcall('PUBLISH', 'taskrunner:' .. queue.group .. ':workflow-delayed:wake', '') end
   end
 
   -- Writes the others to the outbox.
   function self.send()
     if not uses_outbox then return end
-    each(function(follow_up, tag)
+    each(function(follow_up, time, tag)
       local task, target, lock = unpack(follow_up)
-      if target and type(task) == 'table' then workflow.outbox.add('task', target, task, batch_of(tag), lock) end
+      if target and type(task) == 'table' then workflow.outbox.add('task', target, task, batch_of(tag), lock, nil, time) end
     end)
   end
   return self

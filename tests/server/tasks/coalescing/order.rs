@@ -221,3 +221,27 @@ fn a_member_keeps_the_place_of_the_task_that_it_replaces_under_another_limit() -
     is_emptied(&server, &client);
     Ok(())
 }
+
+#[test]
+fn delayed_and_other_follow_ups_of_one_run_keep_their_order() -> TaskResult {
+    let survivors = |queue: &str| -> Result<Vec<String>, Error> {
+        let server = Server::start();
+        let (client, task) = (client_at(&server.url()), sync().queue(queue).debounce(HOUR, HOUR));
+        let (follow_up, delay) = (task.clone(), Duration::from_millis(1));
+        let fan_out = move |context: &Context, ()| {
+            context.then(&follow_up, &1)?;
+            context.then_after(&follow_up, &2, delay)?;
+            context.then_after(&follow_up, &101, delay)?;
+            context.then(&follow_up, &102)
+        };
+        let mut batch = open_batch(&client, &[])?;
+        batch.add(Task::<()>::new("fan-out"), &())?;
+        let builder = runner_at(&server.url()).add_queue("other").task("fan-out", fan_out);
+        let _running = start(builder, &task, |_, _| Ok(()))?;
+        wait_until(|| client.batch_info(batch.id()).is_ok_and(|it| it.is_some_and(|it| it.cancelled == 2)));
+        let held = client.inspector().list(queue, &TaskQuery::new(TaskState::Limited))?;
+        Ok(held.tasks.into_iter().filter_map(|it| it.payload).collect())
+    };
+    assert_eq!([survivors("queue")?, survivors("other")?], [["2", "102"]; 2]);
+    Ok(())
+}
