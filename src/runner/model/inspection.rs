@@ -105,7 +105,7 @@ pub struct TaskInfo {
     pub error: Option<String>,
     /// When it last entered the queue, or became a dead letter. `None` for a delayed or failing task.
     pub since: Option<SystemTime>,
-    /// When a delayed or failing task will enter the queue.
+    /// When a delayed or failing task will enter the queue, or the postponement of a limited task's key ends.
     pub due: Option<SystemTime>,
     /// The [host](InstanceInfo::host) that has fetched a running task.
     pub host: Option<String>,

@@ -25,5 +25,6 @@ pub(super) fn text(limit: &LimitInfo) -> String {
 pub(super) fn reason(task: &TaskInfo) -> Option<String> {
     let key = task.limit_key.as_ref().map(|key| format!(" ({key:?})"));
     let ahead = task.waits_for.as_ref().map(|id| format!(", behind task {id}"));
+    let ahead = ahead.or(task.due.map(|_| ", until its key's postponement ends".to_owned()));
     Some(format!("{}{}{}", task.limit.as_ref()?, key.unwrap_or_default(), ahead.unwrap_or_default()))
 }

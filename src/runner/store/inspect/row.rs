@@ -77,7 +77,7 @@ impl InspectedQueue {
                 ..self.describe(&entry, TaskState::Failing)
             },
             "limited" => {
-                let [limit, latest] = array(number)?;
+                let [limit, latest, postponed] = array(number)?;
                 let limit = parse_limit(&detail, &limit);
                 let is_serial = limit.as_ref().is_some_and(|limit| (limit.count, limit.period) == (1, None));
                 let waits_for = text(&latest).filter(|_| is_serial).map(str::to_owned);
@@ -88,6 +88,7 @@ impl InspectedQueue {
                     limit,
                     limit_key,
                     waits_for,
+                    due: unsigned(&postponed).map(|micros| UNIX_EPOCH + Duration::from_micros(micros)),
                     ..self.describe_queued(&entry, "")
                 }
             }

@@ -7,5 +7,6 @@ local function limited_row(records, task, fields)
   local first, second = split_pair(lane.name)
   if first then lane = records.lane(records.lane(first).admitted < lane.limit.burst and second or first) end
   local limit = redis.call('HGET', records.keys.limits, (limit_of_lane(lane.name)))
-  return {'limited', {task.first_entry, fields}, lane.name, {limit, lane.latest or false}}
+  local postponed = lane.admitted == 0 and lane.postponed_until or false
+  return {'limited', {task.first_entry, fields}, lane.name, {limit, not postponed and lane.latest or false, postponed}}
 end

@@ -18,6 +18,8 @@ fn a_replacement_waits_for_a_postponement() {
         send(&sync(), &client, (2..=25).chain([101]))?;
         wait_until(|| client.stats().is_ok_and(|stats| stats.length == 0));
         assert_eq!(payloads(&client, TaskState::Limited), ["25", "102"]);
+        let held = client.inspector().list("queue", &TaskQuery::new(TaskState::Limited))?.tasks;
+        assert!(held.iter().all(|task| task.due > task.since && task.waits_for.is_none()), "{held:?}");
 
         // The postponement ends with the key's last task.
         client.inspector().purge("queue", &[TaskState::Limited], |_| ())?;
