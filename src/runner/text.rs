@@ -7,6 +7,9 @@ use std::time::{Duration, SystemTime};
 /// How the error of a payload that does not fit its handler begins.
 pub(crate) const UNREADABLE_PAYLOAD: &str = "could not read the payload";
 
+/// In the cause of a problem, only a coalescing key follows these words.
+pub(crate) const BEFORE_KEY: &str = " The key is ";
+
 /// With thousands separators.
 pub(crate) fn number(value: impl Display) -> String {
     let mut text = value.to_string();

@@ -10,14 +10,14 @@ mod standbys;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use self::process::Dashboard;
+pub(crate) use self::process::Dashboard;
 use crate::support::{CAP, eventually};
 
 #[derive(Debug)]
-struct Answer {
+pub(crate) struct Answer {
     status: u16,
     /// The headers and the body.
-    text: String,
+    pub(crate) text: String,
 }
 
 impl Answer {
@@ -60,7 +60,7 @@ impl Dashboard {
 
     /// Waits until a page has all these texts.
     #[track_caller]
-    fn shows(&self, path: &str, texts: &[&str]) -> Answer {
+    pub(crate) fn shows(&self, path: &str, texts: &[&str]) -> Answer {
         eventually(CAP, || {
             let page = self.get(path);
             match texts.iter().find(|text| !page.text.contains(**text)) {

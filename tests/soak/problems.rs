@@ -19,6 +19,8 @@ struct Tasks {
     quick: Task<u64>,
     /// One in five fails once.
     ordered: Task<u64>,
+    /// One run in ten fails, whatever its key and its attempt.
+    unreliable: Task<u64>,
     /// These two take as many seconds as their payload says.
     report: Task<u64>,
     export: Task<u64>,
@@ -32,6 +34,7 @@ impl Tasks {
             ordered: Task::new("ordered")
                 .concurrency_by(1, |number: &u64| (number % 7).to_string())
                 .backoff(|_| SECOND / 10),
+            unreliable: Task::new("unreliable").coalesce_by(u64::to_string).backoff(|_| SECOND),
             report: Task::new("report"),
             export: Task::new("export").concurrency(1).timeout(300 * SECOND),
             crawl: Task::new("crawl").rate_limit(20, SECOND).queue("bulk"),
@@ -45,10 +48,13 @@ impl Tasks {
         let flaky = |context: &Context, number: u64| {
             if number.is_multiple_of(5) && context.attempt() == 1 { Err("try again") } else { Ok(()) }
         };
+        let unreliable =
+            |_: &Context, _: u64| if rand::random_ratio(1, 10) { Err("try again") } else { Ok(()) };
         let runner = TaskRunner::builder(url, "shop")
             .add_queue("bulk")
             .task(&self.quick, succeed)
             .task(&self.ordered, flaky)
+            .task(&self.unreliable, unreliable)
             .task(&self.report, sleep)
             .task(&self.export, sleep)
             .task(&self.crawl, succeed)
@@ -84,6 +90,7 @@ fn a_busy_system_has_no_problem_through_rolling_deploys() {
         for second in 1..=length {
             assert!(tasks.quick.dispatch_many(&client, 0..500).iter().all(Result::is_ok));
             assert!(tasks.ordered.dispatch_many(&client, 0..20).iter().all(Result::is_ok));
+            assert!(tasks.unreliable.dispatch_many(&client, 0..50).iter().all(Result::is_ok));
             tasks.quick.dispatch_after(&client, &0, 5 * SECOND).expect("it is stored");
             let mut batch = client.batch(&tasks.quick, &0).expect("a batch");
             batch.add_many(tasks.quick.clone().queue("bulk"), 0..10).and(batch.seal()).expect("it is sealed");

@@ -48,8 +48,12 @@ fn read(monitor: &Monitor, options: &ProblemsOptions) -> Result<Snapshot, Error>
         let snapshot =
             options.group.as_ref().map_or_else(|| monitor.snapshot(), |it| monitor.snapshot_of(it))?;
         let snapshot = snapshot.stuck_after(options.stuck_after);
-        let reported = snapshot.problems().iter().filter(|it| it.kind == ProblemKind::UnheldShards).count();
-        if snapshot.groups.iter().filter(|it| has_unheld_shard(it)).count() <= reported
+        let problems = snapshot.problems();
+        let is_reported = |group: &GroupSnapshot| {
+            let mut own = problems.iter().filter(|it| it.group == group.status.name);
+            own.any(|it| matches!(it.kind, ProblemKind::UnheldShards | ProblemKind::FailingShards))
+        };
+        if snapshot.groups.iter().filter(|it| has_unheld_shard(it)).all(is_reported)
             || Instant::now() >= deadline
         {
             return Ok(snapshot);

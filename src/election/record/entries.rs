@@ -71,7 +71,7 @@ pub struct RunRecord {
     /// The last 4 kB that a failed command printed, if `taskrunner` has captured that.
     pub output: String,
     /// Counts the group's runs from 1.
-    pub(super) number: u64,
+    pub(crate) number: u64,
 }
 
 /// The state or result of a run.

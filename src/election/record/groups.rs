@@ -128,13 +128,6 @@ impl GroupKeyList {
     }
 }
 
-/// Whether a sharded group has this name. False if that cannot be read.
-#[cfg(feature = "runner")]
-pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
-    let read = || lend_records(store).ok()?.sharded_name(Group::new(group).ok()?.lease()).ok()?;
-    read().is_some()
-}
-
 /// A machine gives up a job that has failed, so for a moment nobody holds it.
 fn has_just_failed(job: &GroupStatus) -> bool {
     const HANDOVER: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::entries::{encode_time, parse_time};
+use crate::election::status::Leader;
 use crate::election::store::record::RawRecord;
 
 /// A standby repeats its disagreement three times as often.
@@ -20,6 +21,13 @@ pub struct JobState {
     pub resumed_at: Option<SystemTime>,
     pub is_run_requested: bool,
     pub is_abort_requested: bool,
+}
+
+impl JobState {
+    /// A leader of an older release declares nothing, and ignores all requests.
+    pub(crate) fn is_obeyed_by(&self, leader: Option<&Leader>) -> bool {
+        leader.is_none_or(|leader| self.declared.as_ref().is_some_and(|(_, id)| *id == leader.id))
+    }
 }
 
 impl RawRecord {

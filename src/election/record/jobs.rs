@@ -36,9 +36,7 @@ pub fn control_job(
     let (store, named) = (&*store.as_store()?, Group::new(group)?);
     let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
     let status = record.status(&lease, Some(group));
-    let leader = status.lease.leader.as_ref().map(|leader| &leader.id);
-    let is_unscheduled = status.schedule.is_none()
-        || leader.is_some() && leader != status.job.declared.as_ref().map(|(_, id)| id);
+    let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.
     if is_unscheduled && !(control == JobControl::Resume && status.paused_since.is_some()) {
         return Err(Error::options(format!(

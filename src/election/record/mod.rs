@@ -6,16 +6,23 @@ mod entries;
 mod groups;
 mod job_state;
 mod jobs;
+#[cfg(feature = "runner")]
+mod monitoring;
 mod run_log;
 mod snapshot;
 mod standby;
+mod streak;
 
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
-#[cfg(feature = "runner")]
-pub(crate) use groups::{GroupKeyList, has_shards};
 pub use groups::{group_status, groups, history};
 pub use job_state::JobState;
 pub use jobs::{JobControl, control_job};
 pub use run_log::{EndedRun, JobChange, RunLog};
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;
+#[cfg(feature = "runner")]
+pub(crate) use {
+    groups::GroupKeyList,
+    monitoring::{failed_shards, has_shards},
+    streak::FailedTerms,
+};

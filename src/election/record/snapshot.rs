@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::entries::{RunRecord, TermEnd, TermFailure, TermRecord, parse_time};
 use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
+use super::streak::FailedTerms;
 use crate::election::kind::GroupKind;
 use crate::election::measurements::render_gauges;
 use crate::election::status::{Inspection, Leader};
@@ -34,6 +35,7 @@ pub struct GroupStatus {
     pub leader_since: Option<SystemTime>,
     /// The latest term whose job failed or hung. It stays after another instance has taken over.
     pub last_failure: Option<TermFailure>,
+    pub(crate) failed_terms: Option<FailedTerms>,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -122,7 +124,7 @@ pub struct History {
 
 /// The fields that [`RawRecord::status`] and updates need.
 pub(super) fn status_fields() -> Vec<String> {
-    let names = "name kind token holder since metadata metadata_by failure \
+    let names = "name kind token holder since metadata metadata_by failure streak \
         run run_by run_seen runs last_run last_success last_due next_due revision \
         last_output schedule command declared_by announced paused resumed run_request abort disagreement";
     names.split(' ').map(str::to_owned).chain(slot_fields().flatten()).collect()
@@ -147,17 +149,16 @@ impl RawRecord {
             kind => kind,
         };
         let (paused_since, job) = (self.time_in("paused"), self.job_state());
-        // A leader of an older release ignores a pause.
-        let obeys_pause = leader
-            .as_ref()
-            .is_none_or(|leader| job.declared.as_ref().is_some_and(|(_, id)| *id == leader.id));
+        let obeys_pause = job.is_obeyed_by(leader.as_ref());
+        let leader_since = token.and(self.time_in("since"));
         GroupStatus {
             name: name.or(self.field("name")).map(str::to_owned),
             kind,
             exists: self.exists(),
             now: self.now(),
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
-            leader_since: token.and(self.time_in("since")),
+            leader_since,
+            failed_terms: self.field("streak").and_then(|it| FailedTerms::parse(it, leader_since)),
             last_failure: self.field("failure").and_then(TermFailure::parse),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.

@@ -5,7 +5,7 @@
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
 //!
 //! A term that fails gets its reason at once. The latest such term is also in the field `failure`, as `TOKEN TIME HOLDER`, a
-//! newline and the error. Shards have only that field.
+//! newline and the error. Shards have only that field and `streak`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -31,6 +31,15 @@ pub trait RecordSession: Send {
     /// Reads a single group.
     fn read_one(&mut self, lease: &str, fields: &[String], for_update: bool) -> Result<RawRecord, CallError> {
         self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")
+    }
+
+    /// Reads these fields of hashes in one slot, in one round trip. Only a monitor needs it, so the embedded store has no rows.
+    fn read_hashes(
+        &mut self,
+        _keys: &[String],
+        _fields: &[&str],
+    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+        Ok(Vec::new())
     }
 
     /// Sets fields, if no term has begun after this token's and the field `revision` has this value. Returns whether

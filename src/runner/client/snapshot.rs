@@ -93,6 +93,7 @@ impl Monitor {
         if group.status.kind == Some(GroupKind::Shards) {
             let found = inspect_shards(self.store(), name)?;
             group.unheld_since = locked(&self.unheld).note(name, &found, group.status.now);
+            group.failed_shards = election::failed_shards(self.store(), name, &found.shards)?;
             group.shards = Some(found);
             return Ok(());
         }
@@ -133,7 +134,16 @@ impl Inspector {
 impl GroupSnapshot {
     fn of(status: GroupStatus) -> Self {
         let (error, queues) = (status.error.clone(), BTreeMap::new());
-        Self { status, shards: None, queues, error, last_term: None, runs: Vec::new(), unheld_since: None }
+        Self {
+            status,
+            shards: None,
+            queues,
+            error,
+            last_term: None,
+            runs: Vec::new(),
+            unheld_since: None,
+            failed_shards: Vec::new(),
+        }
     }
 
     /// Reads the history if it can explain why nobody leads, or how the last runs went.

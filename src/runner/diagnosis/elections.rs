@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::jobs;
+use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER};
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
@@ -11,7 +12,7 @@ use crate::runner::text::{instance_name, relative};
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
 
-pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
+pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let term = group.last_term.as_ref();
     let vacant_for = term.and_then(|term| group.status.now.duration_since(term.ended_at?).ok());
     let was_stopped = term.is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
@@ -19,10 +20,12 @@ pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
     if group.status.name.is_none() || was_stopped && vacant_for > Some(RETIRED_AFTER) {
         return Vec::new();
     }
-    let unattended = jobs::overdue(group).or_else(|| leaderless(group));
+    let failing = failing(group, check);
+    // Instances pause after a failed term.
+    let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| failing.is_none()));
     let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
     [
-        jobs::failed(group),
+        jobs::failed(group, check).or(failing),
         unattended.filter(|_| !is_handover),
         jobs::overrunning(group),
         jobs::paused(group),
@@ -31,6 +34,14 @@ pub(super) fn problems(group: &GroupSnapshot) -> Vec<Problem> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let terms = group.status.failed_terms.as_ref().filter(|it| group.status.last_success < Some(it.first))?;
+    let summary = format!("The leader work of group {} keeps failing", group.name());
+    let problem = check.problem(ProblemKind::Failing, summary, &check.failing_terms(terms)?, "term");
+    let advice = "Fix the cause. A term that lasts clears this. See where it failed:";
+    Some(problem.advice(advice).command(jobs::command("history", group)))
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

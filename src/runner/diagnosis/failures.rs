@@ -1,79 +1,86 @@
-//! Tasks that fail, have failed for good, or cannot be run.
+//! Tasks that fail, expire, have failed for good, or cannot be run.
 
 use std::time::{Duration, SystemTime};
 
+use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use crate::runner::model::{HistoryPoint, QueueHistory, TaskHistory, TaskInfo, from_unix_ms};
-use crate::runner::text::{UNREADABLE_PAYLOAD, cause, number, shell_option, task_name};
+use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, from_unix_ms};
+use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, shell_option, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
 pub(crate) const CRASHES: u64 = 3;
-const FAILING_MINUTES: usize = 5;
-const MIN_FAILURES: u64 = 10;
 
 pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
-    let failing = failing(queue).or_else(|| failing_task(queue));
-    [failing, crashing(queue), dead_letters(queue), unhandled(queue), unreadable(queue)].into_iter().flatten()
+    let streaks = queue.details.streaks.iter();
+    let failing =
+        streaks.map(|(name, it)| failing_task(queue, name, it).or_else(|| failing_key(queue, name, it)));
+    let expiring = queue.details.history.iter().flat_map(|it| &it.tasks).map(|it| expiring(queue, it));
+    let others = [crashing(queue), dead_letters(queue), unhandled(queue), unreadable(queue)];
+    failing.chain(expiring).chain(others).flatten()
 }
 
-/// The task with the most failures among those that have had no success for five minutes.
-pub(crate) fn never_succeeding(history: &QueueHistory, now: SystemTime) -> Option<&TaskHistory> {
-    let is_old = |at: SystemTime| at + Duration::from_secs(60 * FAILING_MINUTES as u64) <= now;
-    let tasks = history
-        .tasks
-        .iter()
-        .filter(|task| task.failed >= MIN_FAILURES && task.last_success.is_none_or(is_old));
-    tasks.filter(|task| task.failed > task.succeeded).max_by_key(|task| task.failed)
+fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
+    let retry = queue.details.failing.iter().find(|it| it.task.as_deref() == Some(name));
+    let letter = queue.details.new_dead_letter.as_ref().filter(|it| it.task.as_deref() == Some(name));
+    let is_pending = retry.is_some() || letter.is_some();
+    let streak = streaks.runs.as_ref().filter(|it| queue.check().keeps_failing(it, is_pending))?;
+    let share = if streak.last_success > Some(streak.since) { "most runs" } else { "every run" };
+    let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
+    let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
+    let (example, advice, command) = match (retry, letter) {
+        (Some(task), _) => (&task.error, "retry the tasks without waiting for their backoff", "retry"),
+        (_, Some(letter)) => {
+            (&letter.error, "run the last hour's dead letters again", "dead requeue --newer-than 1h")
+        }
+        _ => return Some(problem.advice("Fix the cause. The next success clears this.")),
+    };
+    // Older releases do not count their errors.
+    let error = example.as_deref().filter(|_| streak.error.is_empty()).map_or(&*streak.error, cause);
+    let command = queue.command(&format!("{command} {}", shell_option("task", name)), None);
+    Some(problem.error(error).advice(format!("Fix the cause, and then {advice}:")).command(command))
 }
 
-/// Retries can hide an outage for days before the first dead letter appears.
-fn failing(queue: &QueueView<'_>) -> Option<Problem> {
-    let (points, next) = (&queue.details.history.as_ref()?.points, queue.details.failing.first()?);
-    let recent = || points.iter().rev().take(FAILING_MINUTES);
-    let failed = recent().filter_map(|point| point.failed).fold(0, u64::saturating_add);
-    let runs = recent().filter_map(|point| point.succeeded).fold(failed, u64::saturating_add);
-    if failed < MIN_FAILURES || failed <= runs / 2 {
-        return None;
-    }
-    let is_bad = |point: &&HistoryPoint| point.failed > point.succeeded;
-    let earlier = points.iter().rev().skip(FAILING_MINUTES).take_while(is_bad);
-    let since = recent().filter(is_bad).chain(earlier).map(|point| point.start).min();
-    let (failed, runs, name) = (number(failed), number(runs), task_name(next.task.as_deref()));
-    let problem =
-        Problem::critical(ProblemKind::Failing, format!("{} is failing most of its runs", queue.subject))
-            .since(since)
-            .cause(format!(
-                "{failed} of {runs} runs failed in {FAILING_MINUTES} minutes. The next retry is {name}."
-            ));
-    Some(retry_advice(queue, problem, next, "retry --all"))
+/// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
+fn failing_key(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
+    let keys = Vec::from_iter(streaks.keys.iter().filter(|(_, it)| queue.check().keeps_failing(it, false)));
+    let (key, streak) = keys.iter().max_by_key(|(_, streak)| streak.failed)?;
+    let summary = format!(
+        "{} is failing every run of {} for {}",
+        queue.subject,
+        task_name(Some(name)),
+        counted(keys.len(), "key")
+    );
+    let mut problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
+    problem.cause += &format!("{BEFORE_KEY}{key:?}.");
+    Some(problem.advice("Fix the cause. The key's next success clears this."))
 }
 
-/// Other tasks' successes can hide one that always fails.
-fn failing_task(queue: &QueueView<'_>) -> Option<Problem> {
-    let runs = never_succeeding(queue.details.history.as_ref()?, queue.now())?;
-    // A first retry may still succeed.
-    let task = queue
-        .details
-        .failing
-        .iter()
-        .find(|task| task.task.as_ref() == Some(&runs.task) && task.attempts > 1)?;
-    let summary = format!("{} is failing every run of {}", queue.subject, task_name(Some(&runs.task)));
-    let problem = Problem::critical(ProblemKind::Failing, summary)
-        .since(runs.last_success.or_else(|| dispatched_at(task)))
+/// Expired tasks are lost, so like dead letters they remain a warning after their streak.
+fn expiring(queue: &QueueView<'_>, hour: &TaskHistory) -> Option<Problem> {
+    let streak = queue.details.streaks.get(&hour.task).and_then(|it| it.starts.as_ref());
+    // The end of one backlog expires in a single moment.
+    let lasting = streak.filter(|it| {
+        let is_lasting = it.last_failure.duration_since(it.since).is_ok_and(|it| it >= queue.stuck_after);
+        is_lasting && queue.check().keeps_failing(it, queue.age(it.last_failure) < queue.stuck_after)
+    });
+    let (expired, started) = match (lasting, hour.succeeded.saturating_add(hour.failed)) {
+        (Some(streak), _) => (streak.failed, streak.succeeded),
+        (None, started) if hour.expired >= MANY_FAILURES && hour.expired > started => (hour.expired, started),
+        _ => return None,
+    };
+    let summary =
+        format!("{} is losing most tasks of {} to expiry", queue.subject, task_name(Some(&hour.task)));
+    let problem = Problem::warning(ProblemKind::Expiring, summary)
+        .critical_if(lasting.is_some())
+        .since(streak.map(|it| it.since))
         .cause(format!(
-            "{} of its runs failed in the last hour, and none has succeeded lately.",
-            number(runs.failed)
+            "{} of {} did not start in time.",
+            number(expired),
+            tasks(expired.saturating_add(started))
         ));
-    Some(retry_advice(queue, problem, task, &format!("retry {}", shell_option("task", &runs.task))))
-}
-
-fn retry_advice(queue: &QueueView<'_>, problem: Problem, example: &TaskInfo, command: &str) -> Problem {
-    problem
-        .error(cause(example.error.as_deref().unwrap_or_default()))
-        .advice("Fix the cause, and then retry the tasks without waiting for their backoff:")
-        .command(queue.command(command, None))
+    Some(problem.advice("Add workers, raise the task's limits, or give it more time to start."))
 }
 
 fn crashing(queue: &QueueView<'_>) -> Option<Problem> {

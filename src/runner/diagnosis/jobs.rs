@@ -2,62 +2,61 @@
 
 use std::time::Duration;
 
+use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::GroupSnapshot;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
+use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{instance_name, relative, shell_option};
 
 /// Leaves time for a takeover with the default ttl of `taskrunner run`.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
-/// A shorter run proves neither that a service has recovered, nor that a job hangs.
+/// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
-pub(super) fn failed(group: &GroupSnapshot) -> Option<Problem> {
-    let status = &group.status;
-    let (run, state) = match running(status) {
-        Some(current) => {
-            // A run without an end lost its machine, and the current run is the takeover.
-            let previous = group.runs.iter().filter(|run| run.outcome != RunOutcome::Skipped).nth(1)?;
-            let has_outlasted = age(current, status) > SHORT_RUN.max(2 * duration(previous)?);
-            if has_outlasted && current.due.is_none() {
-                return None;
-            }
-            (previous, "It is running again.".to_owned())
-        }
-        None => (status.last_run.as_ref()?, last_success(status)),
+/// A command runs rarely, so its first failure is a problem already.
+pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let (status, last) = (&group.status, group.status.last_run.as_ref()?);
+    let earlier =
+        group.runs.iter().filter(|run| run.number < last.number && run.outcome != RunOutcome::Skipped);
+    let runs = Vec::from_iter([last].into_iter().chain(earlier));
+    let failed = check.failed_runs(&runs, status.schedule.is_some() || last.due.is_some());
+    let (run, first) = (*failed.first()?, *failed.last()?);
+    let end = |run: &RunRecord| run.ended_at.unwrap_or(run.started_at);
+    let streak = Streak {
+        failed: failed.len() as u64,
+        succeeded: 0,
+        // The history may no longer have the first failure.
+        since: status.last_success.filter(|_| runs.last() == Some(&first)).unwrap_or(end(first)),
+        last_failure: end(run),
+        last_success: status.last_success,
+        error: commonest_error(&Vec::from_iter(failed.iter().map(|run| run.detail_with_last_line()))),
     };
-    let (verb, cause) = match run.outcome {
-        RunOutcome::Failed => ("failed", state),
-        RunOutcome::TimedOut => ("timed out", state),
-        RunOutcome::Abandoned => (
-            "was abandoned",
-            "That instance crashed or lost Redis, and nobody is running the job now.".to_owned(),
-        ),
-        _ => return None,
+    let verb = match run.outcome {
+        RunOutcome::TimedOut => "timed out",
+        RunOutcome::Abandoned => "was abandoned",
+        _ => "failed",
     };
-    let streak = group.runs.iter().take_while(|run| run.outcome != RunOutcome::Succeeded);
-    let first = streak
-        .filter(|run| {
-            !matches!(run.outcome, RunOutcome::Running | RunOutcome::Interrupted | RunOutcome::Skipped)
-        })
-        .last();
-    let first = first.unwrap_or(run);
-    let place = if run.output.is_empty() { " on that machine" } else { "" };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
-    let problem = Problem::critical(ProblemKind::JobFailed, summary)
-        .since(first.ended_at.unwrap_or(first.started_at))
-        .cause(cause)
-        .error(&run.detail_with_last_line())
-        .advice(format!(
-            "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
-        ));
-    Some(problem.command(command("history", group)))
+    let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
+    problem.cause += match last.outcome {
+        RunOutcome::Running => " It is running again.",
+        RunOutcome::Abandoned => " That instance crashed or lost Redis, and nobody is running the job now.",
+        _ if status.last_success.is_none() => " It has never succeeded.",
+        _ => "",
+    };
+    let place = if run.output.is_empty() { " on that machine" } else { "" };
+    let advice = format!(
+        "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
+    );
+    Some(problem.advice(advice).command(command("history", group)))
 }
 
 /// The schedule is not stored, so the time since the previous due time stands in for its interval.
 pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
-    let interval = run.due?.duration_since(status.last_due?).ok()?;
+    // A run by hand has no due time of its own.
+    let interval = run.due.or(status.job.announced)?.duration_since(status.last_due?).ok()?;
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
     let usual = successes.filter_map(duration).fold(interval, Duration::max);
     (age(run, status) > SHORT_RUN.max(2 * usual)).then(|| {
@@ -97,9 +96,21 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
 }
 
 pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
-    let problem = Problem::warning(ProblemKind::Paused, format!("Job {} is paused", group.name()));
-    let problem = problem.since(group.status.paused_since?).cause("Its due times are skipped.");
-    Some(problem.advice("If that is no longer intended, resume it:").command(command("job resume", group)))
+    let (status, name, since) = (&group.status, group.name(), group.status.paused_since?);
+    let problem = match status.lease.leader.as_ref().filter(|it| !status.job.is_obeyed_by(Some(it))) {
+        Some(leader) => {
+            Problem::warning(ProblemKind::Paused, format!("The pause of job {name} is not in force"))
+                .cause(format!(
+                    "Its leader, {}, is of an older release or has no schedule, and runs it.",
+                    instance_name(&leader.id)
+                ))
+                .advice("Upgrade or stop that instance, or end the pause:")
+        }
+        None => Problem::warning(ProblemKind::Paused, format!("Job {name} is paused"))
+            .cause("Its due times are skipped.")
+            .advice("If that is no longer intended, resume it:"),
+    };
+    Some(problem.since(since).command(command("job resume", group)))
 }
 
 /// The machines disagree for a moment in every deploy that changes the job.
@@ -112,7 +123,7 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
     Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
 }
 
-fn command(name: &str, group: &GroupSnapshot) -> String {
+pub(super) fn command(name: &str, group: &GroupSnapshot) -> String {
     format!("taskrunner {name} {}", shell_option("group", group.name()))
 }
 

@@ -6,6 +6,7 @@ mod backlog;
 mod elections;
 mod failures;
 mod jobs;
+mod outcomes;
 mod overdue;
 mod problem;
 mod queue;
@@ -18,9 +19,10 @@ use std::time::Duration;
 pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
-pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER, never_succeeding};
+pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER};
 pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
 
+use self::outcomes::Check;
 use self::queue::QueueView;
 use crate::election::{Finding, Leader};
 use crate::runner::error::Error;
@@ -42,10 +44,11 @@ impl Snapshot {
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
         for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
+            let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
-                (None, Some(found)) => shards::problems(group, found),
-                (None, None) => elections::problems(group),
+                (None, Some(found)) => shards::problems(group, found, check),
+                (None, None) => elections::problems(group, check),
             };
             problems
                 .extend(own.into_iter().map(|problem| Problem { group: Some(name.to_owned()), ..problem }));

@@ -87,7 +87,7 @@ pub enum ProblemKind {
     StuckBatch,
     /// No instance has a handler for some tasks, or can read their payloads.
     Unhandled,
-    /// Most runs fail, or all runs of one task.
+    /// A task, one of its coalescing keys, or leader work keeps failing.
     Failing,
     /// The instances that run a task keep dying before it ends.
     Crashing,
@@ -97,6 +97,10 @@ pub enum ProblemKind {
     Unreadable,
     /// Redis is full, cannot write to disk, or has an unsafe setting.
     Server,
+    /// Most tasks with one name do not start in time.
+    Expiring,
+    /// The work on some shards keeps failing, whichever instance holds them.
+    FailingShards,
 }
 
 impl Severity {
@@ -138,6 +142,8 @@ impl ProblemKind {
             Self::DeadLetters => "dead_letters",
             Self::Unreadable => "unreadable",
             Self::Server => "server",
+            Self::Expiring => "expiring",
+            Self::FailingShards => "failing_shards",
         }
     }
 }

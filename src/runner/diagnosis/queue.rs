@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::outcomes::Check;
 use super::snapshot::QueueDetails;
 use crate::election::Leader;
 use crate::runner::model::Stats;
@@ -23,9 +24,13 @@ impl QueueView<'_> {
         self.details.now.unwrap_or(UNIX_EPOCH)
     }
 
+    pub(super) fn check(&self) -> Check {
+        Check { now: self.now(), stuck_after: self.stuck_after }
+    }
+
     /// Zero for a time that has yet to come.
     pub(super) fn age(&self, time: SystemTime) -> Duration {
-        self.now().duration_since(time).unwrap_or_default()
+        self.check().age(time)
     }
 
     pub(super) fn ago(&self, age: Duration) -> Option<SystemTime> {

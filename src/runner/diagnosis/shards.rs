@@ -1,11 +1,16 @@
 //! The problems of a sharded group.
 
+use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER};
 use crate::election::ShardsInspection;
+use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{counted, excerpt, instance_name};
 
-pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection) -> Vec<Problem> {
+/// The commonest error is that of this many shards.
+const COMPARED_ERRORS: usize = 100;
+
+pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Vec<Problem> {
     let failing = found.members.iter().filter(|member| member.is_failing).map(|member| {
         let summary =
             format!("Work keeps failing on {} in group {}", instance_name(&member.id), group.name());
@@ -13,7 +18,24 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection) -> Vec<P
             .cause("The same shards run on other instances, so this one is offered them ever more rarely.")
             .advice("Read its log, and fix or stop it.")
     });
-    unheld(group, found).into_iter().chain(failing).collect()
+    failing_shards(group, check).into_iter().chain(unheld(group, found)).chain(failing).collect()
+}
+
+fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let failing =
+        group.failed_shards.iter().filter_map(|(name, it)| Some((&**name, check.failing_terms(it)?)));
+    let (names, streaks): (Vec<_>, Vec<_>) = failing.unzip();
+    let streak = Streak {
+        failed: streaks.iter().map(|it| it.failed).fold(0, u64::saturating_add),
+        error: commonest_error(&Vec::from_iter(
+            streaks.iter().take(COMPARED_ERRORS).map(|it| it.error.clone()),
+        )),
+        ..*streaks.iter().min_by_key(|it| it.since)?
+    };
+    let (count, names) = (counted(names.len(), "shard"), excerpt(&names.join(", "), 100));
+    let summary = format!("Group {} keeps failing on {count}: {names}", group.name());
+    let problem = check.problem(ProblemKind::FailingShards, summary, &streak, "term");
+    Some(problem.advice("Fix the cause, or remove those shards. A term that lasts clears this."))
 }
 
 fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {

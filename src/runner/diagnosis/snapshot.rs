@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
+use crate::election::{self, FailedTerms, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo,
+    BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo, TaskStreaks,
 };
 
 /// How long work may stand still by default. A shorter wait is normal while workers are busy.
@@ -58,6 +58,7 @@ pub struct GroupSnapshot {
     pub(crate) runs: Vec<RunRecord>,
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
     pub(crate) unheld_since: Option<SystemTime>,
+    pub(crate) failed_shards: Vec<(String, FailedTerms)>,
 }
 
 /// One queue of a [`GroupSnapshot`].
@@ -88,6 +89,8 @@ pub(crate) struct QueueDetails {
     /// Whether the group has no live instance of 9215a0f or later.
     pub(crate) lacks_recent_instance: bool,
     pub(crate) history: Option<QueueHistory>,
+    /// By the name of their task.
+    pub(crate) streaks: BTreeMap<String, TaskStreaks>,
     /// The oldest first.
     pub(crate) runs: Vec<LongRun>,
     pub(crate) lines: Vec<Line>,
@@ -96,7 +99,7 @@ pub(crate) struct QueueDetails {
     pub(crate) batches: Vec<IdleBatch>,
     /// Whether no queue of the group has a task that has yet to end. Known only if there are `batches`.
     pub(crate) is_group_idle: bool,
-    /// Some of the failing tasks: the next ones, and those of a task that never succeeds.
+    /// Some of the failing tasks: the next ones, and those of one more task that has a streak.
     pub(crate) failing: Vec<TaskInfo>,
     /// A running task that has been delivered again and again without an end.
     pub(crate) crashing: Option<(TaskInfo, u64)>,

@@ -27,7 +27,7 @@ pub struct QueueHistory {
     pub step: Duration,
     /// One point for each step of the span, oldest first. The last step is still in progress.
     pub points: Vec<HistoryPoint>,
-    /// The tasks that have run in the last hour, whatever the span, sorted by name.
+    /// The tasks that have run or were dropped in the last hour, whatever the span, sorted by name.
     pub tasks: Vec<TaskHistory>,
 }
 
@@ -41,7 +41,9 @@ pub struct TaskHistory {
     pub succeeded: u64,
     /// The runs that failed, panicked or timed out, whether or not they were retried.
     pub failed: u64,
-    /// The average time of a run.
+    /// The tasks that did not [start in time](crate::runner::Dispatch::expires_at). They are not runs.
+    pub expired: u64,
+    /// The average time of a run, or zero.
     pub average: Duration,
     /// The time of the longest run that succeeded, or zero.
     pub longest: Duration,

@@ -19,6 +19,7 @@ mod retention;
 mod retry;
 mod schedule;
 mod stats;
+mod streak;
 mod summary;
 mod task;
 mod time;
@@ -57,6 +58,7 @@ pub(crate) use message::{
 pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
+pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};
 pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};

@@ -63,7 +63,7 @@ pub(crate) use settle::acknowledge::Acknowledged;
 pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
-pub(crate) use stats::history::RunCounts;
+pub(crate) use stats::history::EndedRuns;
 pub(crate) use stats::timings::{ReportedTimes, TimingCollection, TimingField};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;

@@ -10,7 +10,7 @@ use super::limits::set_timer;
 use super::queue::QueueState;
 use super::settlement::{Settlement, StartedTask};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailureKind, NextAttempt, NextInstance, TaskMessage};
+use crate::runner::model::{Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, StartRequest, fits_script};
 
@@ -20,6 +20,17 @@ pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// Whether the entry's task needs or may hold permits.
 pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
+}
+
+/// The key of a task that coalesces. Most entries have it in their permit.
+pub(super) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
+    let limits = Some(handler.task.limits()).filter(|limits| limits.coalesces())?;
+    match entry.only_lane() {
+        Some(lane) => LaneList::key_of(str::from_utf8(lane).ok()?),
+        None => {
+            LaneList::key_of(&limits.lanes(handler.task.name(), message.payload).ok()?.coalescing_lane()?)
+        }
+    }
 }
 
 /// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.

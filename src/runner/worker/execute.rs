@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{FAILURE_PAUSE, admit, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, coalescing_key, is_limited};
 use super::confirm::confirm_for_start;
 use super::crashes::count_start;
 use super::expiry::{RECORD_AFTER, is_expired, record_start};
@@ -335,24 +335,37 @@ fn run_task<'a>(
         instance.note_records(queue);
     }
     let took = run.began.elapsed();
-    let record = |outcome| {
+    let record = |outcome, error: Option<&Error>| {
+        let metrics = handler.metrics.of(queue.index);
         handler.times.add(took);
-        handler.metrics.of(queue.index).record(outcome, waited, took);
+        metrics.record(outcome, waited, took);
+        if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
+            metrics.record_details(
+                coalescing_key(handler, message, entry),
+                error.map(Error::to_string).as_deref(),
+            );
+        }
     };
-    result.map(|()| record(TaskOutcome::Succeeded)).map(|()| effects).map_err(|error| {
+    result.map(|()| record(TaskOutcome::Succeeded, None)).map(|()| effects).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.
         let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();
-        match error {
-            RunError::Payload(_) => _ = reject(),
-            RunError::Panicked(..) => record(TaskOutcome::Panicked),
-            RunError::Failed(..) if fetched.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
-            RunError::Failed(_, NextAttempt::Postponed(_)) => record(TaskOutcome::Postponed),
-            RunError::Failed(..) if timed_out.is_some() => record(TaskOutcome::TimedOut),
-            RunError::Failed(..) if is_interrupted => record(TaskOutcome::Interrupted),
-            RunError::Failed(..) => record(TaskOutcome::Failed),
+        let outcome = match error {
+            RunError::Payload(_) => None,
+            RunError::Panicked(..) => Some(TaskOutcome::Panicked),
+            RunError::Failed(..) if fetched.cancelled_at().is_some() => Some(TaskOutcome::Cancelled),
+            RunError::Failed(_, NextAttempt::Postponed(_)) => Some(TaskOutcome::Postponed),
+            RunError::Failed(..) if timed_out.is_some() => Some(TaskOutcome::TimedOut),
+            RunError::Failed(..) if is_interrupted => Some(TaskOutcome::Interrupted),
+            RunError::Failed(..) => Some(TaskOutcome::Failed),
+        };
+        let (failure, error) =
+            explain(error, &fetched.describe(name, &queue.store.name), timed_out, is_interrupted);
+        match outcome {
+            Some(outcome) => record(outcome, Some(&error)),
+            None => _ = reject(),
         }
-        explain(error, &fetched.describe(name, &queue.store.name), timed_out, is_interrupted)
+        (failure, error)
     })
 }
 

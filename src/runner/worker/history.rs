@@ -8,7 +8,7 @@ use super::instance::Instance;
 use super::queue::{QueueState, all_of};
 use crate::runner::error::Error;
 use crate::runner::model::{RunReport, millis};
-use crate::runner::store::{BoundedConnection, RunCounts};
+use crate::runner::store::{BoundedConnection, EndedRuns};
 
 pub(super) const RECORD_RUNS_EVERY: Duration = Duration::from_secs(3);
 /// A shorter run is not reported while it is in progress.
@@ -19,10 +19,10 @@ const MAX_REPORTED: usize = 200;
 /// Sends one command for each queue that has had runs since the last call. A failed command is not repeated, because
 /// its runs could be counted twice, or in the wrong minute.
 pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
-    let mut ended: Vec<Vec<(&str, RunCounts)>> = vec![Vec::new(); instance.queues.len()];
+    let mut ended: Vec<Vec<(&str, EndedRuns)>> = instance.queues.iter().map(|_| Vec::new()).collect();
     for (name, handler) in &instance.handlers {
         for (queue, metrics) in handler.metrics.iter() {
-            ended[queue].extend(metrics.take_unsent().map(|counts| (&**name, counts)));
+            ended[queue].extend(metrics.take_unsent().map(|runs| (&**name, runs)));
         }
     }
     all_of(&instance.queues, |queue| {

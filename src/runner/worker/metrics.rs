@@ -1,13 +1,15 @@
-//! What the workers count. Recording a run takes a few atomic additions, with no lock or label lookup.
+//! What the workers count. Recording the success of a plain task takes a few atomic additions, with no lock or label lookup.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::runner::store::RunCounts;
+use crate::panics::locked;
+use crate::runner::model::OutcomeReport;
+use crate::runner::store::EndedRuns;
 
 /// How a run ended.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TaskOutcome {
     Succeeded,
     Failed,
@@ -18,6 +20,10 @@ pub(crate) enum TaskOutcome {
     Postponed,
     /// It did not start at all.
     Expired,
+}
+
+impl TaskOutcome {
+    pub(super) const FAILURES: [Self; 3] = [Self::Failed, Self::Panicked, Self::TimedOut];
 }
 
 /// The labels of the outcomes, in the order of [`TaskOutcome`].
@@ -67,10 +73,11 @@ pub(crate) struct TaskMetrics {
     outcomes: [AtomicU64; OUTCOMES.len()],
     pub(crate) wait: AtomicHistogram,
     pub(crate) duration: AtomicHistogram,
-    /// How much of the first four [`RunCounts`] has been sent to the queue's history.
-    sent: [AtomicU64; 4],
+    /// How much of [`EndedRuns::counts`] has been sent to the queue's history.
+    sent: [AtomicU64; 5],
     /// The longest successful run since then, in µs.
     longest: AtomicU64,
+    unsent: Mutex<OutcomeReport>,
 }
 
 impl TaskMetrics {
@@ -89,30 +96,33 @@ impl TaskMetrics {
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Notes the error of a failed run, and the key of a coalescing task's run.
+    pub(super) fn record_details(&self, key: Option<String>, error: Option<&str>) {
+        if key.is_some() || error.is_some() {
+            locked(&self.unsent).add(key, error);
+        }
+    }
+
     pub(crate) fn succeeded(&self) -> u64 {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
     /// The runs since the last call, if there were any.
-    pub(super) fn take_unsent(&self) -> Option<RunCounts> {
-        let runs = self.outcomes().map(|(_, count)| count).sum();
-        let mut counts =
-            [self.succeeded(), self.failed(), runs, self.duration.sum_micros.load(Ordering::Relaxed), 0];
+    pub(super) fn take_unsent(&self) -> Option<EndedRuns> {
+        let [ref ran @ .., expired] = self.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let failed = TaskOutcome::FAILURES.into_iter().map(|outcome| ran[outcome as usize]).sum();
+        let micros = self.duration.sum_micros.load(Ordering::Relaxed);
+        let mut counts = [ran[TaskOutcome::Succeeded as usize], failed, ran.iter().sum(), micros, expired];
         for (count, sent) in counts.iter_mut().zip(&self.sent) {
             // A stop can call this while the keeper does.
             *count = count.saturating_sub(sent.fetch_max(*count, Ordering::Relaxed));
         }
-        if counts == [0; 5] {
-            return None;
-        }
-        counts[4] = self.longest.swap(0, Ordering::Relaxed);
-        Some(counts)
-    }
-
-    /// The runs that failed, panicked or timed out.
-    fn failed(&self) -> u64 {
-        let failures = [TaskOutcome::Failed, TaskOutcome::Panicked, TaskOutcome::TimedOut];
-        failures.into_iter().map(|outcome| self.outcomes[outcome as usize].load(Ordering::Relaxed)).sum()
+        let outcomes = std::mem::take(&mut *locked(&self.unsent));
+        (counts != [0; 5] || !outcomes.is_empty()).then(|| EndedRuns {
+            counts,
+            longest: self.longest.swap(0, Ordering::Relaxed),
+            outcomes: outcomes.bounded(),
+        })
     }
 
     /// The label and the count of each outcome.

@@ -57,7 +57,7 @@ fn a_running_job_is_a_problem_while_it_crash_loops_or_holds_up_its_schedule() {
     backdate_start();
     dashboard.shows("/", &["No problems"]);
 
-    log.finish(&run, RunOutcome::Interrupted, "").expect("it is stored");
+    log.finish(&run, RunOutcome::Succeeded, "").expect("it is stored");
     let due = SystemTime::now();
     log.set_due(&leadership, Some(due - Duration::from_secs(5)), Some(due)).expect("it is stored");
     start(Some(due));

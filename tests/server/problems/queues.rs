@@ -228,7 +228,7 @@ fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_dele
     for task in ["mail", "typo"] {
         shop.client.dispatch(task, &1).expect("an id");
     }
-    let failing = shop.reports("failing", &["11 of 11 runs failed", "\"no route\""]);
+    let failing = shop.reports("failing", &["10 of 10 runs failed", "\"no route\""]);
     let dead = shop.reports("dead_letters", &["The latest is mail", "\"no route\""]);
     let unhandled = shop.reports("unhandled", &["1 task without a handler", "such as typo"]);
     is_fixed.store(true, Ordering::SeqCst);

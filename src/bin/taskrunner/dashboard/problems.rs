@@ -38,6 +38,9 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
                 .iter_mut()
                 .for_each(|error| error.truncate(error.find(": ").unwrap_or(error.len())));
         }
+        if let Some(key) = problem.cause.find(crate::text::BEFORE_KEY).filter(|_| source.hides_payloads) {
+            problem.cause.truncate(key);
+        }
         ProblemRow {
             tone: if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning },
             label: text::capitalized(problem.kind.as_str().replace('_', " ")),
@@ -62,7 +65,10 @@ impl ProblemRow {
 }
 
 fn is_about_shards(problem: &Problem) -> bool {
-    matches!(problem.kind, ProblemKind::UnheldShards | ProblemKind::FailingInstance)
+    matches!(
+        problem.kind,
+        ProblemKind::UnheldShards | ProblemKind::FailingInstance | ProblemKind::FailingShards
+    )
 }
 
 fn link(problem: &Problem) -> Option<Link> {
@@ -72,9 +78,11 @@ fn link(problem: &Problem) -> Option<Link> {
             Link::new(if is_about_shards(problem) { "shards" } else { "election" }).with("group", group),
         );
     };
+    let suggests = |verb| problem.command.as_ref().is_some_and(|it| it.split(' ').nth(2) == Some(verb));
     Some(match (problem.kind, &problem.task_id) {
         (_, Some(id)) => queue.to("task").with("id", id),
-        (ProblemKind::Failing, _) => queue.causes_of_failing(),
+        (ProblemKind::Failing, _) if suggests("retry") => queue.causes_of_failing(),
+        (ProblemKind::Failing, _) if suggests("dead") => queue.tasks("dead"),
         (ProblemKind::DeadLetters, _) => queue.tasks("dead"),
         (ProblemKind::Unhandled, _) => queue.tasks("unhandled"),
         _ => queue,

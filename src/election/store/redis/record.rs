@@ -69,6 +69,18 @@ impl RecordSession for RedisRecords {
         records
     }
 
+    fn read_hashes(
+        &mut self,
+        keys: &[String],
+        fields: &[&str],
+    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+        let mut request = Request::about(&keys[0]);
+        for key in keys {
+            request.add(cmd("HMGET").arg(key).arg(fields));
+        }
+        self.send(&request).into_iter().map(|reply| self.parse(reply)).collect()
+    }
+
     fn write(
         &mut self,
         lease: &str,

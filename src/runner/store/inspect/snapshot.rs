@@ -1,4 +1,4 @@
-//! Reading what the diagnosis needs to know about a queue. An empty queue takes one script beyond its statistics.
+//! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -7,7 +7,7 @@ use redis::cmd;
 
 use crate::election::{self, Finding, Leader, RedisStore};
 use crate::runner::diagnosis::{
-    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet, never_succeeding,
+    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
@@ -126,10 +126,9 @@ impl QueueStore {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        if stats.length + stats.limited + stats.failing > 0 {
-            let stored = self.read_history(connection)?;
-            (details.history, details.runs) = (Some(stored.over(HistorySpan::Hour)), stored.long_runs());
-        }
+        let stored = self.read_history(connection)?;
+        details.history = Some(stored.over(HistorySpan::Hour));
+        (details.runs, details.streaks) = (stored.long_runs(), stored.streaks());
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
@@ -154,10 +153,12 @@ impl QueueStore {
         if stats.failing > 0 {
             let query = TaskQuery::new(TaskState::Failing).limit(EXAMPLES);
             details.failing = list(connection, query.clone())?;
-            let runs =
-                details.history.as_ref().zip(details.now).and_then(|(all, now)| never_succeeding(all, now));
-            if let Some(runs) = runs.filter(|_| stats.failing > EXAMPLES.into()) {
-                details.failing.extend(list(connection, query.task(&runs.task).limit(SEARCHED))?);
+            let streaks =
+                details.streaks.iter().filter_map(|(name, it)| Some((it.runs.as_ref()?.failed, name)));
+            let unseen =
+                streaks.filter(|(_, name)| details.failing.iter().all(|it| it.task.as_ref() != Some(name)));
+            if let Some((2.., name)) = unseen.max().filter(|_| stats.failing > EXAMPLES.into()) {
+                details.failing.extend(list(connection, query.task(name))?);
             }
         }
         if stats.running > 0

@@ -1,18 +1,19 @@
 //! A queue's history: each instance adds its runs, and the leader samples the depth.
 //!
-//! It is one hash, whose fields keys.md describes: two rings of points, the average run time, the last runs of each task,
-//! and the long runs that are in progress on each instance.
+//! It is one hash, whose fields keys.md describes: two rings of points, the average run time, the last runs and the
+//! streaks of each task, and the long runs that are in progress on each instance.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Value, cmd};
 
 use super::backlog_arguments;
+use super::streaks::{from_unix_seconds, parse_streaks};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    HistoryPoint, HistorySpan, LongRun, QueueHistory, RunReport, TaskHistory, TaskInfo, TaskState,
-    from_unix_ms,
+    HistoryPoint, HistorySpan, LongRun, OutcomeReport, QueueHistory, RunReport, Streak, TaskHistory,
+    TaskInfo, TaskState, TaskStreaks, from_unix_ms,
 };
 use crate::runner::store::registry::instances::{INSTANCE_LASTS, parse_time};
 use crate::runner::store::reply::{malformed, pairs, text};
@@ -21,8 +22,17 @@ use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStor
 const RECORD_RUNS: Script = script!("stats/record_runs");
 const SAMPLE_DEPTH: Script = script!("stats/sample_depth");
 
-/// The number of successes, of failures and of all runs, their total time, and the longest success. Times are in µs.
-pub(crate) type RunCounts = [u64; 5];
+/// The length of the steps in which a task's runs are counted.
+const STEP_SECONDS: u64 = 600;
+
+/// What has become of the tasks with one name since an instance's last report. Times are in µs.
+pub(crate) struct EndedRuns {
+    /// The number of successes, of failures and of all runs, their total time, and the number of expired tasks.
+    pub(crate) counts: [u64; 5],
+    /// The longest success.
+    pub(crate) longest: u64,
+    pub(crate) outcomes: OutcomeReport,
+}
 
 /// The fields of a history.
 #[derive(Default)]
@@ -36,13 +46,16 @@ impl QueueStore {
     pub(crate) fn record_runs(
         &self,
         connection: &mut BoundedConnection,
-        ended: &[(&str, RunCounts)],
+        ended: &[(&str, EndedRuns)],
         (host, running): (&str, &[RunReport]),
     ) -> Result<(), Error> {
         let (key, running) = (self.keys.history(), serde_json::json!(running).to_string());
         let mut eval = RECORD_RUNS.eval_with(&[&key], &[host, &running]);
-        for (task, counts) in ended {
-            eval.arg(task).arg(counts);
+        for (task, runs) in ended {
+            eval.arg(task)
+                .arg(&runs.counts)
+                .arg(runs.longest)
+                .arg(serde_json::json!(runs.outcomes).to_string());
         }
         let reply = connection.send(&key, &eval);
         reply.map(drop).map_err(|error| Error::call(format!("add runs to the history in {key:?}"), error))
@@ -136,7 +149,7 @@ impl StoredHistory {
                 depth: part(2),
             }
         };
-        let (now, names) = (self.now_ms / 1000, self.fields.keys().filter_map(|it| it.strip_prefix("task:")));
+        let (now, names) = (self.now_ms / 1000, self.task_names());
         let mut tasks = Vec::from_iter(names.filter_map(|task| self.runs_of(task, now.saturating_sub(3599))));
         tasks.sort_by(|one, other| one.task.cmp(&other.task));
         let points = ((now / step + 1).saturating_sub(length)..=now / step).map(point).collect();
@@ -162,22 +175,68 @@ impl StoredHistory {
         runs
     }
 
-    /// Adds up a task's steps from this Unix second on. `None` if it has had no run.
+    /// The streaks of each task that has any.
+    pub(in crate::runner::store) fn streaks(&self) -> BTreeMap<String, TaskStreaks> {
+        let of_task = |task: &str| {
+            let last_success = self.runs_of(task, 0)?.last_success;
+            match self.fields.get(&format!("streaks:{task}")) {
+                Some(field) => parse_streaks(field, last_success),
+                None => Some(TaskStreaks {
+                    runs: Some(self.failed_steps(task, last_success)?),
+                    ..TaskStreaks::default()
+                }),
+            }
+        };
+        self.task_names().filter_map(|task| Some((task.to_owned(), of_task(task)?))).collect()
+    }
+
+    /// Older releases record no streaks, so the latest steps without a success stand in, each as of its end.
+    fn failed_steps(&self, task: &str, last_success: Option<SystemTime>) -> Option<Streak> {
+        let steps = self.steps::<7>("task", task, 0).take_while(|[_, succeeded, ..]| *succeeded == 0);
+        let steps = Vec::from_iter(steps.filter(|[_, _, failed, ..]| *failed > 0));
+        let end = |[start, ..]: &[u64; 7]| {
+            from_unix_seconds(start.saturating_add(STEP_SECONDS).min(self.now_ms / 1000))
+        };
+        Some(Streak {
+            failed: steps.iter().map(|[_, _, failed, ..]| *failed).fold(0, u64::saturating_add),
+            succeeded: 0,
+            since: end(steps.last()?)?,
+            last_failure: end(steps.first()?)?,
+            last_success,
+            error: String::new(),
+        })
+    }
+
+    fn task_names(&self) -> impl Iterator<Item = &str> {
+        self.fields.keys().filter_map(|field| field.strip_prefix("task:"))
+    }
+
+    /// A task's steps of one kind from this Unix second on, the newest first. Each begins with its start.
+    fn steps<const N: usize>(&self, kind: &str, task: &str, from: u64) -> impl Iterator<Item = [u64; N]> {
+        let parse =
+            |step: &str| Vec::from_iter(step.split(' ').map_while(|it| it.parse().ok())).try_into().ok();
+        let steps = self.fields.get(&format!("{kind}:{task}")).into_iter().flat_map(|it| it.split(','));
+        steps.filter_map(parse).filter(move |step: &[u64; N]| step[0] >= from)
+    }
+
+    /// Adds up a task's steps from this Unix second on. `None` if they count nothing.
     fn runs_of(&self, task: &str, from: u64) -> Option<TaskHistory> {
         let (mut sums, mut longest, mut last_success) = ([0_u64; 4], 0, 0);
-        for step in self.fields.get(&format!("task:{task}"))?.split(',') {
-            let numbers = Vec::from_iter(step.split(' ').map_while(|number| number.parse::<u64>().ok()));
-            if let [start, ref counts @ .., micros, succeeded_at] = numbers[..]
-                && start >= from
-            {
-                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
-                (longest, last_success) = (longest.max(micros), last_success.max(succeeded_at));
-            }
+        for [_, counts @ .., micros, succeeded_at] in self.steps::<7>("task", task, from) {
+            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+            (longest, last_success) = (longest.max(micros), last_success.max(succeeded_at));
         }
-        let [succeeded, failed, runs, micros] = sums;
-        let (average, longest) =
-            (Duration::from_micros(micros.checked_div(runs)?), Duration::from_micros(longest));
-        let last_success = from_unix_ms(last_success.saturating_mul(1000)).filter(|_| succeeded > 0);
-        Some(TaskHistory { task: task.to_owned(), succeeded, failed, average, longest, last_success })
+        let dropped =
+            |kind| self.steps::<2>(kind, task, from).map(|[_, count]| count).fold(0, u64::saturating_add);
+        let ([succeeded, failed, runs, micros], expired) = (sums, dropped("expired"));
+        (runs > 0 || expired > 0).then(|| TaskHistory {
+            task: task.to_owned(),
+            succeeded,
+            failed,
+            expired,
+            average: Duration::from_micros(micros.checked_div(runs).unwrap_or(0)),
+            longest: Duration::from_micros(longest),
+            last_success: from_unix_seconds(last_success),
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod capacity;
 pub(super) mod history;
+mod streaks;
 pub(super) mod timings;
 
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 -- ARGV: id, token, reason, error.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/streak.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, reason, message = unpack(ARGV)
@@ -12,7 +13,9 @@ if refused then return refused end
 
 local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')
 if term[1] ~= token or term[2] ~= id then return {'ghost'} end
-redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(server_micros()) .. ' ' .. id .. '\n' .. message)
+local now = server_micros()
+extend_streak(term_key, now, message)
+redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(now) .. ' ' .. id .. '\n' .. message)
 
 -- The history gets the reason now, because a job that hangs prevents the release.
 local field = 'term:' .. (tonumber(term[3]) or 0) % 50

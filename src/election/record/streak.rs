@@ -1,0 +1,36 @@
+//! The terms of a group or a shard that have failed in a row.
+//!
+//! The field `streak` is `COUNT FIRST LAST LASTED` in µs, and then the last ten errors, one on each line. Leader work has no
+//! result, so a term counts as a success once it has lasted a minute, and twice as long as the last one that failed.
+
+use std::time::{Duration, SystemTime};
+
+use super::entries::parse_time;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FailedTerms {
+    pub(crate) count: u64,
+    pub(crate) first: SystemTime,
+    pub(crate) last: SystemTime,
+    /// How long the last one lasted. Zero if that was over five minutes, which is no sign of a repeating fault.
+    pub(crate) lasted: Duration,
+    /// The newest first.
+    pub(crate) errors: Vec<String>,
+    /// When the current term began.
+    pub(crate) leader_since: Option<SystemTime>,
+}
+
+impl FailedTerms {
+    pub(super) fn parse(field: &str, leader_since: Option<SystemTime>) -> Option<Self> {
+        let mut lines = field.lines();
+        let mut words = lines.next()?.split(' ');
+        Some(Self {
+            count: words.next()?.parse().ok()?,
+            first: parse_time(words.next()?)?,
+            last: parse_time(words.next()?)?,
+            lasted: Duration::from_micros(words.next()?.parse().ok()?),
+            errors: lines.map(str::to_owned).collect(),
+            leader_since,
+        })
+    }
+}

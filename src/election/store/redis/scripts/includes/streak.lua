@@ -1,0 +1,27 @@
+-- The terms that have failed in a row. record/streak.rs has the format and the rule. Times are in µs.
+--#include "../../../../../lua/time.lua"
+
+local SHORT_TERM, LONG_TERM, KEPT_ERRORS = 60000000, 300000000, 10
+
+-- The streak, unless the latest term has ended it; and for how long that term has lasted.
+local function read_streak(term_key, now)
+  local stored, began = unpack(redis.call('HMGET', term_key, 'streak', 'since'))
+  began = tonumber(began) or now
+  local count, since, last, lasted, errors = string.match(stored or '', '^(%d+) (%d+) (%d+) (%d+)(.*)$')
+  local has_ended = not count or began - last > LONG_TERM
+    or began > tonumber(last) and now - began > math.max(SHORT_TERM, 2 * lasted)
+  return not has_ended and {count = count, since = since, errors = errors}, math.max(now - began, 0)
+end
+
+local function extend_streak(term_key, now, message)
+  local streak, lasted = read_streak(term_key, now)
+  streak = streak or {count = 0, since = digits(now), errors = ''}
+  local head = {digits(streak.count + 1), streak.since, digits(now), digits(lasted < LONG_TERM and lasted or 0)}
+  local lines = {table.concat(head, ' '), (string.gsub(message, '\n', ' '))}
+  for line in string.gmatch(streak.errors, '[^\n]+') do lines[#lines + 1] = line end
+  redis.call('HSET', term_key, 'streak', table.concat(lines, '\n', 1, math.min(#lines, 1 + KEPT_ERRORS)))
+end
+
+local function delete_ended_streak(term_key)
+  if not read_streak(term_key, server_micros()) then redis.call('HDEL', term_key, 'streak') end
+end

@@ -1,0 +1,51 @@
+//! Decoding what `streaks.lua` stores for a task: the time of its last change, a space, and JSON. Times are Unix seconds.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use serde::Deserialize;
+
+use crate::runner::model::{ErrorTally, Streak, TaskStreaks, from_unix_ms};
+
+#[derive(Deserialize)]
+struct StoredStreaks {
+    runs: Option<StoredStreak>,
+    starts: Option<StoredStreak>,
+    keys: BTreeMap<String, StoredStreak>,
+}
+
+#[derive(Deserialize)]
+struct StoredStreak {
+    failed: u64,
+    succeeded: u64,
+    since: u64,
+    last_failure: u64,
+    last_success: u64,
+    errors: ErrorTally,
+}
+
+/// Older releases do not update streaks, so the task's `last_success` can be later than theirs.
+pub(super) fn parse_streaks(field: &str, last_success: Option<SystemTime>) -> Option<TaskStreaks> {
+    let StoredStreaks { runs, starts, keys } = serde_json::from_str(field.split_once(' ')?.1).ok()?;
+    let [runs, starts] = [runs, starts].map(|streak| streak?.decode(last_success));
+    let keys = keys.into_iter().filter_map(|(key, streak)| Some((key, streak.decode(None)?))).collect();
+    Some(TaskStreaks { runs, starts, keys })
+}
+
+/// Zero stands for no time.
+pub(super) fn from_unix_seconds(seconds: u64) -> Option<SystemTime> {
+    from_unix_ms(seconds.saturating_mul(1000)).filter(|_| seconds > 0)
+}
+
+impl StoredStreak {
+    fn decode(self, last_success: Option<SystemTime>) -> Option<Streak> {
+        Some(Streak {
+            failed: self.failed,
+            succeeded: self.succeeded,
+            since: from_unix_seconds(self.since)?,
+            last_failure: from_unix_seconds(self.last_failure)?,
+            last_success: from_unix_seconds(self.last_success).max(last_success),
+            error: self.errors.commonest(),
+        })
+    }
+}
