@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::confirm::confirm;
+use super::expiry::record_starts;
 use super::instance::Instance;
 use super::limits::{CHARGES_PER_CALL, charge_starts, set_timer};
 use super::queue::QueueState;
@@ -17,6 +18,7 @@ use crate::log;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{NextInstance, UniqueLock, belongs_to_other_group};
+use crate::runner::settings::FAR_BATCH;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
     Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
@@ -26,9 +28,9 @@ use crate::runner::text::counted;
 
 /// How many settlements one call carries, unless its kind says otherwise.
 pub(super) const BATCH: usize = 1000;
-/// How many settlements of one kind the settler takes. Acknowledgements are sent that many at a time, in a command that
-/// must have fewer than 3,000 arguments.
-pub(super) const CAPACITY: usize = 2500;
+/// How many settlements of one kind the settler takes. Acknowledgements are sent that many at a time, so that they keep up with
+/// full fetches.
+pub(super) const CAPACITY: usize = FAR_BATCH as usize;
 /// How long one kind of operation can go on before the others get their turn.
 pub(super) const TURN: Duration = Duration::from_millis(50);
 
@@ -167,10 +169,12 @@ impl OperationContext<'_> {
     }
 
     /// Leaves the items to the reclaim delay after a permanent error. A permission may come back, so those wait for it.
-    fn give_up_if_permanent<T: Operation>(&self, items: &mut Vec<T>, error: Error) -> Result<(), Error> {
+    fn give_up_if_permanent<T: Operation>(&mut self, items: &mut Vec<T>, error: Error) -> Result<(), Error> {
         if error.kind() != ErrorKind::Permanent || is_denied(&error) && !self.is_flushing {
             return Err(error);
         }
+        record_starts(self.instance, self.queue, self.connection, items.iter().filter_map(T::entry))
+            .unwrap_or_else(|error| self.report(error));
         items.iter().filter_map(T::entry).for_each(|fetched| self.queue.leave_pending(fetched.id()));
         done(items);
         self.report(error);
