@@ -95,6 +95,11 @@ impl Group {
         format!("{{{lease}}}:shard:{}", digest(""))
     }
 
+    /// The key of what remains known of a sharded group after its last member.
+    pub(crate) fn roster_of(lease: &str) -> String {
+        format!("{{{lease}}}:roster")
+    }
+
     pub(crate) fn is_shard(&self) -> bool {
         self.kind == GroupKind::Shards
     }

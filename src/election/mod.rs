@@ -66,7 +66,9 @@ pub use periodic::{PastRun, PeriodicRun, once_per};
 #[doc(hidden)]
 pub use record::{EndedRun, JobChange, JobState};
 #[cfg(feature = "runner")]
-pub(crate) use record::{FailedTerms, GroupKeyList, failed_shards, has_shards};
+pub(crate) use record::{
+    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_roster,
+};
 pub use record::{
     GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermFailure,
     TermRecord, control_job, group_status, groups, history,

@@ -1,6 +1,7 @@
 //! Wherever work stands still, `taskrunner problems` names the cause, and its advice makes the problem go away.
 
 mod failing;
+mod gone;
 mod groups;
 mod older;
 mod outputs;

@@ -28,6 +28,7 @@ mod cron;
 mod dashboard;
 mod demo;
 pub(crate) mod errors;
+mod forget;
 mod group;
 mod lease;
 mod problems;
@@ -110,6 +111,10 @@ pub(crate) enum CliCommand {
     /// Ask a group's leader to step down
     #[command(after_long_help = resign::NOTES)]
     Resign(ResignOptions),
+
+    /// Delete the records of a group that is gone for good
+    #[command(after_long_help = forget::NOTES)]
+    Forget(GroupOptions),
 
     /// Check that a Redis server is safe for leader election
     #[command(after_long_help = check::NOTES)]

@@ -8,6 +8,7 @@ mod check;
 mod completions;
 mod dashboard;
 mod demo;
+mod forget;
 mod groups;
 mod history;
 mod http;
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         CliCommand::Groups(options) => groups::run(options, &mut out),
         CliCommand::Shards(options) => shards::run(options, &mut out),
         CliCommand::Resign(options) => resign::run(options, &mut out),
+        CliCommand::Forget(target) => forget::run(target, &mut out),
         CliCommand::Check(options) => check::run(options, &mut out),
         CliCommand::Problems(options) => problems::run(options, &mut out),
         CliCommand::Dashboard(options) => dashboard::run(options, &mut out),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::entries::RunOutcome;
+use super::roster::Roster;
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
 use crate::election::error::Error;
 use crate::election::key::Group;
@@ -109,12 +110,19 @@ impl GroupKeyList {
         for (lease, shards) in
             self.0.shards.iter().filter(|(lease, all)| all.contains(&Group::crontab_of(lease)))
         {
-            let (shards, is_up) =
-                (Vec::from_iter(shards.iter().cloned()), has_shards.get(lease) == Some(&true));
+            let shards = Vec::from_iter(shards.iter().cloned());
+            // If these cannot be read, the group is listed as unreadable.
+            let roster = Roster::read(&mut *session, lease).unwrap_or_default();
+            let members =
+                session.read_hashes(&[format!("{{{lease}}}:shards")], &["name"]).unwrap_or_default();
+            // While a crontab has instances, they hold all its jobs.
+            let is_removed = |job: &GroupStatus| match members.iter().flatten().any(Option::is_some) {
+                true => !has_just_failed(job),
+                false => roster.as_ref().zip(job.name.as_ref()).is_some_and(|(it, name)| !it.has_job(name)),
+            };
             for (shard, record) in shards.iter().zip(session.read(&shards, &status_fields(), false)) {
                 match record.map(|record| record.status(shard, None)) {
-                    // While a crontab has instances, a job that none of them holds has been removed from it.
-                    Ok(job) if is_up && job.lease.leader.is_none() && !has_just_failed(&job) => {}
+                    Ok(job) if job.lease.leader.is_none() && is_removed(&job) => {}
                     Ok(job) if job.schedule.is_none() => {}
                     Ok(job) => groups.push(job),
                     Err(error) if is_about_key(&error) => groups.push(unreadable(shard, &error)),

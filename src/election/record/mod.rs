@@ -8,6 +8,7 @@ mod job_state;
 mod jobs;
 #[cfg(feature = "runner")]
 mod monitoring;
+mod roster;
 mod run_log;
 mod snapshot;
 mod standby;
@@ -23,6 +24,7 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, has_shards},
+    monitoring::{failed_shards, forget_records, has_shards, read_roster},
+    roster::Roster,
     streak::FailedTerms,
 };

@@ -1,6 +1,7 @@
-//! What only a monitor reads of a sharded group.
+//! What only a monitor does with records.
 
 use super::entries::parse_time;
+use super::roster::Roster;
 use super::streak::FailedTerms;
 use crate::election::error::Error;
 use crate::election::key::Group;
@@ -14,6 +15,39 @@ const BATCH: usize = 500;
 pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
     let read = || lend_records(store).ok()?.sharded_name(Group::new(group).ok()?.lease()).ok()?;
     read().is_some()
+}
+
+/// `None` also if it cannot be read.
+pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster> {
+    Roster::read(&mut *lend_records(store).ok()?, lease).ok()?
+}
+
+/// Deletes the records of the group or job with this lease key, and those of its shards. Returns how many shards it had, or
+/// `None` if it has met a lease or a member.
+pub(crate) fn forget_records(
+    store: &impl LeaseStore,
+    name: &str,
+    lease: &str,
+) -> Result<Option<usize>, Error> {
+    let mut session = lend_records(store).map_err(Error::session)?;
+    let failed = |error| Error::reading("forget", name, error);
+    // Only a scan finds the shards that were removed.
+    let mut scan = session.leases().map_err(failed)?;
+    if let Some((_, error)) = scan.missed.pop() {
+        return Err(failed(error));
+    }
+    let shards = Vec::from_iter(scan.shards.remove(lease).unwrap_or_default());
+    let records = Result::<Vec<_>, _>::from_iter(session.read(&shards, &["holder".to_owned()], true))
+        .map_err(failed)?;
+    if records.iter().any(|record| record.holder.is_some()) {
+        return Ok(None);
+    }
+    for lease in [lease].into_iter().chain(shards.iter().map(String::as_str)) {
+        if !session.forget(lease).map_err(failed)? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(records.iter().filter(|record| record.exists()).count()))
 }
 
 /// The shards whose terms have failed, by name. The jobs of a crontab are left out, since they record their runs.

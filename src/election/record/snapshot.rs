@@ -25,7 +25,7 @@ pub struct GroupStatus {
     pub name: Option<String>,
     /// What the group is used for, if an instance has recorded that.
     pub kind: Option<GroupKind>,
-    /// Whether the store has a lease or a record of this group, or instances that share its shards.
+    /// Whether the store has a lease or a record of this group, or instances that share its shards or died doing so.
     pub exists: bool,
     /// When this status was read. It is the local time if the Redis user may not call `TIME`.
     pub now: SystemTime,
@@ -181,8 +181,9 @@ impl RawRecord {
         self.fields.extend([("name".to_owned(), name), ("kind".to_owned(), GroupKind::Shards.to_string())]);
     }
 
+    /// A group that was forgotten has only its token.
     pub(super) fn exists(&self) -> bool {
-        self.holder.is_some() || !self.fields.is_empty()
+        self.holder.is_some() || self.fields.keys().any(|name| name != "token")
     }
 
     pub(super) fn history(&self, key: &str, name: &str) -> History {

@@ -55,8 +55,13 @@ pub trait RecordSession: Send {
     /// Sets fields, whoever leads.
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError>;
 
-    /// The group's name, if it has shards and a live member.
+    /// The group's name, if it has shards, unless its last member has stopped cleanly.
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
+
+    /// Deletes a record except for its token, unless it is in use. Returns whether it did, which only a server does.
+    fn forget(&mut self, _lease: &str) -> Result<bool, CallError> {
+        Ok(false)
+    }
 
     fn leases(&mut self) -> Result<LeaseScan, CallError>;
 }

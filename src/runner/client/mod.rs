@@ -5,6 +5,7 @@ mod cancel;
 mod context;
 mod dispatch;
 mod failures;
+mod forget;
 mod handle;
 mod hooks;
 mod inspect;

@@ -53,7 +53,11 @@ impl Monitor {
     ///
     /// Those of [`group_status`].
     pub fn snapshot_of(&self, group: &str) -> Result<Snapshot, election::Error> {
-        let status = group_status(self.store(), group)?;
+        let mut status = group_status(self.store(), group)?;
+        // A sharded group that has stopped cleanly is in no list, but the caller expects it to run.
+        if !status.exists && election::read_roster(self.store(), &status.lease.key).is_some() {
+            status = status.as_sharded();
+        }
         let mut groups = Vec::new();
         // An election of the same name is a separate group.
         if status.exists
@@ -69,7 +73,9 @@ impl Monitor {
             .flat_map(|it| &it.shards)
             .flat_map(|it| &it.shards)
             .filter(|it| it.leader.is_some());
-        let jobs = shards.map(|shard| group_status(self.store(), &format!("{group}/{}", shard.name)));
+        let orphans = groups.iter().flat_map(|it| &it.roster).flat_map(|it| &it.shards);
+        let names = shards.map(|shard| &shard.name).chain(orphans);
+        let jobs = names.map(|name| group_status(self.store(), &format!("{group}/{name}")));
         let jobs = jobs.take_while(|job| !job.as_ref().is_ok_and(|job| job.schedule.is_none()));
         let jobs = jobs
             .map(|job| Ok(self.read_group(job?, Instant::NEVER)))
@@ -94,6 +100,9 @@ impl Monitor {
             let found = inspect_shards(self.store(), name)?;
             group.unheld_since = locked(&self.unheld).note(name, &found, group.status.now);
             group.failed_shards = election::failed_shards(self.store(), name, &found.shards)?;
+            if found.members.is_empty() {
+                group.roster = election::read_roster(self.store(), &group.status.lease.key);
+            }
             group.shards = Some(found);
             return Ok(());
         }
@@ -143,6 +152,7 @@ impl GroupSnapshot {
             runs: Vec::new(),
             unheld_since: None,
             failed_shards: Vec::new(),
+            roster: None,
         }
     }
 

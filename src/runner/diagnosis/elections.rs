@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::jobs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
-use super::snapshot::{GroupSnapshot, HANDOVER};
+use super::snapshot::{GroupSnapshot, HANDOVER, QueueSnapshot};
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
 use crate::runner::text::{instance_name, relative};
 
@@ -50,7 +50,11 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let is_between_runs = status.kind == Some(GroupKind::Job)
         && status.next_due.is_none()
         && status.last_run.as_ref().is_none_or(|run| run.outcome != RunOutcome::Interrupted);
-    if status.lease.leader.is_some() || is_between_runs {
+    let is_idle =
+        |queue: &QueueSnapshot| queue.unfinished() == 0 && queue.details.schedules.iter().all(|it| it.paused);
+    let is_scaled_to_zero = status.kind == Some(GroupKind::Queue)
+        && group.queues.values().all(|queue| queue.as_ref().is_ok_and(is_idle));
+    if status.lease.leader.is_some() || is_between_runs || is_scaled_to_zero {
         return None;
     }
     let mut cause = match term

@@ -13,6 +13,7 @@ mod queue;
 mod runs;
 mod shards;
 mod snapshot;
+mod unused;
 
 use std::time::Duration;
 
@@ -50,8 +51,8 @@ impl Snapshot {
                 (None, Some(found)) => shards::problems(group, found, check),
                 (None, None) => elections::problems(group, check),
             };
-            problems
-                .extend(own.into_iter().map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
+            let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));
+            problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
             for (queue, read) in &group.queues {
                 problems.extend(of_queue((name, leader), (queue, read), self.stuck_after, is_full));
             }

@@ -18,7 +18,8 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
             .cause("The same shards run on other instances, so this one is offered them ever more rarely.")
             .advice("Read its log, and fix or stop it.")
     });
-    failing_shards(group, check).into_iter().chain(unheld(group, found)).chain(failing).collect()
+    let unheld = if found.members.is_empty() { deserted(group, check) } else { unheld(group, found) };
+    failing_shards(group, check).into_iter().chain(unheld).chain(failing).collect()
 }
 
 fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -38,12 +39,31 @@ fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice("Fix the cause, or remove those shards. A term that lasts clears this."))
 }
 
+fn deserted(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let (since, cause) = match &group.roster {
+        Some(roster) if check.age(roster.seen) < HANDOVER.min(check.stuck_after) => return None,
+        Some(roster) => {
+            let end = if roster.is_stopped { "was stopped" } else { "crashed, hung or was cut off" };
+            (
+                roster.seen,
+                format!(
+                    "The last one {end}, and nobody is working on its {}.",
+                    counted(roster.shards.len(), "shard")
+                ),
+            )
+        }
+        None => (group.unheld_since?, "Nobody is working on its shards.".to_owned()),
+    };
+    let problem =
+        Problem::critical(ProblemKind::UnheldShards, format!("Group {} has no instances", group.name()));
+    Some(problem.since(since).cause(cause).advice("Start an instance."))
+}
+
 fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
     let (name, since) = (group.name(), group.unheld_since?);
     let free =
         Vec::from_iter(found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()));
     let (summary, cause) = match found.members.len() {
-        0 => (format!("Group {name} has no instances"), "Nobody is working on its shards.".to_owned()),
         _ if group.status.now.duration_since(since).ok()? < HANDOVER => return None,
         _ if free.is_empty() => (
             format!("Group {name} has no candidates"),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{self, FailedTerms, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
+use crate::election::{
+    self, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
+};
 use crate::runner::error::Error;
 use crate::runner::model::{
     BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo, TaskStreaks,
@@ -59,6 +61,8 @@ pub struct GroupSnapshot {
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
     pub(crate) unheld_since: Option<SystemTime>,
     pub(crate) failed_shards: Vec<(String, FailedTerms)>,
+    /// Read only if a sharded group has no members.
+    pub(crate) roster: Option<Roster>,
 }
 
 /// One queue of a [`GroupSnapshot`].
@@ -138,6 +142,14 @@ pub(crate) struct Holder {
 pub(crate) struct IdleBatch {
     pub(crate) info: BatchInfo,
     pub(crate) changed_at: SystemTime,
+}
+
+impl QueueSnapshot {
+    /// The tasks that have yet to end, in any state.
+    pub(crate) fn unfinished(&self) -> u64 {
+        let Stats { length, limited, failing, delayed, outbox, .. } = self.stats;
+        length + limited + failing + delayed + outbox + self.details.batches.len() as u64
+    }
 }
 
 impl GroupSnapshot {

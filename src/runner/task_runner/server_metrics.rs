@@ -68,7 +68,8 @@ struct GroupScrape {
 
 impl Collector for GroupScrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (mut page, GroupSnapshot { status, shards, queues, .. }) = (PageWriter(encoder), &self.group);
+        let (mut page, GroupSnapshot { status, shards, queues, roster, .. }) =
+            (PageWriter(encoder), &self.group);
         let flag = |value: bool| {
             [([("kind", status.kind.map_or("unknown", GroupKind::as_str))], f64::from(value))].into_iter()
         };
@@ -86,7 +87,8 @@ impl Collector for GroupScrape {
         }
         if let Some(found) = shards {
             let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
-            let series = [("held", held), ("unheld", found.shards.len() - held)];
+            let known = roster.as_ref().map_or(found.shards.len(), |roster| roster.shards.len());
+            let series = [("held", held), ("unheld", known - held)];
             let series = series.map(|(state, count)| ([("state", state)], count as f64));
             page.gauges("taskrunner_group_shards", "Shards by state.", series.into_iter())?;
         }

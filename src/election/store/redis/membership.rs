@@ -22,7 +22,8 @@ impl MembershipSession for RedisMembership {
     ) -> Result<MembershipReply, CallError> {
         let key = group.membership();
         let mut command = redis::cmd("EVAL");
-        command.arg(SCRIPT).arg(1).arg(&key).arg(request.known.join(" "));
+        let roster = request.entry.as_ref().map(|_| Group::roster_of(group.lease()));
+        command.arg(SCRIPT).arg(1 + roster.iter().len()).arg(&key).arg(roster).arg(request.known.join(" "));
         if let Some((entry, lifetime)) = &request.entry {
             command.arg(group.name()).arg(format!("{}:wake", group.membership_changes().lease()));
             command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);

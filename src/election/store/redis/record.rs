@@ -8,11 +8,13 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use crate::clock::Instant;
+use crate::election::key::Group;
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 
 const READ: &str = script!("read_record.lua");
 const WRITE: &str = script!("write_record.lua");
+const FORGET: &str = script!("forget.lua");
 
 const LEASE_PREFIX: &str = "taskrunner:leader:";
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -96,7 +98,14 @@ impl RecordSession for RedisRecords {
     }
 
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
-        self.call(lease, cmd("HMGET").arg(format!("{{{lease}}}:shards")).arg("name")).map(|(name,)| name)
+        let mut rows = self.read_hashes(&shard_records(lease), &["name", "stopped"])?.into_iter();
+        Ok(rows.find_map(|row| row.first()?.clone().filter(|_| row.last() != Some(&Some("1".to_owned())))))
+    }
+
+    fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
+        let mut keys = vec![lease.to_owned(), term_key(lease)];
+        keys.extend(shard_records(lease).into_iter().filter(|_| !lease.starts_with('{')));
+        self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
     }
 
     fn leases(&mut self) -> Result<LeaseScan, CallError> {
@@ -129,7 +138,8 @@ impl RedisRecords {
                 self.call(route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
             for key in &keys {
                 if let Some(lease) = lease_of(key) {
-                    *scan.leases.entry(lease).or_default() |= key.ends_with(b":shards");
+                    *scan.leases.entry(lease).or_default() |=
+                        key.ends_with(b":shards") || key.ends_with(b":roster");
                 } else if let Some((lease, shard)) = shard_of(key) {
                     scan.shards.entry(lease).or_default().insert(shard);
                 }
@@ -200,6 +210,11 @@ fn script(text: &str, lease: &str) -> Cmd {
     command
 }
 
+/// A group's membership record and its roster.
+fn shard_records(lease: &str) -> [String; 2] {
+    [format!("{{{lease}}}:shards"), Group::roster_of(lease)]
+}
+
 /// A shard's lease key has its hash tag already.
 fn term_key(lease: &str) -> String {
     if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
@@ -212,12 +227,12 @@ fn shard_of(key: &[u8]) -> Option<(String, String)> {
     Some((lease.to_owned(), shard.to_owned()))
 }
 
-/// The lease key, if this is a group's lease, term or membership key.
+/// The lease key, if this is a group's lease, term, membership or roster key.
 fn lease_of(key: &[u8]) -> Option<String> {
     let key = str::from_utf8(key).ok()?;
     let lease = key
         .strip_prefix('{')
-        .and_then(|key| key.strip_suffix("}:term").or(key.strip_suffix("}:shards")))
+        .and_then(|key| ["}:term", "}:shards", "}:roster"].iter().find_map(|end| key.strip_suffix(end)))
         .unwrap_or(key);
     let hash = lease.strip_prefix(LEASE_PREFIX)?;
     (hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_alphanumeric())).then(|| lease.to_owned())

@@ -1,6 +1,7 @@
 //! The inspector's operations. Each works in steps of bounded size, so none keeps the server busy for long.
 
 pub(super) mod find;
+mod forget;
 pub(super) mod group;
 pub(super) mod index;
 pub(super) mod list;

@@ -1,10 +1,10 @@
 -- Updates an instance's entry in a sharded group's membership record, and reads the live entries.
--- KEYS: the record.
+-- KEYS: the record; to write, also the roster, which outlasts the members.
 -- ARGV: the digests that the caller knows, separated by spaces. To write, also the group's name, the channel, the id,
 -- the lifetime (ms; 0 to leave), two digests, and their two texts ('' if they should be stored already).
 --#include "../../../../lua/time.lua"
 
-local key = KEYS[1]
+local key, roster = KEYS[1], KEYS[2]
 local known, name, channel, id, lifetime, own_names, own_state, names_text, state_text = unpack(ARGV)
 
 -- A harmless write: a replica answers READONLY, and a full server lets the script finish.
@@ -13,6 +13,16 @@ if type(refused) == 'table' then return refused end
 
 local function field(which) return redis.call('HMGET', key, which)[1] end
 local now = server_millis()
+
+-- The roster keeps its shard names for as long as a member has them.
+local function update_roster(members)
+  redis.call('HSET', roster, 'name', name, 'seen', digits(now * 1000), 'stopped', lifetime == '0' and 1 or 0)
+  local stored = redis.call('HMGET', roster, 'digest')[1]
+  for _, it in ipairs(members) do
+    if it[2] == stored then return end
+  end
+  if lifetime ~= '0' then redis.call('HSET', roster, 'digest', own_names, 'shards', field(own_names)) end
+end
 
 local members, unused, own, changed = {}, {}, nil, false
 for expires, life, names, state, member in string.gmatch(field('members') or '', '(%d+) (%d+) (%w+) (%w+) ([^\n]+)') do
@@ -45,6 +55,8 @@ if id then
   redis.call('HSET', key, 'name', name, 'members', table.concat(lines, '\n'))
   for digest in pairs(unused) do redis.call('HDEL', key, digest) end
   redis.call('PEXPIRE', key, last - now)
+  -- A damaged roster must not stop the group.
+  pcall(update_roster, members)
   -- Without this permission, the others see the change with their next heartbeat.
   if changed then redis.pcall('PUBLISH', channel, '0') end
 end

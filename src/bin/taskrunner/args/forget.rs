@@ -1,0 +1,14 @@
+//! The help of `taskrunner forget`.
+
+pub(super) const NOTES: &str = "\
+Deletes the group's history, schedules and pauses, and with them its problems.
+Its fencing tokens keep increasing if it returns. One job of a crontab is
+GROUP/JOB. Scans the database, so the Redis user needs +scan.
+
+Stop the group's instances and purge its tasks and dead letters first. An
+instance can count as live for up to two ttls, or 15 s, after its end.
+
+Exit status:
+  0  the group was forgotten
+  1  it has a live instance or a task, or does not exist; Redis error
+  2  invalid option or URL";

@@ -1,0 +1,22 @@
+//! `taskrunner forget`.
+
+use std::io::Write;
+
+use taskrunner::runner::Monitor;
+
+use crate::args::GroupOptions;
+use crate::lines::one_line;
+use crate::output::{CliError, print, usage};
+
+pub(crate) fn run(target: &GroupOptions, out: &mut impl Write) -> Result<(), CliError> {
+    let group = &target.group;
+    if group.is_empty() {
+        return Err(usage("the group's name is empty"));
+    }
+    let found = Monitor::new(target.store()?).forget(group);
+    let found = found.map_err(|error| CliError::Runtime(one_line(&error.to_string())))?;
+    if found.is_empty() {
+        return Err(CliError::Runtime(format!("there is no group {group:?}; taskrunner groups lists them")));
+    }
+    print(out, format!("forgot group {group:?}: {}", found.join(", ")))
+}

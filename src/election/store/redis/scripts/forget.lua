@@ -1,0 +1,22 @@
+-- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token,
+-- and the longest ttl of strict mode.
+-- KEYS: lease, term; for a group, also its membership record and its roster.
+-- Returns 1, or 0 if it is in use.
+--#include "includes/check_write.lua"
+
+local lease, term_key, membership, roster = unpack(KEYS)
+
+local refused = check_write(term_key)
+if refused then return refused end
+if redis.call('GET', lease) or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
+
+local token, longest = unpack(redis.call('HMGET', term_key, 'token', 'longest'))
+local function keep()
+  if token then redis.call('HSET', term_key, 'token', token) end
+  if longest then redis.call('HSET', term_key, 'longest', longest) end
+end
+-- A user who may not write them back has to fail before the deletion.
+keep()
+redis.call('DEL', term_key, roster or term_key)
+keep()
+return 1

@@ -1,0 +1,41 @@
+//! Forgetting a group that is gone for good.
+
+use super::monitor::Monitor;
+use crate::election::{self, GroupKind};
+use crate::runner::error::Error;
+use crate::runner::text::counted;
+
+impl Monitor {
+    /// For the command line: deletes the records of a group or of a crontab's job, and lists them in words.
+    ///
+    /// # Errors
+    ///
+    /// The group has a live instance or a task, or Redis has failed. It is safe to repeat.
+    #[doc(hidden)]
+    pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
+        let in_use = |uses: &str| Error::options(format!("group {name:?} is still in use: it has {uses}"));
+        let mut snapshot = self.snapshot_of(name).map_err(Error::looked_up)?;
+        let group = &mut snapshot.groups[0];
+        let has_queues = group.status.kind == Some(GroupKind::Queue) || !group.queues.is_empty();
+        if has_queues {
+            // This adds the default queue, which Go and older producers do not register.
+            group.queues =
+                self.client(name)?.with_store(|store, connection| store.queue_snapshots(connection, None))?;
+        }
+        let (group, uses) = (&snapshot.groups[0], snapshot.uses_of(name));
+        if !uses.is_empty() {
+            return Err(in_use(&uses.join(", ")));
+        }
+        let shards = election::forget_records(self.store(), name, &group.status.lease.key);
+        let shards =
+            shards.map_err(Error::looked_up)?.ok_or_else(|| in_use("a lease that has yet to expire"))?;
+        if has_queues {
+            self.client(name)?.with_store(|store, connection| store.forget_group(connection))?;
+        }
+        let schedules = group.queues.values().flatten().map(|queue| queue.details.schedules.len()).sum();
+        let counts = [(shards, "shard"), (group.queues.len(), "empty queue"), (schedules, "schedule")];
+        let parts =
+            counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
+        Ok(group.status.exists.then(|| "its history".to_owned()).into_iter().chain(parts).collect())
+    }
+}

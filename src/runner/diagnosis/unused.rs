@@ -1,0 +1,53 @@
+//! Whether a group is out of use, so that `taskrunner forget` may delete its records.
+
+use super::problem::{Problem, ProblemKind};
+use super::snapshot::{GroupSnapshot, Snapshot};
+use crate::runner::text::{counted, instance_name, number, shell_option};
+
+impl Snapshot {
+    /// What keeps the groups with this name from being forgotten. Each continues "it has".
+    pub(crate) fn uses_of(&self, name: &str) -> Vec<String> {
+        self.groups.iter().filter(|group| group.name() == name).flat_map(uses).collect()
+    }
+
+    /// Adds the advice to forget a group to one of its own problems, if that would clear it.
+    pub(super) fn suggest_forgetting(&self, group: &GroupSnapshot, mut problem: Problem) -> Problem {
+        // A job that is checked on its own says nothing about the rest of its crontab.
+        let is_in_crontab = group.status.lease.key.contains(":shard:") && self.groups.len() > 1;
+        let name = group.name().rsplit_once('/').filter(|_| is_in_crontab).map_or(group.name(), |it| it.0);
+        // Instances that pause after a failed term are not listed, and a pause has its own remedy.
+        let is_leftover = !matches!(problem.kind, ProblemKind::Failing | ProblemKind::Paused);
+        if !(is_leftover && group.status.exists && uses(group).is_empty() && self.uses_of(name).is_empty()) {
+            return problem;
+        }
+        let command = format!("taskrunner forget {}", shell_option("group", name));
+        if problem.command.is_some() {
+            problem.cause += &format!(" If it is gone for good, {command} clears this.");
+            return problem;
+        }
+        problem.advice += " If it is gone for good, forget it:";
+        problem.command(command)
+    }
+}
+
+fn uses(group: &GroupSnapshot) -> Vec<String> {
+    let some = |count: u64, noun| (count > 0).then(|| counted(number(count), noun));
+    let members = group.shards.as_ref().map_or(0, |found| found.members.len() as u64);
+    let runners = group.queues.values().flatten().map(|queue| queue.stats.instances.into());
+    let mut uses = vec![
+        group.error.as_ref().map(|error| format!("records that cannot be read ({error})")),
+        group.status.lease.leader.as_ref().map(|leader| format!("a leader ({})", instance_name(&leader.id))),
+        some(group.status.standbys.len() as u64, "standby"),
+        some(runners.fold(members, u64::max), "live instance"),
+    ];
+    for (name, queue) in &group.queues {
+        let found = match queue.as_ref().and_then(|queue| queue.error.as_ref().map_or(Ok(queue), Err)) {
+            Ok(queue) => {
+                [some(queue.unfinished(), "unfinished task"), some(queue.stats.dead_letters, "dead letter")]
+            }
+            Err(error) => [Some(format!("keys that cannot be read ({error})")), None],
+        };
+        uses.extend(found.map(|what| Some(format!("{} in queue {name:?}", what?))));
+    }
+    uses.into_iter().flatten().collect()
+}

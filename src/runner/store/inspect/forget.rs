@@ -1,0 +1,29 @@
+//! Deleting the records of a group that is out of use.
+
+use redis::cmd;
+
+use crate::runner::error::Error;
+use crate::runner::store::{BoundedConnection, QueueStore};
+
+impl QueueStore {
+    /// It deletes no key that can hold a task, so a dispatch in the meantime loses nothing.
+    pub(crate) fn forget_group(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let mut records = Vec::new();
+        for queue in self.read_registry(connection)?.queues().chain([self.options.clone()]) {
+            let keys = &self.sibling(&queue)?.keys;
+            records.extend([keys.schedules(), keys.declarations(), keys.paused(), keys.history()]);
+        }
+        let keys = &self.keys;
+        // The registry comes last, so that a repeat after an error finds the queues.
+        records.extend([
+            keys.instances.clone(),
+            keys.capacity.clone(),
+            keys.metrics.clone(),
+            keys.registry(),
+        ]);
+        records.iter().try_for_each(|key| {
+            let reply = connection.send(key, cmd("DEL").arg(key));
+            reply.map(drop).map_err(|error| Error::call(format!("delete {key:?}"), error))
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! Groups that have died or were stopped, and `taskrunner forget`.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use taskrunner::election::{Elector, RedisStore, Shards, group_status, groups};
+use taskrunner::runner::{Monitor, Schedule, TaskRunner, TaskState};
+
+use super::{HOUR, Shop, succeed};
+use crate::support::cluster::Cluster;
+use crate::support::command_line::taskrunner;
+use crate::support::electors::{key_of, term_of};
+use crate::support::{CAP, Process, Proxy, eventually, wait_until};
+
+impl Shop {
+    #[track_caller]
+    fn forget(&self, group: &str, status: i32, words: &str) {
+        eventually(CAP, || {
+            let (code, out, err) = self.shell(&format!("taskrunner forget --group {group}"));
+            assert!(code != 0 || status == 0, "{out}");
+            (code == status && format!("{out}{err}").contains(words)).then_some(()).ok_or((out, err))
+        });
+    }
+
+    /// Runs a crontab with these jobs, and waits until it holds them.
+    fn cron(&self, jobs: &[&str]) -> Process {
+        let (file, url) = (self.server.dir().join("crontab"), self.server.url());
+        let lines = jobs.iter().map(|job| format!("# taskrunner: name={job}\n0 3 29 2 * echo {job}\n"));
+        std::fs::write(&file, String::from_iter(lines)).expect("it is written");
+        let machine = Process::capture(
+            taskrunner(&["cron", "--redis", &url, "--group", "cron", "--ttl", "2s"]).arg(file),
+        );
+        let status = |job| group_status(&url, &format!("cron/{job}")).expect("a status");
+        wait_until(|| jobs.iter().map(status).all(|it| it.next_due.is_some() && it.lease.leader.is_some()));
+        machine
+    }
+}
+
+#[test]
+fn a_queue_that_is_scaled_to_zero_needs_a_leader_only_while_it_has_work() {
+    let shop = Shop::new();
+    let run = |builder: taskrunner::runner::Builder, schedules| {
+        let runner = builder.start().expect("it starts");
+        wait_until(|| runner.is_leader() && shop.client.schedules().expect("a list").len() == schedules);
+        shop.forget("shop", 1, "a leader");
+        runner.stop(CAP).expect("it stops");
+        // Without the time of the stop, this is no handover.
+        shop.server.command(&["HDEL", &term_of(&key_of("shop")), "terms"]);
+    };
+    run(shop.instance(), 0);
+    assert!(shop.problems("").is_empty() && shop.problems("--group shop").is_empty());
+
+    shop.client.dispatch_after("mail", &1, HOUR).expect("it is stored");
+    assert!(shop.reports("no_leader", &[])["command"].is_null());
+    shop.forget("shop", 1, "1 unfinished task in queue \"queue\"");
+    shop.client.inspector().purge("queue", TaskState::QUEUED, drop).expect("a count");
+    shop.server.command(&["XADD", "shop:queue:dead", "*", "payload", "{}"]);
+    shop.forget("shop", 1, "1 dead letter");
+    shop.server.command(&["DEL", "shop:queue:dead"]);
+
+    let rarely = Schedule::cron("0 3 29 2 *", "UTC");
+    run(shop.instance().task("mail", succeed).periodic("mail", &1, rarely), 1);
+    shop.reports("no_leader", &["taskrunner forget --group shop"]);
+    shop.forget("shop", 0, "its history, 1 empty queue, 1 schedule");
+    assert!(shop.problems("").is_empty() && shop.client.schedules().expect("a list").is_empty());
+    shop.forget("shop", 1, "there is no group");
+}
+
+#[test]
+fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
+    let shop = Shop::new();
+    let join = |url| {
+        let shards =
+            Shards::builder(url, "feeds", ["a", "b"]).ttl(Duration::from_secs(1)).start().expect("it starts");
+        wait_until(|| shards.held().len() == 2);
+        shards
+    };
+    drop(join(shop.server.url()));
+    let named = shop.problems("--group feeds --stuck-after 1ms");
+    assert_eq!(named[0]["cause"], "The last one was stopped, and nobody is working on its 2 shards.");
+    assert!(shop.problems("--stuck-after 1ms").is_empty());
+
+    let proxy = Proxy::to(&shop.server);
+    let _cut_off = join(format!("redis://{}", proxy.address()));
+    drop(proxy);
+    shop.reports("unheld_shards", &["critical", "crashed, hung or was cut off", "forget --group feeds"]);
+    shop.server.command(&["HSET", &format!("{{{}}}:roster", key_of("feeds")), "seen", "1"]);
+    let page = Monitor::new(RedisStore::open(&shop.server.url()).expect("a URL")).metrics().expect("a page");
+    for series in [r#"kind="unheld_shards",severity="critical"} 1"#, r#"state="unheld"} 2"#] {
+        assert!(page.contains(series), "{page}");
+    }
+    shop.forget("feeds", 0, "2 shards");
+    assert!(shop.problems("").is_empty());
+}
+
+#[test]
+fn a_crontab_without_machines_is_reported_without_its_removed_jobs() {
+    let shop = Shop::new();
+    for (jobs, signal) in [(&["kept", "removed"][..], Signal::TERM), (&["kept"], Signal::KILL)] {
+        let mut machine = shop.cron(jobs);
+        machine.signal(signal);
+        machine.wait();
+    }
+    shop.reports("unheld_shards", &["Group cron has no instances"]);
+    let problem = shop.reports("no_leader", &["cron/kept", "forget --group cron\""]);
+    for options in ["--stuck-after 1s", "--stuck-after 1s --group cron"] {
+        assert_eq!(
+            Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])),
+            ["cron", "cron/kept"]
+        );
+    }
+    shop.forget("cron/removed", 0, "its history");
+    shop.follow(&problem, "");
+    assert_eq!(groups(&shop.server.url()).expect("a list"), []);
+}
+
+#[test]
+fn tokens_keep_increasing_after_a_group_is_forgotten_whatever_the_clock_says() {
+    let (shop, ahead) = (Shop::new(), 1_u64 << 52);
+    shop.server.command(&["HSET", &term_of(&key_of("api")), "token", &ahead.to_string()]);
+    for term in 1..=2 {
+        let elector = Elector::builder(shop.server.url(), "api").start().expect("it starts");
+        assert_eq!(elector.wait_for_leadership(CAP).expect("it leads").token(), ahead + term);
+        drop(elector);
+        shop.forget("api", 0, "its history");
+    }
+}
+
+#[test]
+fn a_group_with_queues_and_shards_is_forgotten_on_a_cluster() {
+    let cluster = Cluster::start();
+    let store = RedisStore::open(&cluster.url()).expect("a URL");
+    let runner = TaskRunner::builder(store.clone(), "shop").add_queue("bulk").start().expect("it starts");
+    let shards = Shards::builder(store.clone(), "shop", ["a"]).start().expect("it starts");
+    let (monitor, inspector) = (Monitor::new(store), runner.client().inspector());
+    wait_until(|| {
+        runner.is_leader()
+            && shards.held().len() == 1
+            && inspector.queue_names().is_ok_and(|it| it.len() == 2)
+    });
+    drop(runner);
+    assert!(monitor.forget("shop").expect_err("it has a member").to_string().contains("1 live instance"));
+    drop(shards);
+    assert_eq!(eventually(CAP, || monitor.forget("shop")), ["its history", "1 shard", "2 empty queues"]);
+    assert_eq!(monitor.groups().expect("a list"), []);
+}
