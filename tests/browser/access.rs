@@ -59,3 +59,18 @@ fn a_read_only_dashboard_offers_no_actions() {
         assert_eq!(browser.eval("document.querySelectorAll('[method=post], .button.critical').length"), 0);
     }
 }
+
+#[test]
+fn a_button_that_has_outlived_its_session_leads_back_to_its_page() {
+    let (shop, browser) =
+        (Shop::with(Some("hunter2"), &["--allow-changes"], |it| it), Browser::without_javascript());
+    browser.open(&shop.queue_url()).fill("password", "hunter2").press(&[ENTER]).shows(&["Pause queue"]);
+    // A restart, too, leaves the page with a token of no session.
+    browser.eval(
+        "(it => (it.open('POST', 'sign-out', false), it.send('csrf=' + document.querySelector('[name=csrf]').value)))\
+         (new XMLHttpRequest())",
+    );
+    browser.click("Pause queue").shows(&["nothing was changed"]).click("Sign in and try again");
+    browser.fill("password", "hunter2").press(&[ENTER]).shows(&["Pause queue"]);
+    browser.click("Pause queue").shows(&["is paused"]);
+}

@@ -6,7 +6,8 @@ use taskrunner::runner::TaskRunner;
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
 use crate::process::Dashboard;
-use crate::support::Server;
+use crate::support::command_line::taskrunner;
+use crate::support::{CAP, Server, run};
 
 #[test]
 fn an_open_page_follows_changes_and_outages_and_keeps_the_keyboard_focus() {
@@ -50,4 +51,28 @@ fn an_open_queue_page_recovers_after_redis_has_lost_its_data() {
     browser.shows(&["No such queue"]);
     let _runner = start();
     browser.shows(&["Throughput"]);
+}
+
+#[test]
+fn the_output_of_a_job_is_plain_text_and_stays_collapsed() {
+    let (server, browser) = (Server::start(), Browser::start());
+    let (url, script) =
+        (server.url(), r"printf '\033]0;title\007\033[1;31mdisk\033(B\033[m full\n\033[0m'; exit 2");
+    run(taskrunner(&["run", "--redis", &url, "--group", "backup", "--capture"]).args([
+        "--once-per",
+        "1h",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]));
+    let dashboard = Dashboard::start(&url, None, &[]);
+    browser.open(&dashboard.url).shows(&["exit status 2: disk full"]);
+    browser.open(&format!("{}election?group=backup", dashboard.url)).shows(&["Live"]);
+    assert_eq!(browser.eval("document.querySelector('details[open] pre').textContent"), "disk full\n");
+    browser.eval("document.querySelector('details[open] summary').click()");
+    let elector = Elector::builder(&url, "backup").name("db-2").start().expect("it starts");
+    elector.wait_for_leadership(CAP).expect("it leads");
+    browser.eval("document.dispatchEvent(new Event('visibilitychange'))");
+    assert_eq!(browser.shows(&["db-2"]).eval("document.querySelectorAll('details[open]').length"), 0);
 }

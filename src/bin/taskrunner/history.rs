@@ -39,7 +39,7 @@ pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), 
                     String::new(),
                     format!("Output of the run that started at {}:", timestamp(run.started_at)),
                 ]);
-                lines.extend(run.output.lines().map(|line| format!("  {}", one_line(line))));
+                lines.extend(run.plain_output().lines().map(|line| format!("  {}", one_line(line))));
             }
             lines
         }

@@ -194,10 +194,18 @@ impl RunRecord {
     #[doc(hidden)]
     #[must_use]
     pub fn detail_with_last_line(&self) -> String {
-        match self.output.lines().map(str::trim).rfind(|line| !line.is_empty()) {
+        match self.plain_output().lines().map(str::trim).rfind(|line| !line.is_empty()) {
             Some(line) => format!("{}: {line:.100}", self.detail),
             None => self.detail.clone(),
         }
+    }
+
+    /// For the command line: the output without the escape sequences of a terminal, such as colours.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn plain_output(&self) -> String {
+        let mut parts = self.output.split('\x1b');
+        parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
     }
 
     /// Parses a stored run. `current` is the token that holds the lease.
@@ -228,6 +236,19 @@ impl RunRecord {
         let times = [self.due, Some(self.started_at), self.ended_at].map(encode_time).join(" ");
         format!("{number} {token} {times} {} {instance}\n{detail}", outcome.as_str())
     }
+}
+
+/// Skips the sequence at the start of a text that follows an ESC, as ECMA-48 defines it.
+fn after_escape_sequence(text: &str) -> &str {
+    let rest = match text.split_at_checked(1) {
+        // A title or a link ends with BEL, or with the next ESC.
+        Some(("]", rest)) => {
+            return rest.trim_start_matches(|it| it != '\x07' && it != '\n').trim_start_matches('\x07');
+        }
+        Some(("[", rest)) => rest.trim_start_matches(|it| matches!(it, ' '..='?')),
+        _ => text.trim_start_matches(|it| matches!(it, ' '..='/')),
+    };
+    rest.strip_prefix(|it| matches!(it, '0'..='~')).unwrap_or(rest)
 }
 
 /// The last word takes the rest of the text.

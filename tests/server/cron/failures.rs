@@ -34,7 +34,7 @@ fn the_output_of_a_failed_run_reaches_the_notification_as_data() {
         let history = job.fleet.exits(&["history", "--group", job.group], 0);
         assert!(history.contains("$(touch ran)") && !history.contains(['\0', '\u{1b}']), "{history:?}");
         let problems = job.fleet.exits(&["problems"], 3);
-        assert!(problems.contains("[2J") && !problems.contains(['\0', '\u{1b}']), "{problems:?}");
+        assert!(problems.contains("%s") && !problems.contains(['\0', '\u{1b}']), "{problems:?}");
     });
 }
 

@@ -3,7 +3,7 @@
 use taskrunner::election::RunOutcome::{Failed, Running};
 
 use super::*;
-use crate::cron::{JobFixture, in_both_modes};
+use crate::cron::{JobFixture, Mode, in_both_modes};
 
 #[test]
 fn a_job_can_be_paused_run_aborted_and_resumed() {
@@ -49,4 +49,23 @@ fn the_output_of_a_failed_run_is_escaped_and_is_hidden_with_the_payloads() {
             assert!(!page.text.contains("hunter2"), "{page:?}");
         }
     });
+}
+
+#[test]
+fn a_confirmation_aborts_only_its_own_run() {
+    let job = JobFixture::new(Mode::Run, "", "sleep 60");
+    let (_machine, dashboard) =
+        (job.lead(&[]), Dashboard::start(&job.fleet.server.url(), None, &["--allow-changes"]));
+    assert_eq!(dashboard.get("/abort-job?group=backup").status, 404);
+    job.control("run");
+    job.wait_for_runs(&[Running]);
+    let page = dashboard.get("/abort-job?group=backup");
+    let request = format!("POST /abort-job?group=backup&run={}", page.between("run=", '"'));
+    dashboard.send(&request, &[], &page.form());
+    job.wait_for_runs(&[Failed]);
+    job.control("run");
+    job.wait_for_runs(&[Failed, Running]);
+    let answer = dashboard.send(&request, &[], &page.form());
+    dashboard.shows(answer.between("Location: .", '\r'), &["That run has already ended"]);
+    assert!(!job.status().job.is_abort_requested);
 }

@@ -232,3 +232,16 @@ fn livez_needs_no_password_host_name_or_redis_and_a_target_may_be_absolute() {
         [401, 421]
     );
 }
+
+#[test]
+fn the_task_page_finds_a_dead_letter_of_another_queue() {
+    let (server, mail) = (Server::start(), Task::<u32>::new("mail").queue("bulk").retries(0));
+    let builder = TaskRunner::builder(server.url(), "shop").add_queue("bulk");
+    let runner = builder.task(&mail, |_: &Context, _| Err("no route")).start().expect("it starts");
+    let (id, dashboard) =
+        (mail.dispatch(runner.client(), &1).expect("an id"), Dashboard::start(&server.url(), None, &[]));
+    eventually(CAP, || {
+        let page = dashboard.visit(&format!("/task?{QUEUE}&id={id}"));
+        (page.text.contains("shop / bulk") && page.text.contains("no route")).then_some(()).ok_or(page)
+    });
+}

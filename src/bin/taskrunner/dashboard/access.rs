@@ -111,7 +111,7 @@ impl Visitor {
         if is_same_origin && token.is_some_and(|token| same_secret(token, &self.csrf_token)) {
             return Ok(());
         }
-        let detail = "The form has expired or came from another site, so nothing was changed. Reload it and try again.";
+        let detail = "The form has expired or came from another site, so nothing was changed.";
         Err(PageError::new("403 Forbidden", "Request refused", detail))
     }
 }

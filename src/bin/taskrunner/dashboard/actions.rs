@@ -2,7 +2,7 @@
 
 mod confirmation;
 
-use taskrunner::election::{JobControl, control_job, inspect, resign};
+use taskrunner::election::{JobControl, RunOutcome, control_job, group_status, inspect, resign};
 use taskrunner::runner::{Cancellation, Client, DeadLetterFilter, Error, TaskState};
 
 pub(crate) use self::confirmation::Confirmation;
@@ -12,6 +12,7 @@ use super::pages::Notice;
 use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
+use crate::lines::unix_us;
 use crate::text::instance_name;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -135,6 +136,11 @@ impl Action {
                 Notice::done("Resumed the schedule.")
             }
             Self::Resign => resign_confirmed_leader(source, link)?,
+            Self::Job(JobControl::Abort)
+                if link.get("run").is_some() && link.get("run") != current_run(source, link)?.as_deref() =>
+            {
+                Notice::warning("That run has already ended, so nothing was changed.")
+            }
             Self::Job(control) => {
                 let has_changed = control_job(source.store(), link.require("group")?, control)?;
                 let text = super::text::capitalized(crate::job::outcome(control, has_changed)) + ".";
@@ -198,6 +204,12 @@ fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageE
         )));
     }
     Ok(Notice::warning("That instance no longer leads, so nothing was changed."))
+}
+
+/// Identifies a job's run in progress by its start.
+fn current_run(source: &Source, link: &Link) -> Result<Option<String>, PageError> {
+    let run = group_status(source.store(), link.require("group")?)?.last_run;
+    Ok(run.filter(|run| run.outcome == RunOutcome::Running).map(|run| unix_us(run.started_at).to_string()))
 }
 
 /// Selects one dead letter, or the matching ones up to the newest that the confirmation counted.

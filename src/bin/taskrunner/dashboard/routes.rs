@@ -137,7 +137,7 @@ impl Site {
     fn post(self: &Arc<Self>, request: &Request, frame: Frame) -> Reply {
         let form = Link::parse("", &request.body);
         if let Err(error) = frame.visitor.check_form(request, form.get("csrf")) {
-            return Reply::Now(dialogs::error(&frame, &error));
+            return Reply::Now(dialogs::refused_form(&frame, &error));
         }
         // The sign-in form is shown in place of the requested page, and posts to the same address.
         Reply::Now(match (form.get("password"), Action::named(&frame.here.page)) {

@@ -2,7 +2,7 @@
 
 use taskrunner::election::{JobControl, inspect};
 
-use super::{Action, dead_letter_filter, purged_state};
+use super::{Action, current_run, dead_letter_filter, purged_state};
 use crate::dashboard::error::PageError;
 use crate::dashboard::link::Link;
 use crate::dashboard::problems::Tone;
@@ -77,10 +77,14 @@ impl Action {
                     "Its leader work or command is stopped, and another instance can take over.",
                 )
             }
-            Self::Job(JobControl::Abort) => (
-                "Abort this run".to_owned(),
-                "The command is stopped. Its run counts as failed, and is not retried.",
-            ),
+            Self::Job(JobControl::Abort) => {
+                let idle = || PageError::not_found("No run to abort", "The job is not running now.");
+                target = link.with("run", current_run(source, link)?.ok_or_else(idle)?);
+                (
+                    "Abort this run".to_owned(),
+                    "The command is stopped. Its run counts as failed, and is not retried.",
+                )
+            }
             _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
         };
         let tone =

@@ -19,11 +19,12 @@ function patch(old, fresh) {
     old.replaceWith(fresh);
     return;
   }
+  // Only the visitor opens and closes details.
   for (const name of old.getAttributeNames()) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
-    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
   after.forEach((node, index) => (before[index] ? patch(before[index], node) : old.append(node)));

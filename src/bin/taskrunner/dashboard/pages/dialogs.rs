@@ -3,8 +3,9 @@
 use askama::Template;
 
 use super::{Frame, render};
-use crate::dashboard::actions::Confirmation;
+use crate::dashboard::actions::{Action, Confirmation};
 use crate::dashboard::error::PageError;
+use crate::dashboard::link::Link;
 use crate::http::Response;
 
 /// The parameters that a confirmation shows, with their labels.
@@ -37,6 +38,8 @@ struct ConfirmPage<'a> {
 struct ErrorPage<'a> {
     frame: &'a Frame,
     error: &'a PageError,
+    /// The page of a form that was refused.
+    back: Option<Link>,
 }
 
 pub(crate) fn sign_in(frame: &Frame, error: Option<&PageError>) -> Response {
@@ -49,5 +52,15 @@ pub(crate) fn confirm(frame: &Frame, confirmation: &Confirmation) -> Response {
 }
 
 pub(crate) fn error(frame: &Frame, error: &PageError) -> Response {
-    render(error.status, &ErrorPage { frame, error })
+    render(error.status, &ErrorPage { frame, error, back: None })
+}
+
+/// Reloading would send the same form again, so this links to its page, which asks for the password if it has to.
+pub(crate) fn refused_form(frame: &Frame, error: &PageError) -> Response {
+    let back = match Action::named(&frame.here.page) {
+        Some(action) => action.origin(&frame.here),
+        None if frame.here.page == "sign-out" => Link::new(""),
+        None => frame.here.clone(),
+    };
+    render(error.status, &ErrorPage { frame, error, back: Some(back) })
 }

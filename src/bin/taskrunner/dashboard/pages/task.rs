@@ -1,14 +1,17 @@
 //! One task in full, or its result once it has ended.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use askama::Template;
-use taskrunner::runner::{BatchInfo, Completion, DeadLetterFilter, TaskInfo, TaskLookup, TaskState};
+use taskrunner::runner::{
+    BatchInfo, Completion, DeadLetterFilter, Error, ErrorKind, TaskInfo, TaskLookup, TaskState,
+};
 
 use super::{Frame, PageResult, render, tasks};
 use crate::dashboard::error::PageError;
 use crate::dashboard::source::{OpenQueue, Source};
 use crate::dashboard::text;
+use crate::http::Response;
 
 /// Looking for a task that has ended can scan the whole queue.
 const LOOKUP_LIMIT: Duration = Duration::from_millis(100);
@@ -59,7 +62,30 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         }
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: None }));
     }
+    if let Some(other) = find_elsewhere(&queue, id)? {
+        return Ok(Response::redirect(&frame.here.with("queue", other).to_string()));
+    }
     Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))
+}
+
+/// Another queue of the group that knows this id. One that cannot be read is a problem of its own.
+fn find_elsewhere(queue: &OpenQueue, id: &str) -> Result<Option<String>, Error> {
+    let (inspector, deadline) = (queue.client.inspector(), Instant::now() + LOOKUP_LIMIT);
+    let knows = |name: &str| {
+        let lookup = inspector.task_within(name, id, deadline.saturating_duration_since(Instant::now()))?;
+        Ok::<_, Error>(
+            matches!(lookup, TaskLookup::Found(_))
+                || queue.client.for_queue(name)?.result_json(id)?.is_some(),
+        )
+    };
+    for name in inspector.queue_names()?.into_iter().filter(|name| *name != queue.stats.queue) {
+        match knows(&name) {
+            Ok(true) => return Ok(Some(name)),
+            Err(error) if error.kind() != ErrorKind::Permanent => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 fn json(value: &str) -> String {
