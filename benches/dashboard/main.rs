@@ -1,10 +1,12 @@
 //! The dashboard with a million waiting tasks, 100,000 dead letters and 100 groups.
 //!
 //! `cargo bench --features cli --bench dashboard` prints the tables of src/guide/performance.md. It fails if a page takes
-//! 200 ms, the process takes 50 MB, or an open page costs a busy queue 5 %. `-- --quick` uses less data and fewer pairs.
+//! 200 ms, the process takes 50 MB, an open page costs a busy queue 5 %, or `keep_finished` costs tasks of 1 ms 10 %.
+//! `-- --quick` uses less data and fewer pairs.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
+mod finished;
 #[path = "../../tests/support/http.rs"]
 mod http;
 #[path = "../support/report.rs"]
@@ -32,6 +34,7 @@ use crate::report::STAGE_LIMIT;
 const PAGE_LIMIT_MS: f64 = 200.0;
 const MEMORY_LIMIT_MB: f64 = 50.0;
 const MIN_RATIO: f64 = 0.95;
+const MIN_KEEPING_RATIO: f64 = 0.9;
 const ENDED_ID: &str = "0-1";
 /// The length of one trial, in which the overview and the busy queue's page are loaded once. An open page reloads
 /// only every 5 s.
@@ -44,6 +47,7 @@ fn main() {
         if report::is_quick() { (20_000, 2000, 2) } else { (1_000_000, 100_000, 15) };
     let server = Server::start();
     report::setup(&server);
+    let keeping = finished::compare(pairs.min(5));
     let system = System::fill(&server, waiting, dead);
     let dashboard = Dashboard::start(&server);
 
@@ -70,6 +74,7 @@ fn main() {
     report::row("no-op tasks/s", [closed, open, format!("{ratio:.2} ({low:.2} to {high:.2})")]);
     println!("\nPeak resident memory: {} MB", number(memory));
 
+    assert!(keeping >= MIN_KEEPING_RATIO, "the ratio with keep_finished is below {MIN_KEEPING_RATIO}");
     assert!(slowest < PAGE_LIMIT_MS, "a median exceeds {PAGE_LIMIT_MS} ms");
     assert!(memory < MEMORY_LIMIT_MB, "the process exceeds {MEMORY_LIMIT_MB} MB");
     assert!(ratio > MIN_RATIO, "the ratio is below {MIN_RATIO}");

@@ -21,7 +21,7 @@ end"#;
 
 pub(crate) struct System {
     pub(crate) waiting_id: String,
-    /// A sharded group is listed only while it has an instance.
+    /// A sharded group is not listed after a clean stop.
     _shards: Vec<Shards>,
 }
 

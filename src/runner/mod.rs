@@ -77,10 +77,10 @@ pub use diagnosis::{GroupSnapshot, Problem, ProblemKind, QueueSnapshot, Severity
 pub use error::{Error, ErrorKind};
 pub use model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeadLetter, DeadLetterCause, DeadLetterFilter,
-    DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, HistoryPoint, HistorySpan, InstanceInfo,
-    LimitInfo, Load, Measurement, Missed, Progress, QueueHistory, QueueInfo, Requeued, Retention, Retry,
-    Schedule, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
-    TaskTiming,
+    DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, FinalState, FinishedTask, HistoryPoint,
+    HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Missed, Progress, QueueHistory, QueueInfo,
+    Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup,
+    TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};

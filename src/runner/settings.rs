@@ -31,6 +31,7 @@ pub struct Queue {
     pub(crate) delete_on_ack: bool,
     /// For how many ms the result of each task is kept. Runners know this, where producers may not.
     pub(crate) results: BTreeMap<String, u64>,
+    pub(crate) finished: Option<Retention>,
 }
 
 /// The name of a group's own queue.
@@ -47,6 +48,7 @@ impl Default for Queue {
             reclaim_delay: Duration::from_secs(30),
             delete_on_ack: true,
             results: BTreeMap::new(),
+            finished: None,
         }
     }
 }
@@ -123,6 +125,19 @@ impl Queue {
     #[must_use]
     pub fn delete_on_ack(mut self, delete: bool) -> Self {
         self.delete_on_ack = delete;
+        self
+    }
+
+    /// Keeps a record of each task that has succeeded, was cancelled or replaced, or has expired, within these limits and for
+    /// at most a year. [`Inspector::finished`](super::Inspector::finished), the command line and the dashboard show it.
+    ///
+    /// Set it on all the queue's runners; clients learn it from them. The guide has
+    /// [the cost](crate::guide::inspecting#finished-tasks).
+    ///
+    /// Defaults to keeping none.
+    #[must_use]
+    pub fn keep_finished(mut self, retention: Retention) -> Self {
+        self.finished = Some(retention);
         self
     }
 
@@ -254,6 +269,11 @@ impl Settings {
 
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.retention.check()?;
+        if self.queues().filter_map(|queue| queue.finished).any(Retention::keeps_nothing) {
+            return Err(Error::options(
+                "a keep_finished limit of zero would keep no task; leave the limit or the option out",
+            ));
+        }
         let max_workers = self.max_workers();
         let numbers = [
             ("workers", self.workers, MAX_THREADS),

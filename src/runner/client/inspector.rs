@@ -7,7 +7,9 @@ use crate::clock::Instant;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
+use crate::runner::model::{
+    FinishedTask, InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
+};
 use crate::runner::settings::Queue;
 use crate::runner::store::{BoundedConnection, InspectedQueue};
 
@@ -108,6 +110,16 @@ impl Inspector {
     pub fn task_within(&self, queue: &str, id: &str, limit: Duration) -> Result<TaskLookup, Error> {
         let deadline = Instant::now() + limit;
         self.with_queue(queue, |queue, connection| queue.find(connection, id, deadline))
+    }
+
+    /// What became of a task that has finished. Returns `None` unless its queue has [kept](Queue::keep_finished) it. Call
+    /// [`task`](Self::task) first, so that a task which finishes in between is not missed.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_exists`](Self::group_exists).
+    pub fn finished(&self, queue: &str, id: &str) -> Result<Option<FinishedTask>, Error> {
+        self.client.for_queue(queue)?.with_store(|store, connection| store.read_finished(connection, id))
     }
 
     /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`. Tasks that

@@ -1,11 +1,11 @@
 //! Tasks that fail, expire, have failed for good, or cannot be run.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, from_unix_ms};
+use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
 use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, shell_option, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
@@ -101,8 +101,9 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
 fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
     let is_unreadable =
         |task: &&TaskInfo| task.error.as_ref().is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD));
-    let task = queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(task))?;
-    let since = dispatched_at(task);
+    let task =
+        queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(&task.id))?;
+    let since = dispatched_at(&task.id);
     if since.is_some() {
         queue.too_late(since)?;
     }
@@ -118,12 +119,6 @@ fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
             .error(task.error.as_deref()?)
             .advice("Deploy a handler that can read it, or fix its producer and cancel it:");
     Some(problem.command(queue.command("cancel", Some(&task.id))))
-}
-
-/// `None` for a task that was delayed, whose id is a UUID.
-fn dispatched_at(task: &TaskInfo) -> Option<SystemTime> {
-    let (ms, number) = task.id.split_once('-')?;
-    from_unix_ms(number.parse::<u64>().and(ms.parse()).ok()?)
 }
 
 fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {

@@ -8,6 +8,9 @@ pub(crate) enum Ending {
     Dead,
     /// It was cancelled or purged.
     Cancelled,
+    /// For its batch and its result, this and the next are cancellations.
+    Expired,
+    Replaced,
 }
 
 impl Ending {
@@ -17,6 +20,8 @@ impl Ending {
             Self::Succeeded => "succeeded",
             Self::Dead => "dead",
             Self::Cancelled => "cancelled",
+            Self::Expired => "expired",
+            Self::Replaced => "replaced",
         }
     }
 }

@@ -43,6 +43,8 @@ pub struct TaskHistory {
     pub failed: u64,
     /// The tasks that did not [start in time](crate::runner::Dispatch::expires_at). They are not runs.
     pub expired: u64,
+    /// The tasks that a newer one with their coalescing key has replaced. They are not runs either.
+    pub replaced: u64,
     /// The average time of a run, or zero.
     pub average: Duration,
     /// The time of the longest run that succeeded, or zero.

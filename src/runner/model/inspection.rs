@@ -11,7 +11,7 @@ use super::stats::Stats;
 use super::workflow::Progress;
 use crate::runner::error::Error;
 
-/// The state of a stored task. A task that has succeeded or was cancelled is not stored.
+/// The state of a stored task. One that has succeeded or was cancelled has a [`FinalState`](super::FinalState) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TaskState {

@@ -7,6 +7,7 @@ mod ending;
 mod entry;
 mod error_pattern;
 mod fields;
+mod finished;
 mod history;
 mod idempotency;
 mod inspection;
@@ -26,6 +27,7 @@ mod time;
 mod turns;
 mod workflow;
 
+pub use finished::{FinalState, FinishedTask};
 pub use history::{HistoryPoint, HistorySpan, QueueHistory, TaskHistory};
 pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
@@ -62,6 +64,6 @@ pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commones
 pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
-pub(crate) use time::{due_time, from_unix_ms, millis};
+pub(crate) use time::{dispatched_at, due_time, from_unix_ms, millis};
 pub(crate) use turns::Turns;
 pub(crate) use workflow::{Effects, SavedRun, Tag, batch_id, queue_of_batch};

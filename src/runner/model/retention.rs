@@ -1,4 +1,4 @@
-//! How long dead letters are kept.
+//! How long dead letters and finished tasks are kept.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use crate::runner::error::Error;
 use crate::runner::text::counted;
 
 /// Limits on a queue's dead letters, for
-/// [`Builder::dead_letter_retention`](crate::runner::Builder::dead_letter_retention).
+/// [`Builder::dead_letter_retention`](crate::runner::Builder::dead_letter_retention), or on its finished tasks, for
+/// [`Queue::keep_finished`](crate::runner::Queue::keep_finished).
 ///
 /// # Examples
 ///
@@ -29,17 +30,17 @@ pub struct Retention {
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Retention {
-    /// Keeps every dead letter until somebody requeues or deletes it.
+    /// Sets no limit, so a dead letter stays until somebody requeues or deletes it.
     pub fn unlimited() -> Self {
         Self { max_age: None, max_count: None, spares_format_1: false }
     }
 
-    /// Deletes dead letters that are older than this. It must not be zero.
+    /// Deletes those that are older than this. It must not be zero.
     pub fn max_age(self, age: Duration) -> Self {
         Self { max_age: Some(age), ..self }
     }
 
-    /// Deletes the oldest dead letters when there are more than this. It must not be zero.
+    /// Deletes the oldest when there are more than this. It must not be zero.
     pub fn max_count(self, count: u64) -> Self {
         Self { max_count: Some(count), ..self }
     }
@@ -47,9 +48,13 @@ impl Retention {
     pub(crate) const DEFAULT: Self =
         Self { max_age: Some(DAY.saturating_mul(30)), max_count: Some(100_000), spares_format_1: true };
 
+    pub(crate) fn keeps_nothing(self) -> bool {
+        self.max_age == Some(Duration::ZERO) || self.max_count == Some(0)
+    }
+
     /// Refuses zero, which elsewhere often means "no limit".
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.max_age == Some(Duration::ZERO) || self.max_count == Some(0) {
+        if self.keeps_nothing() {
             return Err(Error::options(
                 "a dead_letter_retention limit of zero would delete every dead letter; use Retention::unlimited() to keep them all",
             ));

@@ -11,6 +11,12 @@ pub(crate) fn from_unix_ms(ms: u64) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
 
+/// When the task with this id was dispatched. `None` for a task that was delayed, whose id is a UUID.
+pub(crate) fn dispatched_at(id: &str) -> Option<SystemTime> {
+    let (ms, number) = id.split_once('-')?;
+    from_unix_ms(number.parse::<u64>().and(ms.parse()).ok()?)
+}
+
 /// When a delayed task with this score is due. `None` if no clock can show that time.
 pub(crate) fn due_time(score: f64) -> Option<SystemTime> {
     let since = Duration::try_from_secs_f64(score.max(0.0)).ok()?;

@@ -216,7 +216,7 @@ impl QueueKeys {
 
     /// A key of this group in the stream's slot.
     pub(super) fn beside_stream(&self, name: &str) -> String {
-        // Many scripts take 16 of these, so this allocates only once.
+        // Many scripts take 19 of these, so this allocates only once.
         let (open, close) =
             if self.is_cluster && hash_tag(&self.stream).is_none() { ("{", "}:") } else { ("", ":") };
         [open, &self.stream, close, name, ":", &self.group].concat()

@@ -8,9 +8,11 @@ use super::handler::Handler;
 use super::instance::Instance;
 use super::limits::set_timer;
 use super::queue::QueueState;
-use super::settlement::{Settlement, StartedTask};
+use super::settlement::{EndedTask, Settlement, StartedTask};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage};
+use crate::runner::model::{
+    Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
+};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, StartRequest, fits_script};
 
@@ -95,6 +97,13 @@ pub(super) fn admit(
         Ok(Admission::Cancelled) => {
             fetched.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
             return Ok(true);
+        }
+        Ok(Admission::Replaced) => {
+            let effects = Effects::of_failure(task.result_ms(), String::new());
+            let ended =
+                EndedTask { entry: fetched.clone(), ending: Ending::Replaced, effects, lock: message.lock() };
+            instance.settle(queue, Settlement::End(Box::new(ended)));
+            return Ok(false);
         }
         Ok(Admission::Gone) => {
             fetched.end_heartbeats();

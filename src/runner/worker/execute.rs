@@ -108,9 +108,10 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         return;
     }
     let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
-    let cancelled = |fetched, lock| {
-        ended(queue, handler, fetched, lock, Ending::Cancelled, Effects::of_failure(result_ms, String::new()))
+    let dropped = |ending, fetched, lock| {
+        ended(queue, handler, fetched, lock, ending, Effects::of_failure(result_ms, String::new()))
     };
+    let cancelled = |fetched, lock| dropped(Ending::Cancelled, fetched, lock);
     if fetched.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
         return instance.settle(queue, cancelled(fetched, lock));
@@ -124,7 +125,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         instance
             .callbacks
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
-        return instance.settle(queue, cancelled(fetched, lock));
+        return instance.settle(queue, dropped(Ending::Expired, fetched, lock));
     }
     let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched));
     let message = message.as_ref().ok();
@@ -185,7 +186,10 @@ fn ended(
         entry.run().is_some_and(|run| run.could_expire && run.began.elapsed() >= RECORD_AFTER);
     let has_workflow =
         may_have_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
-    let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
+    let is_tracked = ending != Ending::Succeeded
+        || has_workflow
+        || queue.store.options.finished.is_some()
+        || is_limited(handler, entry.entry());
     match is_tracked {
         true => Settlement::End(Box::new(EndedTask { entry, ending, effects, lock })),
         false => Settlement::Acknowledge(Acknowledgement { entry, lock }),

@@ -21,8 +21,8 @@ use crate::runner::model::{NextInstance, UniqueLock, belongs_to_other_group};
 use crate::runner::settings::FAR_BATCH;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{
-    Acknowledged, BoundedConnection, EndRequest, RetryRequest, endings_per_call, is_denied, on_one_server,
-    retries_per_call,
+    Acknowledged, BoundedConnection, EndRequest, LastRun, RetryRequest, endings_per_call, is_denied,
+    on_one_server, retries_per_call,
 };
 use crate::runner::text::counted;
 
@@ -152,6 +152,7 @@ impl OperationContext<'_> {
             effects: &task.effects,
             lock: task.lock.as_ref(),
             is_uncharged: task.entry.is_uncharged(),
+            run: task.entry.run().map(|run| LastRun { began: run.began, host: &self.instance.host }),
         });
         let ended = self.queue.store.end_runs(self.connection, requests.collect(), needs_memory)?;
         tasks.for_each(|task| task.entry.set_uncharged(false));
@@ -251,13 +252,16 @@ impl Operation for EndedTask {
         self.lock.take()
     }
 
-    fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+    fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
         let mut charges = 0;
         let waiting = waiting.take_while(|task| {
             charges += usize::from(task.entry.is_uncharged());
             charges <= CHARGES_PER_CALL
         });
-        endings_per_call(waiting.map(|task| (task.entry.entry(), &task.effects)))
+        endings_per_call(
+            &context.queue.store,
+            waiting.map(|task| (task.entry.entry(), task.ending, &task.effects)),
+        )
     }
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {

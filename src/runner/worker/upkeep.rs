@@ -61,5 +61,6 @@ fn keep_up_queue(
     let has_locks = queue.store.release_ended_locks(connection, FORWARD_FOR);
     let report = |error| instance.report_unless(&instance.exiting, error);
     let has_messages = queue.store.forward(connection, &mut locked(&queue.forwarder), FORWARD_FOR, report)?;
+    let has_more = queue.store.prune_finished(connection)? || has_more;
     Ok(if has_locks? || has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
 }

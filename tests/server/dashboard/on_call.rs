@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use taskrunner::runner::{Client, Context, Schedule, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Client, Context, Queue, Retention, Schedule, Task, TaskResult, TaskRunner};
 
 use super::Answer;
 use super::process::Dashboard;
@@ -244,4 +244,28 @@ fn the_task_page_finds_a_dead_letter_of_another_queue() {
         let page = dashboard.visit(&format!("/task?{QUEUE}&id={id}"));
         (page.text.contains("shop / bulk") && page.text.contains("no route")).then_some(()).ok_or(page)
     });
+}
+
+#[test]
+fn a_finished_task_is_found_by_its_id_and_its_payload_stays_text_or_hidden() -> TaskResult {
+    let (server, echo) = (Server::start(), Task::<String>::new("echo").returning::<String>(HOUR));
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .host("web-7")
+        .queue(Queue::default().keep_finished(Retention::unlimited()))
+        .task_with_result(&echo, |_: &Context, text| Ok::<_, String>(text))
+        .task("mail", |_: &Context, _: String| Ok::<_, String>(()))
+        .start()?;
+    let ids = [runner.dispatch("mail", "<b>SECRET")?, echo.dispatch(runner.client(), "<b>SECRET")?];
+    for (flags, secrets) in [(&[][..], [1, 2]), (&["--hide-payloads"], [0, 0])] {
+        let dashboard = Dashboard::start(&server.url(), None, flags);
+        dashboard.shows("/", &["shop / queue"]);
+        for (id, secrets) in ids.iter().zip(secrets) {
+            dashboard.shows(&format!("/task?{QUEUE}&id={id}"), &["Succeeded", "web-7"]);
+            let page = dashboard.visit(&format!("/search?q={id}")).text;
+            assert!(page.contains("Finished") && !page.contains("<b>SECRET"), "{page}");
+            assert_eq!(page.matches("SECRET").count(), secrets);
+        }
+        dashboard.shows(&format!("/task?{QUEUE}&id=1-1"), &["Queue::keep_finished"]);
+    }
+    Ok(())
 }

@@ -16,6 +16,7 @@ mod expiry;
 mod failovers;
 mod failures;
 mod fetching;
+mod finished;
 mod full;
 mod hosted;
 mod hostile;

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use taskrunner::election::group_status;
-use taskrunner::runner::{Client, TaskInfo, TaskLookup, TaskQuery, TaskState};
+use taskrunner::runner::{Client, TaskInfo, TaskQuery, TaskState};
 
 use super::error::PageError;
 use super::link::Link;
 use super::recent::Recent;
-use super::source::{Source, count};
+use super::source::{Source, count, knows_task};
 use super::text;
 use crate::search::SearchText;
 
@@ -141,12 +141,8 @@ impl Search {
             return None;
         }
         let deadline = Instant::now() + LOOKUP_LIMIT;
-        let has_it = |(_, client): &&(String, Client)| {
-            matches!(
-                client.inspector().task_within(client.queue_name(), id, Duration::ZERO),
-                Ok(TaskLookup::Found(_))
-            ) || matches!(client.result_json(id), Ok(Some(_)))
-        };
+        let has_it =
+            |(_, client): &&(String, Client)| knows_task(client, id, Duration::ZERO).unwrap_or(false);
         let found =
             Vec::from_iter(self.queues.iter().take_while(|_| Instant::now() < deadline).filter(has_it));
         let [(group, client)] = found[..] else { return None };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use taskrunner::election::{GroupStatus, RedisStore, group_status};
 use taskrunner::runner::{
-    Client, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, Monitor, Stats, TaskInfo,
-    TaskPage, TaskQuery, TaskState,
+    Client, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, Error, Monitor, Stats,
+    TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
 };
 
 use super::error::PageError;
@@ -142,6 +142,14 @@ impl OpenQueue {
     pub(crate) fn count(&self, state: TaskState) -> u64 {
         count(&self.stats, state)
     }
+}
+
+/// Whether the client's queue has this task or anything that is left of it. It scans for at most `limit`.
+pub(crate) fn knows_task(client: &Client, id: &str, limit: Duration) -> Result<bool, Error> {
+    let (inspector, queue) = (client.inspector(), client.queue_name());
+    Ok(matches!(inspector.task_within(queue, id, limit)?, TaskLookup::Found(_))
+        || inspector.finished(queue, id)?.is_some()
+        || client.result_json(id)?.is_some())
 }
 
 pub(crate) fn count(stats: &Stats, state: TaskState) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use taskrunner::runner::{Error, TaskInfo, TaskState};
+use taskrunner::runner::{Completion, Error, FinishedTask, TaskInfo, TaskState};
 
 use super::console::Console;
 use super::limits;
@@ -35,7 +35,8 @@ pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<()
         };
         let id = &options.id;
         return Err(CliError::Runtime(format!(
-            "no task {id:?} in {place}: it has finished, was deleted, or never existed"
+            "no task {id:?} in {place}: it has finished, was deleted, or never existed; \
+             Queue::keep_finished sets whether and for how long finished tasks are kept"
         )));
     }
     match options.target.format {
@@ -46,11 +47,14 @@ pub(super) fn run(options: &ShowOptions, console: &mut Console<'_>) -> Result<()
     selection.outcome
 }
 
-/// Looks up a task, or else its result.
+/// Looks up a task, or else what is left of it.
 fn find(target: &Target<'_>, queue: &str, id: &str) -> Result<Option<(JsonObject, Rows)>, Error> {
     let Some(task) = target.inspector.task(queue, id)? else {
         let result = target.client.for_queue(queue)?.result_json(id)?;
-        return Ok(result.map(|result| workflow::result(queue, id, &result)));
+        return Ok(match target.inspector.finished(queue, id)? {
+            Some(task) => Some(finished(queue, id, task, result)),
+            None => result.map(|result| workflow::result(queue, id, &result)),
+        });
     };
     let progress = task.progress.map(|it| JsonObject::new("done", it.done).field("total", it.total));
     Ok(Some((
@@ -82,11 +86,49 @@ pub(super) fn json(task: &TaskInfo) -> JsonObject {
         .json("payload", task.payload.as_deref())
 }
 
-fn rows(task: &TaskInfo) -> Rows {
-    let time = |time| match SystemTime::now() {
+fn finished(
+    queue: &str,
+    id: &str,
+    task: FinishedTask,
+    result: Option<Completion<String>>,
+) -> (JsonObject, Rows) {
+    let value = if let Some(Completion::Succeeded(value)) = result { Some(value) } else { None };
+    let json = JsonObject::new("queue", queue)
+        .field("id", id)
+        .field("state", task.state.as_str())
+        .field("task", &task.task)
+        .field("attempts", task.attempts)
+        .field("dispatched_us", task.dispatched_at.map(unix_us))
+        .field("started_us", task.started_at.map(unix_us))
+        .field("finished_us", unix_us(task.finished_at))
+        .field("host", &task.host)
+        .field("error", None::<&str>)
+        .json("payload", task.payload.as_deref())
+        .json("result", value.as_deref());
+    let rows = vec![
+        ("queue", Some(queue.to_owned())),
+        ("id", Some(id.to_owned())),
+        ("task", Some(task.task.unwrap_or_else(|| UNREADABLE.to_owned()))),
+        ("state", Some(task.state.to_string())),
+        ("attempts", Some(task.attempts.to_string())),
+        ("dispatched", task.dispatched_at.map(time)),
+        ("started", task.started_at.map(time)),
+        ("finished", Some(time(task.finished_at))),
+        ("host", task.host),
+        ("payload", Some(task.payload.unwrap_or_else(|| "(not kept)".to_owned()))),
+        ("result", value),
+    ];
+    (json, rows)
+}
+
+fn time(time: SystemTime) -> String {
+    match SystemTime::now() {
         now if time < now => format!("{} ({} ago)", timestamp(time), span(time, now)),
         now => format!("{} (in {})", timestamp(time), span(now, time)),
-    };
+    }
+}
+
+fn rows(task: &TaskInfo) -> Rows {
     let meaning = match task.state {
         TaskState::Unhandled => " (no instance has a handler for it)",
         TaskState::Failing => " (waiting for a retry)",

@@ -10,11 +10,12 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local sent_keys, sent_window, tasks = slice(KEYS, 17), ARGV[5], cmsgpack.unpack(ARGV[6])
+local sent_keys, sent_window, tasks = slice(KEYS, 20), ARGV[6], cmsgpack.unpack(ARGV[7])
 
-local swapped = not sent_keys[1] and swap_tasks(queue, tasks)
+local swapped = not sent_keys[1] and queue.retention == '' and swap_tasks(queue, tasks)
 if swapped then return swapped end
 
 -- Only here, so that the shortcut does not pay for their definitions.

@@ -40,7 +40,7 @@ end
 
 -- `ending` is what `endings.add` takes.
 local function end_replaced(queue, endings, task, ending)
-  ending.fields = queue.opened_limits.remove(task) or ending.fields
+  ending.outcome, ending.fields = 'replaced', queue.opened_limits.remove(task) or ending.fields
   queue.replaced_bytes = (queue.replaced_bytes or 0) + size_of(ending.fields or {})
   endings.add(ending)
 end

@@ -7,6 +7,7 @@
 --#include "../includes/lists.lua"
 --#include "../limits/entries.lua"
 --#include "../limits/records.lua"
+--#include "../stats/steps.lua"
 --#include "../workflow/tags.lua"
 --#include "debounce.lua"
 
@@ -122,5 +123,6 @@ local function swap_tasks(queue, tasks)
   redis.call('HSET', queue.tasks, unpack(records))
   redis.call('HSET', queue.lanes, unpack(lanes))
   redis.call('XDEL', queue.stream, unpack(deleted))
+  pcall(count_dropped, queue.history, 'replaced', string.match(swaps[#tasks].name, '^[^\t]*'), math.floor(now / 1000000), #tasks)
   return ids
 end

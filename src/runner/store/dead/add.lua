@@ -14,10 +14,11 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local dead, dead_index, lock_keys = KEYS[17], KEYS[18], {KEYS[19]}
-local entry_id, deliveries, consumer, why, added_attempts, known_tag = unpack(ARGV, 5, 10)
+local dead, dead_index, lock_keys = KEYS[20], KEYS[21], {KEYS[22]}
+local entry_id, deliveries, consumer, why, added_attempts, known_tag = unpack(ARGV, 6, 11)
 
 local endings = open_endings(queue, lock_keys)
 local pending = redis.call('XPENDING', queue.stream, queue.group, entry_id, entry_id, 1, consumer)[1]
@@ -33,7 +34,8 @@ if first_id then
 end
 local tag = known_tag ~= '' and known_tag or tag_of(fields)
 local outcome, letter = endings.is_cancelled(id, tag) and 'cancelled' or 'dead', nil
-endings.add({id = id, outcome = outcome, detail = why, fields = fields, tag = tag, entry = entry_id, is_deleted = queue.deletes})
+endings.add({id = id, outcome = outcome, detail = why, fields = fields, tag = tag, run = attempts,
+  entry = entry_id, is_deleted = queue.deletes})
 endings.check()
 if outcome == 'dead' then
   leave_batch(fields)

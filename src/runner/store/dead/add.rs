@@ -93,7 +93,8 @@ impl QueueStore {
         }
         let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
         let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
-        let request = EndRequest { entry, consumer, ending, lock: None, effects, is_uncharged: false };
+        let request =
+            EndRequest { run: None, entry, consumer, ending, lock: None, effects, is_uncharged: false };
         self.end_runs(connection, vec![request], false).map_err(failed)?;
         Ok(dead_letter.copied_to.take())
     }

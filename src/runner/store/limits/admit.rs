@@ -32,8 +32,9 @@ pub(crate) enum Admission {
     Run,
     /// It is held back, or another instance has taken it over.
     Gone,
-    /// It was cancelled, or a later task with its coalescing key has replaced it.
     Cancelled,
+    /// A later task with its coalescing key has replaced it.
+    Replaced,
     /// A copy of the task, with the same id, has not ended.
     Duplicate,
 }
@@ -73,6 +74,7 @@ impl QueueStore {
         let admission = match &*name {
             "run" => Admission::Run,
             "cancelled" => Admission::Cancelled,
+            "replaced" => Admission::Replaced,
             "duplicate" => Admission::Duplicate,
             _ => Admission::Gone,
         };

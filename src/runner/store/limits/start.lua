@@ -16,10 +16,11 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 5, 13)
-local last_fields = slice(ARGV, 14)
+local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 6, 14)
+local last_fields = slice(ARGV, 15)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
 check_access(stream, 'XACK')
@@ -63,7 +64,7 @@ if rule and has_run == '1' then task.order = fallback_order(id) end
 if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run
 if rule then may_run = open_coalescing(queue, endings).enter(task, batch ~= '' and batch) else may_run = limits.advance(task) end
-if may_run == nil then return {'cancelled', false} end
+if may_run == nil then return {'replaced', false} end
 local function commit() if rule then endings.commit() else limits.commit(true) end end
 if may_run then
   limits.start(task)

@@ -50,6 +50,9 @@ struct RegisteredOptions {
     spares_format_1: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     results: BTreeMap<String, u64>,
+    /// The longest time in ms and the largest number of finished tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    finished: Option<(Option<u64>, Option<u64>)>,
 }
 
 impl Registry {
@@ -63,8 +66,13 @@ impl Registry {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Queue> {
-        let queue = Queue::named(name);
+        let mut queue = Queue::named(name);
         let Some(options) = &self.queues.get(name)?.options else { return Some(queue) };
+        queue.finished = options.finished.map(|(ms, max_count)| Retention {
+            max_age: ms.map(Duration::from_millis),
+            max_count,
+            ..Retention::unlimited()
+        });
         let reclaim_delay = Duration::from_millis(options.reclaim_delay_ms);
         Some(
             queue
@@ -171,6 +179,7 @@ impl QueueStore {
                 dead_max_count: max_count,
                 spares_format_1,
                 results: queue.results.clone(),
+                finished: queue.finished.map(|it| (it.max_age.map(millis), it.max_count)),
             };
             let options = if queue.weight > 0 { json!(options).to_string() } else { String::new() };
             json!([

@@ -21,9 +21,10 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local lock_keys, channel, values = slice(KEYS, 17), ARGV[5], slice(ARGV, 6)
+local lock_keys, channel, values = slice(KEYS, 20), ARGV[6], slice(ARGV, 7)
 
 local endings, retries, retries_index = open_endings(queue, lock_keys), queue.retries, queue.retries_index
 local stream, group, deletes = queue.stream, queue.group, queue.deletes
@@ -56,7 +57,7 @@ for i = 1, #values, 9 do
     local lane, record = coalescing_lane(limits, id)
     if lane and postpones == '1' and not is_gone then lane.postponed_until = 1000 * (now + delay) end
     if is_gone or lane and is_superseded(record, line_of_key(limits, lane)) then
-      endings.add({id = id, fields = fields, entry = entry, is_deleted = deletes})
+      endings.add({id = id, outcome = is_gone and 'cancelled' or 'replaced', fields = fields, entry = entry, is_deleted = deletes})
     else
       endings.leave_stream(id, entry, deletes)
       failed[#failed + 1] = {id, fields, member, delay, lock and {lock, value, lasts}, lane or false}

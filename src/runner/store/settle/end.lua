@@ -1,12 +1,15 @@
 -- The one way out of the queue. A script calls `endings.add` for each task, which writes nothing, and then `endings.commit`.
 -- One that also writes by itself calls `endings.check` in between, before its own first write.
+--#include "../../../lua/time.lua"
 --#include "../coalesce/key.lua"
+--#include "../finished/keep.lua"
 --#include "../includes/access.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/records.lua"
+--#include "../stats/steps.lua"
 --#include "../workflow/effects.lua"
 --#include "../workflow/records.lua"
 --#include "../workflow/tags.lua"
@@ -39,6 +42,8 @@ local function open_endings(queue, lock_keys)
   local holder_lanes, holder_entries, holder_ids = {}, {}, {}
   -- The coalescing lanes whose task has run, and the name of the last limit that was found not to coalesce.
   local noted_lanes, plain_limit = {}, nil
+  -- The tasks to keep, and by name the number of those that were replaced.
+  local finished, replaced = queue.retention ~= '' and open_finished(queue), {}
 
   local function key_exists(key)
     if known[key] == nil then known[key] = redis.call('EXISTS', key) == 1 end
@@ -99,12 +104,24 @@ local function open_endings(queue, lock_keys)
     end
   end
 
+  -- For all later steps, a task that has expired or was replaced is cancelled.
+  local function note_outcome(task)
+    local outcome = task.outcome or 'cancelled'
+    if finished and outcome ~= 'dead' and task.id and not task.queue then finished.add(task, outcome) end
+    if outcome == 'replaced' then
+      local name = task_name(message_of(task))
+      replaced[name] = (replaced[name] or 0) + 1
+    end
+    if outcome == 'replaced' or outcome == 'expired' then task.outcome = 'cancelled' end
+  end
+
   -- Ends a task. All fields of the table are optional.
   --   id                   nil for a follow-up that never got one
-  --   outcome              'succeeded', 'dead', or by default 'cancelled'
+  --   outcome              'succeeded', 'dead', 'expired', 'replaced', or by default 'cancelled'
   --   detail               its result or error
   --   fields               its entry's fields and values, from which the next two and its lock are read
   --   tag, name            its workflow tag, and its name
+  --   message, run         without `fields`, what a finished task keeps: its message, and its attempts and last run
   --   queue                for a delayed follow-up, its queue if that is another one
   --   lane                 the lane that has admitted it, if it has no other
   --   entry, is_deleted    where it is: its entry in the stream, and whether to delete that;
@@ -114,6 +131,7 @@ local function open_endings(queue, lock_keys)
     local id = task.id
     if task.record then task.fields = queue.opened_limits.remove(task.record) end
     if task.fields then read_fields(task) end
+    if finished or task.outcome ~= 'succeeded' then note_outcome(task) end
     local has_records = known[queue.records] ~= false and key_exists(queue.records)
     if has_records or task.name or task.tag and task.tag ~= '' then (workflow or endings.workflow()).ended(task, has_records) end
     if not id then return end
@@ -165,7 +183,10 @@ local function open_endings(queue, lock_keys)
     call_in_parts('XDEL', queue.stream, deleted)
     -- An index of another type is of no use, and holds up no task.
     for key, list in pairs(members) do in_parts(list, function(...) redis.pcall('ZREM', key, ...) end) end
-    return has_listed or workflow and workflow.records.has_changed or false
+    -- Neither do these, which only inform people.
+    for name, count in pairs(replaced) do pcall(count_dropped, queue.history, 'replaced', name, math.floor(server_millis() / 1000), count) end
+    local has_kept = finished and pcall(finished.commit)
+    return has_listed or has_kept or workflow and workflow.records.has_changed or false
   end
   return endings
 end

@@ -2,8 +2,9 @@
 -- KEYS: those of `queue`; then the lock of each unique task unless this is a cluster.
 -- ARGV: those of `queue`; then a MessagePack list with these values for each entry: its id, its consumer (false if the same
 -- as before), its number of deliveries, its task's id, the only lane of its permit (or false), whether its start has to be
--- charged (1 or 0), and its effects (false for a mere success). Those are its outcome, workflow tag, result or error, and
--- any follow-ups. Then whether a full server has to refuse them (1 or 0), and the name and the value of each lock.
+-- charged (1 or 0), its effects (false for a mere success), and its `message` and `run` for `endings.add` (or false). The
+-- effects are its outcome, workflow tag, result or error, and any follow-ups.
+-- Then whether a full server has to refuse them (1 or 0), and the name and the value of each lock.
 -- Returns whether the queue needs upkeep, and after a charge the µs until the limits' next timer.
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -16,12 +17,13 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local lock_keys = slice(KEYS, 17)
-local values, needs_memory, locks = cmsgpack.unpack(ARGV[5]), ARGV[6] == '1', slice(ARGV, 7)
+local lock_keys = slice(KEYS, 20)
+local values, needs_memory, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', slice(ARGV, 8)
 
-local STEP, SUCCESS = 7, {'succeeded'}
+local STEP, SUCCESS = 8, {'succeeded'}
 local endings, follow_ups = open_endings(queue, lock_keys), nil
 if needs_memory then check_memory(queue.cancelled) end
 local pending, consumer, has_charged, has_cancelled = {}, nil, false, endings.has_cancelled()
@@ -46,6 +48,8 @@ for i = 1, #values, STEP do
     task.id, task.entry, task.lane = task_id, entry, lane
     effects = effects or SUCCESS
     task.outcome, task.tag, task.detail = effects[1], effects[2], effects[3]
+    local kept = values[i + 7]
+    task.message, task.run = kept and kept[1], kept and kept[2]
     if has_cancelled and endings.is_cancelled(task_id, task.tag) then task.outcome = 'cancelled' end
     endings.add(task)
     if effects[4] and task.outcome == 'succeeded' then

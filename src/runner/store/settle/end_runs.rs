@@ -4,9 +4,11 @@
 use std::slice;
 use std::time::Duration;
 
+use crate::clock::Instant;
 use crate::redis::CallError;
-use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
+use crate::runner::model::{Effects, Ending, Entry, UniqueLock, millis};
 use crate::runner::store::delayed::micros_of;
+use crate::runner::store::finished::kept_message;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
@@ -15,7 +17,7 @@ const END_RUNS: Script = script!("settle/end_runs");
 /// In plain tasks or follow-ups; a task of another batch or with several limits takes four times as long. Each task can
 /// take three arguments, and some hosted servers refuse commands with a few thousand.
 const MAX_WORK: usize = 900;
-/// Of follow-ups and results in one call. A single task can have more.
+/// Of follow-ups, results and kept messages in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;
 
 /// More are packed in parts, which the script unpacks one by one.
@@ -30,9 +32,26 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) effects: &'a Effects,
     /// Its start has yet to be charged to its rate.
     pub(crate) is_uncharged: bool,
+    /// `None` if this delivery has not started it.
+    pub(crate) run: Option<LastRun<'a>>,
+}
+
+pub(crate) struct LastRun<'a> {
+    pub(crate) began: Instant,
+    pub(crate) host: &'a str,
 }
 
 impl EndRequest<'_> {
+    /// Its attempts and its run, as the record of a finished task has them.
+    fn describe_run(&self) -> String {
+        match self.run {
+            Some(LastRun { began, host }) => {
+                format!("{} {} {host}", self.entry.attempt(), millis(began.elapsed()))
+            }
+            None => self.entry.counts().without_attempt().attempts.to_string(),
+        }
+    }
+
     fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
         let Self { entry, ending, effects, .. } = *self;
         let (tag, follow_ups) = (
@@ -79,20 +98,31 @@ pub(crate) struct RunsEnded {
 }
 
 /// How many of these tasks fit into one call of [`QueueStore::end_runs`]: at least one.
-pub(crate) fn endings_per_call<'a>(tasks: impl Iterator<Item = (&'a Entry, &'a Effects)>) -> usize {
+pub(crate) fn endings_per_call<'a>(
+    store: &QueueStore,
+    tasks: impl Iterator<Item = (&'a Entry, Ending, &'a Effects)>,
+) -> usize {
     let (mut work, mut bytes, mut last_batch) = (0, 0, None);
-    let fits = |(entry, effects): &(&'a Entry, &'a Effects)| {
+    let fits = |(entry, ending, effects): &(&'a Entry, Ending, &'a Effects)| {
         let batch = entry.tag().batch;
         let is_slow = std::mem::replace(&mut last_batch, batch) != batch
             || entry.permit().is_some() && entry.only_lane().is_none();
         work += if is_slow { 4 } else { 1 } + effects.follow_up_work;
         bytes += effects.size();
+        if store.needs_message(*ending) {
+            (work, bytes) = (work + 1, bytes + kept_message(entry).len());
+        }
         work <= MAX_WORK && bytes <= MAX_BYTES
     };
     tasks.take_while(fits).count().max(1)
 }
 
 impl QueueStore {
+    /// A replaced task is counted under its name.
+    fn needs_message(&self, ending: Ending) -> bool {
+        self.options.finished.is_some() || ending == Ending::Replaced
+    }
+
     /// Ends tasks. It is safe to repeat. With `needs_memory`, a full server refuses it.
     pub(crate) fn end_runs(
         &self,
@@ -118,13 +148,17 @@ impl QueueStore {
             (task.consumer, task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number)))
         });
         let (mut values, mut previous) = (Packer::default(), None);
-        values.list(7 * tasks.len());
+        values.list(8 * tasks.len());
         for task in &tasks {
             let EndRequest { entry, consumer, .. } = *task;
             let next_consumer = (previous.replace(consumer) != Some(consumer)).then_some(consumer);
             values.text(&*entry.id).text_or_false(next_consumer).number(entry.deliveries);
             values.text(entry.task_id()).text_or_false(entry.only_lane()).number(task.is_uncharged.into());
             task.pack_effects(self, &mut values);
+            match self.needs_message(task.ending) {
+                true => values.list(2).text(kept_message(entry)).text(task.describe_run()),
+                false => values.text_or_false(None::<&str>),
+            };
         }
         let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
         let lock_keys = Vec::from_iter(lock_keys.iter().map(String::as_str));

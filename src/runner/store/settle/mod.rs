@@ -24,8 +24,9 @@ const RELEASE_CALL_LIMITS: u32 = 10;
 
 impl QueueStore {
     /// The command that runs a script which includes `end.lua`. The script's table `queue` comes before its own keys and
-    /// arguments: the keys in the stream's slot, a seed for ids, the group, whether acknowledged entries are deleted, and a
-    /// JSON object with the ms for which each task's result is kept (empty if none is).
+    /// arguments: the keys in the stream's slot, a seed for ids, the group, whether acknowledged entries are deleted, a
+    /// JSON object with the ms for which each task's result is kept (empty if none is), and the
+    /// [retention of finished tasks](Self::finished_retention).
     pub(crate) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
         self.eval_ending_by(|keys| script.eval(keys), own)
     }
@@ -33,6 +34,7 @@ impl QueueStore {
     /// The same, where `eval` can add a fence.
     pub(crate) fn eval_ending_by(&self, eval: impl FnOnce(&[&str]) -> Cmd, own: &[&str]) -> Cmd {
         let (keys, results) = (&self.keys, &self.options.results);
+        let [finished, finished_expiries] = keys.finished();
         let shared = [
             keys.stream_index(),
             keys.cancelled(),
@@ -43,6 +45,9 @@ impl QueueStore {
             keys.delayed_set(DelayedSet::Workflow),
             keys.retries(),
             keys.retries_index(),
+            keys.history(),
+            finished,
+            finished_expiries,
         ];
         let (limits, results) =
             (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));
@@ -52,6 +57,7 @@ impl QueueStore {
             .arg(&keys.group)
             .arg(self.options.delete_on_ack)
             .arg(results.unwrap_or_default())
+            .arg(self.finished_retention())
             .take()
     }
 
@@ -70,9 +76,10 @@ impl QueueStore {
     /// Whether anything follows from the end of a delayed task.
     pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
         let has_result = |task: &str| self.options.results.contains_key(task);
-        DelayedMessage::parse(member).is_ok_and(|it| {
-            it.headers.contains_key(Tag::HEADER) || it.target.is_some() || has_result(&it.task)
-        })
+        self.options.finished.is_some()
+            || DelayedMessage::parse(member).is_ok_and(|it| {
+                it.headers.contains_key(Tag::HEADER) || it.target.is_some() || has_result(&it.task)
+            })
     }
 
     /// Cancels a member of a set of delayed tasks. Returns whether it was there.

@@ -13,10 +13,11 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
   workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4],
+  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
+  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
 }
-local set, set_index = KEYS[17], KEYS[18]
-local state, cursor, keeps = ARGV[5], ARGV[6], ARGV[7] == '1'
+local set, set_index = KEYS[20], KEYS[21]
+local state, cursor, keeps = ARGV[6], ARGV[7], ARGV[8] == '1'
 
 local endings = open_endings(queue)
 local LIMIT, count = 250, 0

@@ -3,7 +3,7 @@
 //! It is one hash, whose fields keys.md describes: two rings of points, the average run time, the last runs and the
 //! streaks of each task, and the long runs that are in progress on each instance.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Value, cmd};
@@ -150,8 +150,7 @@ impl StoredHistory {
             }
         };
         let (now, names) = (self.now_ms / 1000, self.task_names());
-        let mut tasks = Vec::from_iter(names.filter_map(|task| self.runs_of(task, now.saturating_sub(3599))));
-        tasks.sort_by(|one, other| one.task.cmp(&other.task));
+        let tasks = Vec::from_iter(names.filter_map(|task| self.runs_of(task, now.saturating_sub(3599))));
         let points = ((now / step + 1).saturating_sub(length)..=now / step).map(point).collect();
         QueueHistory { step: Duration::from_secs(step), points, tasks }
     }
@@ -207,8 +206,11 @@ impl StoredHistory {
         })
     }
 
+    /// Sorted.
     fn task_names(&self) -> impl Iterator<Item = &str> {
-        self.fields.keys().filter_map(|field| field.strip_prefix("task:"))
+        let names =
+            self.fields.keys().filter_map(|it| it.strip_prefix("task:").or(it.strip_prefix("replaced:")));
+        BTreeSet::from_iter(names).into_iter()
     }
 
     /// A task's steps of one kind from this Unix second on, the newest first. Each begins with its start.
@@ -228,12 +230,14 @@ impl StoredHistory {
         }
         let dropped =
             |kind| self.steps::<2>(kind, task, from).map(|[_, count]| count).fold(0, u64::saturating_add);
-        let ([succeeded, failed, runs, micros], expired) = (sums, dropped("expired"));
-        (runs > 0 || expired > 0).then(|| TaskHistory {
+        let ([succeeded, failed, runs, micros], [expired, replaced]) =
+            (sums, ["expired", "replaced"].map(dropped));
+        (runs > 0 || expired > 0 || replaced > 0).then(|| TaskHistory {
             task: task.to_owned(),
             succeeded,
             failed,
             expired,
+            replaced,
             average: Duration::from_micros(micros.checked_div(runs).unwrap_or(0)),
             longest: Duration::from_micros(longest),
             last_success: from_unix_seconds(last_success),

@@ -17,5 +17,7 @@ end
 
 -- Counts tasks that have ended in place of a run.
 local function count_dropped(history, outcome, name, now, count)
-  return update_step(history, outcome .. ':' .. name, now, 1, function(step) step[1] = step[1] + count end)
+  local before = update_step(history, outcome .. ':' .. name, now, 1, function(step) step[1] = step[1] + count end)
+  -- A producer may have created the history.
+  if not before then redis.call('PEXPIRE', history, '86400000') end
 end

@@ -12,9 +12,10 @@ local queue = {
   stream = KEYS[3], limits = KEYS[4], lanes = KEYS[5], tasks = KEYS[6], held = KEYS[7], timers = KEYS[8], checks = KEYS[9],
   index = KEYS[10], cancelled = KEYS[11], records = KEYS[12], expiries = KEYS[13], outbox = KEYS[14], ended_locks = KEYS[15],
   workflow_delayed = KEYS[16], retries = KEYS[17], retries_index = KEYS[18],
-  seed = ARGV[4], group = ARGV[5], deletes = ARGV[6] == '1', results = ARGV[7],
+  history = KEYS[19], finished = KEYS[20], finished_expiries = KEYS[21],
+  seed = ARGV[4], group = ARGV[5], deletes = ARGV[6] == '1', results = ARGV[7], retention = ARGV[8],
 }
-local set, values = KEYS[19], slice(ARGV, 8)
+local set, values = KEYS[22], slice(ARGV, 9)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 

@@ -10,7 +10,7 @@ use crate::runner::model::Completion;
 use crate::runner::store::reply::{bytes, lossy, malformed, texts};
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
-const READ: Script = script!("workflow/read_record");
+pub(in crate::runner::store) const READ: Script = script!("workflow/read_record");
 const PRUNE: Script = script!("workflow/prune");
 const PRUNED_AT_ONCE: usize = 1000;
 
@@ -41,9 +41,10 @@ impl QueueKeys {
 }
 
 impl QueueStore {
-    /// Whether the queue has any records, messages in its outbox, or locks to release.
+    /// Whether the queue has any records or finished tasks, messages in its outbox, or locks to release.
     pub(crate) fn needs_upkeep(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let keys = [self.keys.expiries(), self.keys.outbox(), self.keys.ended_locks()];
+        let [_, finished] = self.keys.finished();
+        let keys = [self.keys.expiries(), self.keys.outbox(), self.keys.ended_locks(), finished];
         // A cluster refuses a command with several missing keys while their slot migrates.
         let commands = keys
             .chunks(if self.keys.is_cluster { 1 } else { keys.len() })
@@ -65,6 +66,14 @@ impl QueueStore {
         let names: Vec<_> = texts(reply.map_err(|error| Error::call(action(), error))?);
         let batches = names.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
         Ok((batches.collect(), names.len() == PRUNED_AT_ONCE))
+    }
+
+    /// Deletes some finished tasks that have expired. Returns whether there are more.
+    pub(crate) fn prune_finished(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        let [hash, expiries] = &self.keys.finished();
+        let ids = connection.query::<Vec<Value>>(hash, PRUNE.eval(&[hash, expiries]).arg(PRUNED_AT_ONCE));
+        let action = || format!("delete the oldest finished tasks of queue {:?}", self.name);
+        Ok(ids.map_err(|error| Error::call(action(), error))?.len() == PRUNED_AT_ONCE)
     }
 
     pub(super) fn read_record(

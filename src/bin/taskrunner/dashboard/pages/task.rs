@@ -1,15 +1,16 @@
-//! One task in full, or its result once it has ended.
+//! One task in full, or what is left of it once it has ended.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use askama::Template;
 use taskrunner::runner::{
-    BatchInfo, Completion, DeadLetterFilter, Error, ErrorKind, TaskInfo, TaskLookup, TaskState,
+    BatchInfo, Completion, DeadLetterFilter, Error, ErrorKind, FinalState, FinishedTask, TaskInfo,
+    TaskLookup, TaskState,
 };
 
 use super::{Frame, PageResult, render, tasks};
 use crate::dashboard::error::PageError;
-use crate::dashboard::source::{OpenQueue, Source};
+use crate::dashboard::source::{OpenQueue, Source, knows_task};
 use crate::dashboard::text;
 use crate::http::Response;
 
@@ -37,6 +38,17 @@ struct ResultPage<'a> {
     payload: Option<String>,
 }
 
+#[derive(Template)]
+#[template(path = "finished.html", config = "src/bin/askama.toml")]
+struct FinishedPage<'a> {
+    frame: &'a Frame,
+    queue: OpenQueue,
+    id: &'a str,
+    task: FinishedTask,
+    times: [(&'a str, Option<SystemTime>); 3],
+    result: Option<Completion<String>>,
+}
+
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let id = frame.here.require("id")?.trim();
     let queue = source.queue(&frame.here)?;
@@ -56,7 +68,16 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         let result = Completion::Failed(letter.error.unwrap_or_default());
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: letter.payload }));
     }
-    if let Some(mut result) = queue.client.result_json(id)? {
+    let result = queue.client.result_json(id)?;
+    if let Some(task) = queue.client.inspector().finished(&queue.stats.queue, id)? {
+        let times = [
+            ("Dispatched", task.dispatched_at),
+            ("Started", task.started_at),
+            ("Finished", Some(task.finished_at)),
+        ];
+        return Ok(render("200 OK", &FinishedPage { frame, queue, id, task, times, result }));
+    }
+    if let Some(mut result) = result {
         if let Completion::Failed(error) = &mut result {
             source.hide_quoted_payload(Some(error));
         }
@@ -65,21 +86,16 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     if let Some(other) = find_elsewhere(&queue, id)? {
         return Ok(Response::redirect(&frame.here.with("queue", other).to_string()));
     }
-    Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))
+    let hint = "Queue::keep_finished sets whether and for how long finished tasks are kept.";
+    Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail} {hint}")))
 }
 
 /// Another queue of the group that knows this id. One that cannot be read is a problem of its own.
 fn find_elsewhere(queue: &OpenQueue, id: &str) -> Result<Option<String>, Error> {
     let (inspector, deadline) = (queue.client.inspector(), Instant::now() + LOOKUP_LIMIT);
-    let knows = |name: &str| {
-        let lookup = inspector.task_within(name, id, deadline.saturating_duration_since(Instant::now()))?;
-        Ok::<_, Error>(
-            matches!(lookup, TaskLookup::Found(_))
-                || queue.client.for_queue(name)?.result_json(id)?.is_some(),
-        )
-    };
     for name in inspector.queue_names()?.into_iter().filter(|name| *name != queue.stats.queue) {
-        match knows(&name) {
+        let limit = deadline.saturating_duration_since(Instant::now());
+        match queue.client.for_queue(&*name).and_then(|client| knows_task(&client, id, limit)) {
             Ok(true) => return Ok(Some(name)),
             Err(error) if error.kind() != ErrorKind::Permanent => return Err(error),
             _ => {}
