@@ -11,6 +11,8 @@ use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
 pub(crate) const CRASHES: u64 = 3;
+/// Among very many keys, an instance can miss the success between two failures.
+const MIN_KEY_FAILURES: u64 = 5;
 
 pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     let streaks = queue.details.streaks.iter();
@@ -44,7 +46,8 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
 fn failing_key(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
-    let keys = Vec::from_iter(streaks.keys.iter().filter(|(_, it)| queue.check().keeps_failing(it, false)));
+    let keys = streaks.keys.iter().filter(|(_, streak)| streak.failed >= MIN_KEY_FAILURES);
+    let keys = Vec::from_iter(keys.filter(|(_, streak)| queue.check().keeps_failing(streak, false)));
     let (key, streak) = keys.iter().max_by_key(|(_, streak)| streak.failed)?;
     let summary = format!(
         "{} is failing every run of {} for {}",

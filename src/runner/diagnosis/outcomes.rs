@@ -93,10 +93,15 @@ impl Check {
         attempt: &str,
     ) -> Problem {
         let attempts = counted(number(streak.failed.saturating_add(streak.succeeded)), attempt);
+        let failed = if streak.failed == 1 && streak.succeeded == 0 {
+            attempts
+        } else {
+            format!("{} of {attempts}", number(streak.failed))
+        };
         let success = streak.last_success.map(|at| format!(" It last succeeded {}.", relative(at, self.now)));
         Problem::critical(kind, summary)
             .since(streak.since)
-            .cause(format!("{} of {attempts} failed.{}", number(streak.failed), success.unwrap_or_default()))
+            .cause(format!("{failed} failed.{}", success.unwrap_or_default()))
             .error(&streak.error)
     }
 

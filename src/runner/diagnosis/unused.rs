@@ -22,7 +22,9 @@ impl Snapshot {
         }
         let command = format!("taskrunner forget {}", shell_option("group", name));
         if problem.command.is_some() {
-            problem.cause += &format!(" If it is gone for good, {command} clears this.");
+            // The last sentence introduces that other command.
+            let at = problem.advice.rfind(". ").map_or(0, |end| end + 2);
+            problem.advice.insert_str(at, &format!("If it is gone for good, run {command}. "));
             return problem;
         }
         problem.advice += " If it is gone for good, forget it:";

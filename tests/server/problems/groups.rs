@@ -16,7 +16,10 @@ fn a_failed_job_is_reported_until_it_succeeds() {
         shop.shell(&format!("taskrunner run --group 'a b' --name db-1 --once-per 1h -- sh -c '{script}'"))
     };
     job("exit 3");
-    shop.follow(&shop.reports("job_failed", &["Job a b failed on db-1", "exit status 3"]), "");
+    shop.follow(
+        &shop.reports("job_failed", &["Job a b failed on db-1", "exit status 3", "forget --group 'a b'"]),
+        "",
+    );
     job("true");
     shop.has_no_problem();
 }

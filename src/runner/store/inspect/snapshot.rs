@@ -153,8 +153,12 @@ impl QueueStore {
         if stats.failing > 0 {
             let query = TaskQuery::new(TaskState::Failing).limit(EXAMPLES);
             details.failing = list(connection, query.clone())?;
-            let streaks =
-                details.streaks.iter().filter_map(|(name, it)| Some((it.runs.as_ref()?.failed, name)));
+            let streaks = details.streaks.iter().filter_map(|(name, it)| {
+                Some((
+                    it.runs.as_ref().filter(|runs| runs.last_success <= Some(runs.last_failure))?.failed,
+                    name,
+                ))
+            });
             let unseen =
                 streaks.filter(|(_, name)| details.failing.iter().all(|it| it.task.as_ref() != Some(name)));
             if let Some((2.., name)) = unseen.max().filter(|_| stats.failing > EXAMPLES.into()) {
