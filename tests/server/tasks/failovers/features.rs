@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use taskrunner::runner::{Cancellation, Completion, ErrorKind, Retry, Schedule};
+use taskrunner::runner::{Cancellation, Completion, ErrorKind, Retention, Retry, Schedule};
 
 use super::*;
 
@@ -219,5 +219,22 @@ fn a_cancellation_and_a_pause_are_undone() -> TaskResult {
     let _runner = failover.instance().task(job(), run).start()?;
     failover.switch();
     expect(&starts, [1]);
+    Ok(())
+}
+
+#[test]
+fn the_record_of_a_finished_task_is_lost_and_written_again_with_its_end() -> TaskResult {
+    let (failover, (run, starts, gate)) = (Failover::new(), recorder());
+    let queue = Queue::default().keep_finished(Retention::unlimited());
+    let _runner = failover.instance().queue(queue).task(job(), run).start()?;
+    let id = job().dispatch(&failover.client, &0)?;
+    let is_kept = ["HEXISTS", "shop:queue:finished:shop", &id];
+    expect(&starts, [0]);
+    failover.promote();
+    drop(gate);
+    reaches(failover.old(), &is_kept, 1);
+    failover.switch();
+    expect(&starts, [0]);
+    reaches(failover.new_primary(), &is_kept, 1);
     Ok(())
 }
