@@ -1,7 +1,8 @@
 //! The terms of a group or a shard that have failed in a row.
 //!
 //! The field `streak` is `COUNT FIRST LAST LASTED` in µs, and then the last ten errors, one on each line. Leader work has no
-//! result, so a term counts as a success once it has lasted a minute, and twice as long as the last one that failed.
+//! result, so a term counts as a success once it has lasted a minute, and is released or has lasted twice as long as the
+//! last one that failed.
 
 use std::time::{Duration, SystemTime};
 

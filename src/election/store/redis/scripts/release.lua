@@ -4,7 +4,6 @@
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
---#include "includes/streak.lua"
 --#include "includes/term_ended.lua"
 --#include "includes/successors.lua"
 
@@ -22,7 +21,7 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local term = redis.call('HMGET', term_key, 'token', 'holder', 'until', 'streak')
+local term = redis.call('HMGET', term_key, 'token', 'holder', 'until', 'since')
 
 -- A late release of an earlier term has another token, so it cannot end a later term of the same instance.
 if holder and (holder ~= id or term[1] ~= token) then return held(lease, term_key, holder) end
@@ -31,8 +30,7 @@ if term[1] == token and term[2] == id and term[3] then redis.call('HSET', term_k
 if not holder then return {'vacant'} end
 
 redis.call('DEL', lease)
-pcall(record_end, term_key, token, reason)
-if term[4] then pcall(delete_ended_streak, term_key) end
+pcall(record_end, term_key, token, term[4], reason)
 if notify == '1' and select(2, pcall(wake_successor)) == true then return {'handed'} end
 -- A user without the right to publish can still release. The followers then notice it later.
 local published = notify == '1' and redis.pcall('PUBLISH', lease .. ':wake', token)

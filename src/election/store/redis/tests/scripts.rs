@@ -278,7 +278,7 @@ fn whole_commands_stay_small() {
             10_200,
         ),
         (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 1400),
-        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4500),
+        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4600),
         (Action::Look, ScriptCall::Look, 900),
     ];
     for (action, call, limit) in calls {

@@ -21,7 +21,3 @@ local function extend_streak(term_key, now, message)
   for line in string.gmatch(streak.errors, '[^\n]+') do lines[#lines + 1] = line end
   redis.call('HSET', term_key, 'streak', table.concat(lines, '\n', 1, math.min(#lines, 1 + KEPT_ERRORS)))
 end
-
-local function delete_ended_streak(term_key)
-  if not read_streak(term_key, server_micros()) then redis.call('HDEL', term_key, 'streak') end
-end
