@@ -36,7 +36,7 @@ fn the_slowest_kind_of_task_is_one_click_from_the_overview() {
     shop.runner.dispatch(marked("slow").as_str(), &1200).expect("an id");
     let browser = Browser::start();
     browser.open(&shop.dashboard.url).click(&format!("{} / ", marked("shop")));
-    browser.reload_until(&[&format!("Failure rate {} 1.", marked("slow")), " 1 0 fast ", " 20 0"]);
+    browser.reload_until(&[&format!("Replaced {} 1.", marked("slow")), " 1 0 fast ", " 20 0"]);
 }
 
 #[test]
