@@ -89,7 +89,10 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
 fn the_release_finishes_keys_with_a_postponement_a_last_run_or_an_open_batch() -> TaskResult {
     let server = Server::start();
     create_users(&server, "");
-    server.command(&["XGROUP", "CREATE", "shop:other", GROUP, "0", "MKSTREAM"]);
+    // Otherwise the first scripts of a runner can fail with NOGROUP.
+    for stream in ["shop:queue", "shop:other"] {
+        server.command(&["XGROUP", "CREATE", stream, GROUP, "0", "MKSTREAM"]);
+    }
     let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
     let task = Task::new("plain").coalesce_by(|(key, _): &Payload| key.to_string());
     let version = |key: u32, version| (key, Duration::from_nanos(version));
