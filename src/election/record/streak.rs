@@ -1,8 +1,8 @@
 //! The terms of a group or a shard that have failed in a row.
 //!
 //! The field `streak` is `COUNT FIRST LAST LASTED` in µs, and then the last ten errors, one on each line. Leader work has no
-//! result, so a term counts as a success once it has lasted a minute, and is released or has lasted twice as long as the
-//! last one that failed.
+//! result, so a term counts as a success once it has lasted twice as long as the last one that failed: at least a minute, and at
+//! most an hour. So does a term that is released after it has outlasted that one by a minute.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +13,7 @@ pub(crate) struct FailedTerms {
     pub(crate) count: u64,
     pub(crate) first: SystemTime,
     pub(crate) last: SystemTime,
-    /// How long the last one lasted. Zero if that was over five minutes, which is no sign of a repeating fault.
+    /// How long the last one lasted. Zero if that was over an hour, which is no sign of a repeating fault.
     pub(crate) lasted: Duration,
     /// The newest first.
     pub(crate) errors: Vec<String>,

@@ -13,6 +13,8 @@ use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{counted, number, relative};
 
 pub(super) const MANY_FAILURES: u64 = 10;
+/// Two terms that each fail after a long time can have unrelated causes.
+const MIN_SLOW_FAILURES: u64 = 3;
 /// How long fewer failures may go on, and how long a streak outlasts its last failure at least.
 const LONG_STREAK: Duration = Duration::from_secs(5 * 60);
 /// Enough to span the time between two runs of a daily task.
@@ -56,7 +58,8 @@ impl Check {
             last_success: has_recovered.then_some(self.now),
             error: commonest_error(&terms.errors),
         };
-        self.keeps_failing(&streak, false).then_some(streak)
+        let may_be_chance = terms.lasted >= LONG_STREAK && terms.count < MIN_SLOW_FAILURES;
+        (!may_be_chance && self.keeps_failing(&streak, false)).then_some(streak)
     }
 
     /// The runs of a command that have failed since its last success. Both lists have the newest first.

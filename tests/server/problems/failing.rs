@@ -10,7 +10,7 @@ use taskrunner::runner::{Context, HistorySpan, Task};
 
 use super::{HOUR, Shop};
 use crate::dashboard::Dashboard;
-use crate::support::electors::term_of;
+use crate::support::electors::{key_of, term_of};
 use crate::support::{CAP, wait_until};
 
 const HISTORY: &str = "shop:queue:history:shop";
@@ -137,6 +137,56 @@ fn leader_work_that_fails_everywhere_is_critical_until_a_term_lasts() {
     shop.server.command(&["HSET", &term, "streak", "12 1 2 0\nold", "since", "3"]);
     drop(electors);
     assert_eq!(shop.server.command(&["HEXISTS", &term, "streak"]).int(), 0);
+}
+
+#[test]
+fn leader_work_that_fails_every_ten_minutes_is_reported_across_a_deploy() {
+    let (shop, term) = (Shop::new(), term_of(&key_of("relay")));
+    let pass = |minutes: u64| {
+        let script =
+            "local function back(time) return #time == 16 and string.format('%.0f', time - ARGV[1] * 6e7) end
+            for _, field in ipairs({'since', 'streak'}) do
+              local text = redis.call('HGET', KEYS[1], field)
+              if text then redis.call('HSET', KEYS[1], field, (text:gsub('%d+', back))) end
+            end";
+        shop.server.command(&["EVAL", script, "1", &term, &minutes.to_string()]);
+    };
+    let breaks = Arc::<AtomicBool>::default();
+    let deploy = || {
+        let breaks = Arc::clone(&breaks);
+        let work = move |it: Leadership| {
+            while !breaks.swap(false, Ordering::SeqCst) {
+                if !it.lost().recv_timeout(MOMENT).is_err_and(|error| error.is_timeout()) {
+                    return Ok(());
+                }
+            }
+            relay(&it, false)
+        };
+        Elector::builder(shop.server.url(), "relay")
+            .ttl(CAP)
+            .wait(MOMENT)
+            .lead(work)
+            .start()
+            .expect("it starts")
+    };
+    let fail = |elector: &Elector| {
+        let token = elector.wait_for_leadership(CAP).expect("it leads").token();
+        pass(10);
+        breaks.store(true, Ordering::SeqCst);
+        wait_until(|| elector.leadership().is_some_and(|it| it.token() > token));
+    };
+    let old = deploy();
+    fail(&old);
+    fail(&old);
+    assert!(shop.problems("").is_empty(), "two failures can be chance");
+    pass(7);
+    drop(old);
+    let new = deploy();
+    fail(&new);
+    pass(9);
+    shop.reports("failing", &["3 of 3 terms", "no table outbox"]);
+    pass(30);
+    shop.has_no_problem();
 }
 
 #[test]

@@ -1,15 +1,15 @@
 -- The terms that have failed in a row. record/streak.rs has the format and the rule. Times are in µs.
 --#include "../../../../../lua/time.lua"
 
-local SHORT_TERM, LONG_TERM, KEPT_ERRORS = 60000000, 300000000, 10
+local SHORT_TERM, LONG_TERM, LONG_PAUSE, KEPT_ERRORS = 60000000, 3600000000, 300000000, 10
 
 -- The streak, unless the latest term has ended it; and for how long that term has lasted.
 local function read_streak(term_key, now)
   local stored, began = unpack(redis.call('HMGET', term_key, 'streak', 'since'))
   began = tonumber(began) or now
   local count, since, last, lasted, errors = string.match(stored or '', '^(%d+) (%d+) (%d+) (%d+)(.*)$')
-  local has_ended = not count or began - last > LONG_TERM
-    or began > tonumber(last) and now - began > math.max(SHORT_TERM, 2 * lasted)
+  local has_ended = not count or began - last > LONG_PAUSE + lasted
+    or began > tonumber(last) and now - began > math.min(math.max(SHORT_TERM, 2 * lasted), LONG_TERM)
   return not has_ended and {count = count, since = since, errors = errors}, math.max(now - began, 0)
 end
 
