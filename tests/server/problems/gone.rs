@@ -69,19 +69,18 @@ fn a_queue_that_is_scaled_to_zero_needs_a_leader_only_while_it_has_work() {
 #[test]
 fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
     let shop = Shop::new();
-    let join = |url| {
-        let shards =
-            Shards::builder(url, "feeds", ["a", "b"]).ttl(Duration::from_secs(1)).start().expect("it starts");
+    let join = |url, ttl| {
+        let shards = Shards::builder(url, "feeds", ["a", "b"]).ttl(ttl).start().expect("it starts");
         wait_until(|| shards.held().len() == 2);
         shards
     };
-    drop(join(shop.server.url()));
+    drop(join(shop.server.url(), CAP));
     let named = shop.problems("--group feeds --stuck-after 1ms");
     assert_eq!(named[0]["cause"], "The last one was stopped, and nobody is working on its 2 shards.");
     assert!(shop.problems("--stuck-after 1ms").is_empty());
 
     let proxy = Proxy::to(&shop.server);
-    let _cut_off = join(format!("redis://{}", proxy.address()));
+    let _cut_off = join(format!("redis://{}", proxy.address()), Duration::from_secs(2));
     drop(proxy);
     shop.reports("unheld_shards", &["critical", "crashed, hung or was cut off", "forget --group feeds"]);
     shop.server.command(&["HSET", &format!("{{{}}}:roster", key_of("feeds")), "seen", "1"]);
