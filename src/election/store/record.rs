@@ -63,6 +63,11 @@ pub trait RecordSession: Send {
         Ok(false)
     }
 
+    /// A key on each primary. Empty if they cannot be listed.
+    fn routes(&mut self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn leases(&mut self) -> Result<LeaseScan, CallError>;
 }
 

@@ -11,7 +11,7 @@ use crate::election::{self, GroupKind, GroupStatus, RedisStore, RunOutcome, grou
 use crate::panics::locked;
 use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
 use crate::runner::error::Error;
-use crate::runner::store::{check_servers, note_if_idle};
+use crate::runner::store::note_if_idle;
 
 /// Each group takes a few round trips, so several are read at once. The monitor keeps enough connections for this.
 const READERS: usize = 4;
@@ -175,7 +175,11 @@ impl GroupSnapshot {
 }
 
 fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
-    let names =
-        groups.iter().filter(|group| group.error.is_none()).filter_map(|it| it.status.name.as_deref());
-    Snapshot { server: check_servers(store, names), groups, stuck_after: STUCK_AFTER }
+    let mut readable = groups.iter().filter(|group| group.error.is_none() && group.status.name.is_some());
+    let leases = Vec::from_iter(readable.clone().filter_map(|group| match &group.shards {
+        Some(found) => found.shards.iter().find(|shard| shard.leader.is_some()).map(|shard| &*shard.key),
+        None => Some(&*group.status.lease.key),
+    }));
+    let server = store.check_all_settings(readable.next().map_or("taskrunner", GroupSnapshot::name), &leases);
+    Snapshot { server, groups, stuck_after: STUCK_AFTER }
 }

@@ -48,7 +48,7 @@ pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use fetch::{READ_BYTES, read_new};
 pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::queue::InspectedQueue;
-pub(crate) use inspect::snapshot::{check_servers, note_if_idle};
+pub(crate) use inspect::snapshot::note_if_idle;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
 pub(crate) use migration::keys::Migration;

@@ -7,6 +7,7 @@ use taskrunner::runner::{Monitor, ProblemKind};
 
 use super::Shop;
 use crate::support::command_line::taskrunner;
+use crate::support::electors::{key_of, term_of};
 use crate::support::{CAP, Process, Server, cluster, eventually};
 
 #[test]
@@ -108,4 +109,35 @@ fn a_cluster_node_that_is_down_hides_no_group_of_the_others() {
     }
     nodes[2].kill();
     assert!(used.snapshot().is_err());
+}
+
+#[track_caller]
+fn wait_for_finding(url: &str, subject: &str, is_unsafe: bool) {
+    let monitor = Monitor::new(RedisStore::open(url).expect("a URL"));
+    eventually(CAP, || {
+        let findings = monitor.snapshot().and_then(|it| it.server).map_err(|it| it.to_string())?;
+        let is_found = findings.iter().any(|it| it.subject == subject && it.advice.is_some());
+        (is_found == is_unsafe).then_some(()).ok_or(format!("{findings:?}"))
+    });
+}
+
+#[test]
+fn the_server_check_covers_cluster_nodes_without_a_lease() {
+    let cluster = cluster::Cluster::start();
+    for slot in [0, 8000, 16383] {
+        let node = cluster.node(cluster.master_of(slot));
+        node.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+        node.command(&["CONFIG", "SET", "maxmemory", "1gb"]);
+        wait_for_finding(&cluster.url(), "eviction", true);
+        node.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    }
+}
+
+#[test]
+fn strict_mode_excuses_a_server_only_if_every_group_uses_it() {
+    let server = Server::with(&["--appendonly", "no"]);
+    server.command(&["HSET", &term_of(&key_of("a")), "name", "a", "replicas", "0"]);
+    wait_for_finding(&server.url(), "persistence", false);
+    server.command(&["HSET", &term_of(&key_of("b")), "name", "b"]);
+    wait_for_finding(&server.url(), "persistence", true);
 }

@@ -5,6 +5,7 @@ use std::slice::from_ref;
 
 use redis::{Cmd, cmd, from_redis_value};
 
+use super::record::term_key;
 use super::{CHECK, RedisListener, RedisSession, RedisStore, USAGE};
 use crate::clock::Instant;
 use crate::election::error::Error;
@@ -136,27 +137,69 @@ impl RedisStore {
     /// Those of [`check`](Self::check).
     pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
-        let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
-        let mut session =
-            LentSession::new(self.kept.as_ref().map(|kept| &kept.1), open).map_err(Error::session)?;
+        let mut session = self.lend_check_session()?;
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
-        // In a script, so that a cluster redirects it to the group's node.
-        let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";
-        let info: String = session
-            .call(&group, cmd("EVAL").arg(script).arg(1).arg(group.lease()), &deadline)
-            .and_then(|info| from_redis_value(info).map_err(|_| session.connection.unexpected_reply()))
-            .map_err(|error| Error::reading("check the server of", group.name(), error))?;
+        let info = session.info(group.lease(), &deadline);
+        let info = info.map_err(|error| Error::reading("check the server of", group.name(), error))?;
         Ok([write_problems(&info), judge(&info, session.is_strict(&group, &deadline))].concat())
+    }
+
+    /// Like [`check_settings`](Self::check_settings), for every primary of a cluster. Only the node of `group` has to
+    /// answer. Strict mode counts if all these leases use it.
+    #[cfg(feature = "runner")]
+    pub(crate) fn check_all_settings(&self, group: &str, leases: &[&str]) -> Result<Vec<Finding>, Error> {
+        let (group, mut session) = (Group::new(group)?, self.lend_check_session()?);
+        let waker = session.waker();
+        let within = |limit| Deadline::new(Instant::now() + limit, &waker);
+        let own = session.info(group.lease(), &within(INSPECT_LIMIT));
+        let mut infos =
+            vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
+        if self.is_cluster() {
+            let routes = crate::election::store::lend_records(self).map_err(Error::session)?.routes();
+            let end = Instant::now() + INSPECT_LIMIT;
+            let routes = routes.iter().take_while(|_| Instant::now() < end);
+            // One node that hangs must leave time for the others.
+            infos.extend(routes.filter_map(|key| session.info(key, &within(INSPECT_LIMIT / 2)).ok()));
+        }
+        let deadline = within(INSPECT_LIMIT);
+        let matters = infos.iter().any(|info| judge(info, true) != judge(info, false));
+        let mut modes = leases.iter().filter_map(|lease| session.uses_strict_mode(lease, &deadline));
+        let is_strict = matters && modes.next() == Some(true) && modes.all(|is_strict| is_strict);
+
+        let mut nodes = infos.iter().map(|info| [write_problems(info), judge(info, is_strict)].concat());
+        let mut findings = nodes.next().unwrap_or_default();
+        for finding in nodes.flatten().filter(|finding| finding.advice.is_some()) {
+            if !findings.iter().any(|known| known.subject == finding.subject && known.advice.is_some()) {
+                findings.push(finding);
+            }
+        }
+        Ok(findings)
+    }
+
+    fn lend_check_session(&self) -> Result<LentSession<'_, RedisSession>, Error> {
+        let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
+        LentSession::new(self.kept.as_ref().map(|kept| &kept.1), open).map_err(Error::session)
     }
 }
 
 impl RedisSession {
-    /// Whether the last leader used strict mode, even if nobody leads now.
+    /// The INFO of the server that has this key. Empty if the user may not read it.
+    fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
+        // In a script, so that a cluster redirects it.
+        let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";
+        let info = self.call(key, cmd("EVAL").arg(script).arg(1).arg(key), deadline)?;
+        from_redis_value(info).map_err(|_| self.connection.unexpected_reply())
+    }
+
     fn is_strict(&mut self, group: &Group, deadline: &Deadline) -> bool {
-        let settings = self.call(group, cmd("HMGET").arg(group.term()).arg("replicas"), deadline);
-        let replicas: Vec<Option<String>> =
-            settings.ok().and_then(|it| from_redis_value(it).ok()).unwrap_or_default();
-        replicas.iter().any(Option::is_some)
+        self.uses_strict_mode(group.lease(), deadline) == Some(true)
+    }
+
+    /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
+    fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
+        let reply = self.call(lease, cmd("HMGET").arg(term_key(lease)).arg("replicas"), deadline).ok()?;
+        let (replicas,): (Option<String>,) = from_redis_value(reply).ok()?;
+        Some(replicas.is_some())
     }
 
     /// Calls the script that tries the rights, on the server that has the group.
@@ -164,19 +207,20 @@ impl RedisSession {
         // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.
         let lease = group.lease();
         let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
-        self.call(group, cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
+        self.call(group.lease(), cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
     }
 
     /// Whether a script may not use keys of two slots, as behind a sharded proxy that calls itself standalone.
     fn refuses_two_slots(&mut self, group: &Group, deadline: &Deadline) -> bool {
         let keys = ["a", "b"].map(|tag| format!("{}:check:{{{tag}}}", group.lease()));
-        let reply = self.call(group, cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys), deadline);
+        let reply =
+            self.call(group.lease(), cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys), deadline);
         reply.is_err_and(|error| error.to_string().contains("CROSSSLOT"))
     }
 
-    /// Sends one command to the server that has the group.
-    fn call(&mut self, group: &Group, command: &Cmd, deadline: &Deadline) -> Reply {
-        let mut request = Request::about(group.lease());
+    /// Sends one command to the server that has this key.
+    fn call(&mut self, key: &str, command: &Cmd, deadline: &Deadline) -> Reply {
+        let mut request = Request::about(key);
         request.add(command);
         let (mut replies, _) = self.connection.call_and_wait(&request, None, deadline);
         replies.pop().expect("one reply for each command")

@@ -108,6 +108,10 @@ impl RecordSession for RedisRecords {
         self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
     }
 
+    fn routes(&mut self) -> Vec<String> {
+        self.key_on_each_node().into_iter().flatten().map(|(key, _)| key).collect()
+    }
+
     fn leases(&mut self) -> Result<LeaseScan, CallError> {
         let (mut scan, nodes) = (LeaseScan::default(), self.key_on_each_node()?);
         for (route, slots) in &nodes {
@@ -216,7 +220,7 @@ fn shard_records(lease: &str) -> [String; 2] {
 }
 
 /// A shard's lease key has its hash tag already.
-fn term_key(lease: &str) -> String {
+pub(super) fn term_key(lease: &str) -> String {
     if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
 }
 

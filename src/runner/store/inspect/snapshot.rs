@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use redis::cmd;
 
-use crate::election::{self, Finding, Leader, RedisStore};
+use crate::election::Leader;
 use crate::runner::diagnosis::{
     CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
@@ -30,8 +30,6 @@ const EXAMPLES: u32 = 4;
 const SEARCHED: u32 = 200;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
-/// On a cluster, the nodes of this many groups have their settings checked.
-const CHECKED_GROUPS: usize = 10;
 
 impl QueueStore {
     /// Fails only if the statistics cannot be read.
@@ -203,20 +201,4 @@ pub(crate) fn note_if_idle(queues: &mut BTreeMap<String, Result<QueueSnapshot, E
     };
     let is_idle = queues.values().all(|queue| queue.as_ref().is_ok_and(is_empty));
     queues.values_mut().flatten().for_each(|queue| queue.details.is_group_idle = is_idle);
-}
-
-/// Checks the settings of the first group's server, or on a cluster those of several groups' nodes.
-pub(crate) fn check_servers<'a>(
-    redis: &RedisStore,
-    mut groups: impl Iterator<Item = &'a str>,
-) -> Result<Vec<Finding>, election::Error> {
-    let mut findings = redis.check_settings(groups.next().unwrap_or("taskrunner"))?;
-    let others = groups.take(if redis.is_cluster() { CHECKED_GROUPS - 1 } else { 0 });
-    for finding in others.map_while(|group| redis.check_settings(group).ok()).flatten() {
-        let is_known = |known: &Finding| known.subject == finding.subject && known.advice.is_some();
-        if finding.advice.is_some() && !findings.iter().any(is_known) {
-            findings.push(finding);
-        }
-    }
-    Ok(findings)
 }
