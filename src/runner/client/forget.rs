@@ -26,7 +26,15 @@ impl Monitor {
         if !uses.is_empty() {
             return Err(in_use(&uses.join(", ")));
         }
-        let shards = election::forget_records(self.store(), name, &group.status.lease.key);
+        // A job has no holder during a handover, such as after each failure.
+        let lease = &group.status.lease.key;
+        if let Some((crontab, _)) = name.rsplit_once('/').filter(|_| lease.contains(":shard:")) {
+            let live = election::inspect_shards(self.store(), crontab).map_err(Error::looked_up)?;
+            if live.shards.iter().any(|shard| shard.key == *lease) {
+                return Err(in_use("a line in the crontab of a live instance"));
+            }
+        }
+        let shards = election::forget_records(self.store(), name, lease);
         let shards =
             shards.map_err(Error::looked_up)?.ok_or_else(|| in_use("a lease that has yet to expire"))?;
         if has_queues {

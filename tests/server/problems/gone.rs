@@ -23,12 +23,12 @@ impl Shop {
     }
 
     /// Runs a crontab with these jobs, and waits until it holds them.
-    fn cron(&self, jobs: &[&str]) -> Process {
+    fn cron(&self, jobs: &[&str], ttl: &str) -> Process {
         let (file, url) = (self.server.dir().join("crontab"), self.server.url());
         let lines = jobs.iter().map(|job| format!("# taskrunner: name={job}\n0 3 29 2 * echo {job}\n"));
         std::fs::write(&file, String::from_iter(lines)).expect("it is written");
         let machine = Process::capture(
-            taskrunner(&["cron", "--redis", &url, "--group", "cron", "--ttl", "2s"]).arg(file),
+            taskrunner(&["cron", "--redis", &url, "--group", "cron", "--ttl", ttl]).arg(file),
         );
         let status = |job| group_status(&url, &format!("cron/{job}")).expect("a status");
         wait_until(|| jobs.iter().map(status).all(|it| it.next_due.is_some() && it.lease.leader.is_some()));
@@ -96,7 +96,7 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
 fn a_crontab_without_machines_is_reported_without_its_removed_jobs() {
     let shop = Shop::new();
     for (jobs, signal) in [(&["kept", "removed"][..], Signal::TERM), (&["kept"], Signal::KILL)] {
-        let mut machine = shop.cron(jobs);
+        let mut machine = shop.cron(jobs, "2s");
         machine.signal(signal);
         machine.wait();
     }
@@ -111,6 +111,17 @@ fn a_crontab_without_machines_is_reported_without_its_removed_jobs() {
     shop.forget("cron/removed", 0, "its history");
     shop.follow(&problem, "");
     assert_eq!(groups(&shop.server.url()).expect("a list"), []);
+}
+
+#[test]
+fn a_job_of_a_live_crontab_is_not_forgotten_between_two_holders() {
+    let shop = Shop::new();
+    let machine = shop.cron(&["backup"], "2m");
+    machine.signal(Signal::STOP);
+    let job = group_status(&shop.server.url(), "cron/backup").expect("a status");
+    shop.server.command(&["DEL", &job.lease.key]);
+    shop.forget("cron/backup", 1, "still in use");
+    machine.signal(Signal::KILL);
 }
 
 #[test]
