@@ -1,8 +1,13 @@
 //! Whether a group is out of use, so that `taskrunner forget` may delete its records.
 
+use std::time::Duration;
+
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, Snapshot};
-use crate::runner::text::{counted, instance_name, number, shell_option};
+use crate::runner::text::{counted, instance_name, number, relative, shell_option};
+
+/// An instance is in no list while it pauses after a failed term. This is twice the longest pause with the default `wait`.
+const FAILURE_PAUSE: Duration = Duration::from_secs(120);
 
 impl Snapshot {
     /// What keeps the groups with this name from being forgotten. Each continues "it has".
@@ -36,7 +41,17 @@ fn uses(group: &GroupSnapshot) -> Vec<String> {
     let some = |count: u64, noun| (count > 0).then(|| counted(number(count), noun));
     let members = group.shards.as_ref().map_or(0, |found| found.members.len() as u64);
     let runners = group.queues.values().flatten().map(|queue| queue.stats.instances.into());
+    let (now, last_token) = (group.status.now, group.last_term.as_ref().map(|term| term.token));
+    let failure = group.status.last_failure.as_ref().filter(|it| {
+        Some(it.token) == last_token && now.duration_since(it.at).unwrap_or_default() < FAILURE_PAUSE
+    });
     let mut uses = vec![
+        failure.map(|it| {
+            format!(
+                "a term that failed {} (its instance counts as live for two minutes)",
+                relative(it.at, now)
+            )
+        }),
         group.error.as_ref().map(|error| format!("records that cannot be read ({error})")),
         group.status.lease.leader.as_ref().map(|leader| format!("a leader ({})", instance_name(&leader.id))),
         some(group.status.standbys.len() as u64, "standby"),

@@ -125,6 +125,20 @@ fn a_job_of_a_live_crontab_is_not_forgotten_between_two_holders() {
 }
 
 #[test]
+fn a_group_is_not_forgotten_while_its_instances_pause_after_a_failure() {
+    let shop = Shop::new();
+    let builder = Elector::builder(shop.server.url(), "relay").wait(2 * CAP);
+    let elector = builder.lead(|_| Err::<(), _>("no table".into())).start().expect("it starts");
+    let status = || group_status(&shop.server.url(), "relay").expect("a status");
+    wait_until(|| status().last_failure.is_some() && status().lease.leader.is_none());
+    shop.forget("relay", 1, "a term that failed");
+    drop(elector);
+    let long_ago = format!("{} 1 web-7\nno table", status().last_failure.expect("a failure").token);
+    shop.server.command(&["HSET", &term_of(&key_of("relay")), "failure", &long_ago]);
+    shop.forget("relay", 0, "its history");
+}
+
+#[test]
 fn tokens_keep_increasing_after_a_group_is_forgotten_whatever_the_clock_says() {
     let (shop, ahead) = (Shop::new(), 1_u64 << 52);
     shop.server.command(&["HSET", &term_of(&key_of("api")), "token", &ahead.to_string()]);

@@ -6,7 +6,8 @@ Its fencing tokens keep increasing if it returns. One job of a crontab is
 GROUP/JOB. Scans the database, so the Redis user needs +scan.
 
 Stop the group's instances and purge its tasks and dead letters first. An
-instance can count as live for up to two ttls, or 15 s, after its end.
+instance can count as live for up to two ttls, or 15 s, after its end, and for
+two minutes after its leader work has failed.
 
 Exit status:
   0  the group was forgotten
