@@ -101,10 +101,14 @@ impl Check {
         } else {
             format!("{} of {attempts}", number(streak.failed))
         };
+        let latest = match streak.last_failure > streak.since && streak.failed > 1 {
+            true => format!(", most recently {}", relative(streak.last_failure, self.now)),
+            false => String::new(),
+        };
         let success = streak.last_success.map(|at| format!(" It last succeeded {}.", relative(at, self.now)));
         Problem::critical(kind, summary)
             .since(streak.since)
-            .cause(format!("{failed} failed.{}", success.unwrap_or_default()))
+            .cause(format!("{failed} failed{latest}.{}", success.unwrap_or_default()))
             .error(&streak.error)
     }
 

@@ -184,7 +184,7 @@ fn leader_work_that_fails_every_ten_minutes_is_reported_across_a_deploy() {
     let new = deploy();
     fail(&new);
     pass(9);
-    shop.reports("failing", &["3 of 3 terms", "no table outbox"]);
+    shop.reports("failing", &["3 of 3 terms failed, most recently ", "no table outbox"]);
     pass(30);
     shop.has_no_problem();
 }
