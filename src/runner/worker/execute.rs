@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{FAILURE_PAUSE, admit, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, coalescing_key, is_limited};
 use super::confirm::confirm_for_start;
 use super::crashes::count_start;
 use super::expiry::{RECORD_AFTER, is_expired, record_starts};
@@ -108,9 +108,10 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         return;
     }
     let result_ms = handler.map_or(0, |handler| handler.task.result_ms());
-    let cancelled = |fetched, lock| {
-        ended(queue, handler, fetched, lock, Ending::Cancelled, Effects::of_failure(result_ms, String::new()))
+    let dropped = |ending, fetched, lock| {
+        ended(queue, handler, fetched, lock, ending, Effects::of_failure(result_ms, String::new()))
     };
+    let cancelled = |fetched, lock| dropped(Ending::Cancelled, fetched, lock);
     if fetched.cancelled_at().is_some() {
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
         return instance.settle(queue, cancelled(fetched, lock));
@@ -124,7 +125,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         instance
             .callbacks
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
-        return instance.settle(queue, cancelled(fetched, lock));
+        return instance.settle(queue, dropped(Ending::Expired, fetched, lock));
     }
     let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched));
     let message = message.as_ref().ok();
@@ -185,7 +186,10 @@ fn ended(
         entry.run().is_some_and(|run| run.could_expire && run.began.elapsed() >= RECORD_AFTER);
     let has_workflow =
         may_have_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
-    let is_tracked = ending != Ending::Succeeded || has_workflow || is_limited(handler, entry.entry());
+    let is_tracked = ending != Ending::Succeeded
+        || has_workflow
+        || queue.store.options.finished.is_some()
+        || is_limited(handler, entry.entry());
     match is_tracked {
         true => Settlement::End(Box::new(EndedTask { entry, ending, effects, lock })),
         false => Settlement::Acknowledge(Acknowledgement { entry, lock }),
@@ -336,24 +340,37 @@ fn run_task<'a>(
         instance.note_records(queue);
     }
     let took = run.began.elapsed();
-    let record = |outcome| {
+    let record = |outcome, error: Option<&Error>| {
+        let metrics = handler.metrics.of(queue.index);
         handler.times.add(took);
-        handler.metrics.of(queue.index).record(outcome, waited, took);
+        metrics.record(outcome, waited, took);
+        if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
+            metrics.record_details(
+                coalescing_key(handler, message, entry),
+                error.map(Error::to_string).as_deref(),
+            );
+        }
     };
-    result.map(|()| record(TaskOutcome::Succeeded)).map(|()| effects).map_err(|error| {
+    result.map(|()| record(TaskOutcome::Succeeded, None)).map(|()| effects).map_err(|error| {
         let timed_out = run.timeout.filter(|timeout| took >= *timeout);
         // The error need not mention the stop: the program may have closed what the task uses.
         let is_interrupted = instance.interrupting.is_set() && timed_out.is_none();
-        match error {
-            RunError::Payload(_) => _ = reject(),
-            RunError::Panicked(..) => record(TaskOutcome::Panicked),
-            RunError::Failed(..) if fetched.cancelled_at().is_some() => record(TaskOutcome::Cancelled),
-            RunError::Failed(_, NextAttempt::Postponed(_)) => record(TaskOutcome::Postponed),
-            RunError::Failed(..) if timed_out.is_some() => record(TaskOutcome::TimedOut),
-            RunError::Failed(..) if is_interrupted => record(TaskOutcome::Interrupted),
-            RunError::Failed(..) => record(TaskOutcome::Failed),
+        let outcome = match error {
+            RunError::Payload(_) => None,
+            RunError::Panicked(..) => Some(TaskOutcome::Panicked),
+            RunError::Failed(..) if fetched.cancelled_at().is_some() => Some(TaskOutcome::Cancelled),
+            RunError::Failed(_, NextAttempt::Postponed(_)) => Some(TaskOutcome::Postponed),
+            RunError::Failed(..) if timed_out.is_some() => Some(TaskOutcome::TimedOut),
+            RunError::Failed(..) if is_interrupted => Some(TaskOutcome::Interrupted),
+            RunError::Failed(..) => Some(TaskOutcome::Failed),
+        };
+        let (failure, error) =
+            explain(error, &fetched.describe(name, &queue.store.name), timed_out, is_interrupted);
+        match outcome {
+            Some(outcome) => record(outcome, Some(&error)),
+            None => _ = reject(),
         }
-        explain(error, &fetched.describe(name, &queue.store.name), timed_out, is_interrupted)
+        (failure, error)
     })
 }
 

@@ -1,13 +1,13 @@
-//! Reading what the diagnosis needs to know about a queue. An empty queue takes one script beyond its statistics.
+//! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use redis::cmd;
 
-use crate::election::{self, Finding, Leader, RedisStore};
+use crate::election::Leader;
 use crate::runner::diagnosis::{
-    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet, never_succeeding,
+    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
@@ -30,8 +30,6 @@ const EXAMPLES: u32 = 4;
 const SEARCHED: u32 = 200;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
-/// On a cluster, the nodes of this many groups have their settings checked.
-const CHECKED_GROUPS: usize = 10;
 
 impl QueueStore {
     /// Fails only if the statistics cannot be read.
@@ -126,10 +124,9 @@ impl QueueStore {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        if stats.length + stats.limited + stats.failing > 0 {
-            let stored = self.read_history(connection)?;
-            (details.history, details.runs) = (Some(stored.over(HistorySpan::Hour)), stored.long_runs());
-        }
+        let stored = self.read_history(connection)?;
+        details.history = Some(stored.over(HistorySpan::Hour));
+        (details.runs, details.streaks) = (stored.long_runs(), stored.streaks());
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
@@ -154,10 +151,16 @@ impl QueueStore {
         if stats.failing > 0 {
             let query = TaskQuery::new(TaskState::Failing).limit(EXAMPLES);
             details.failing = list(connection, query.clone())?;
-            let runs =
-                details.history.as_ref().zip(details.now).and_then(|(all, now)| never_succeeding(all, now));
-            if let Some(runs) = runs.filter(|_| stats.failing > EXAMPLES.into()) {
-                details.failing.extend(list(connection, query.task(&runs.task).limit(SEARCHED))?);
+            let streaks = details.streaks.iter().filter_map(|(name, it)| {
+                Some((
+                    it.runs.as_ref().filter(|runs| runs.last_success <= Some(runs.last_failure))?.failed,
+                    name,
+                ))
+            });
+            let unseen =
+                streaks.filter(|(_, name)| details.failing.iter().all(|it| it.task.as_ref() != Some(name)));
+            if let Some((2.., name)) = unseen.max().filter(|_| stats.failing > EXAMPLES.into()) {
+                details.failing.extend(list(connection, query.task(name))?);
             }
         }
         if stats.running > 0
@@ -198,20 +201,4 @@ pub(crate) fn note_if_idle(queues: &mut BTreeMap<String, Result<QueueSnapshot, E
     };
     let is_idle = queues.values().all(|queue| queue.as_ref().is_ok_and(is_empty));
     queues.values_mut().flatten().for_each(|queue| queue.details.is_group_idle = is_idle);
-}
-
-/// Checks the settings of the first group's server, or on a cluster those of several groups' nodes.
-pub(crate) fn check_servers<'a>(
-    redis: &RedisStore,
-    mut groups: impl Iterator<Item = &'a str>,
-) -> Result<Vec<Finding>, election::Error> {
-    let mut findings = redis.check_settings(groups.next().unwrap_or("taskrunner"))?;
-    let others = groups.take(if redis.is_cluster() { CHECKED_GROUPS - 1 } else { 0 });
-    for finding in others.map_while(|group| redis.check_settings(group).ok()).flatten() {
-        let is_known = |known: &Finding| known.subject == finding.subject && known.advice.is_some();
-        if finding.advice.is_some() && !findings.iter().any(is_known) {
-            findings.push(finding);
-        }
-    }
-    Ok(findings)
 }

@@ -1,14 +1,18 @@
-//! One task in full, or its result once it has ended.
+//! One task in full, or what is left of it once it has ended.
 
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use askama::Template;
-use taskrunner::runner::{BatchInfo, Completion, DeadLetterFilter, TaskInfo, TaskLookup, TaskState};
+use taskrunner::runner::{
+    BatchInfo, Completion, DeadLetterFilter, Error, ErrorKind, FinalState, FinishedTask, TaskInfo,
+    TaskLookup, TaskState,
+};
 
 use super::{Frame, PageResult, render, tasks};
 use crate::dashboard::error::PageError;
-use crate::dashboard::source::{OpenQueue, Source};
+use crate::dashboard::source::{OpenQueue, Source, knows_task};
 use crate::dashboard::text;
+use crate::http::Response;
 
 /// Looking for a task that has ended can scan the whole queue.
 const LOOKUP_LIMIT: Duration = Duration::from_millis(100);
@@ -34,6 +38,17 @@ struct ResultPage<'a> {
     payload: Option<String>,
 }
 
+#[derive(Template)]
+#[template(path = "finished.html", config = "src/bin/askama.toml")]
+struct FinishedPage<'a> {
+    frame: &'a Frame,
+    queue: OpenQueue,
+    id: &'a str,
+    task: FinishedTask,
+    times: [(&'a str, Option<SystemTime>); 3],
+    result: Option<Completion<String>>,
+}
+
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let id = frame.here.require("id")?.trim();
     let queue = source.queue(&frame.here)?;
@@ -53,13 +68,40 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         let result = Completion::Failed(letter.error.unwrap_or_default());
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: letter.payload }));
     }
-    if let Some(mut result) = queue.client.result_json(id)? {
+    let result = queue.client.result_json(id)?;
+    if let Some(task) = queue.client.inspector().finished(&queue.stats.queue, id)? {
+        let times = [
+            ("Dispatched", task.dispatched_at),
+            ("Started", task.started_at),
+            ("Finished", Some(task.finished_at)),
+        ];
+        return Ok(render("200 OK", &FinishedPage { frame, queue, id, task, times, result }));
+    }
+    if let Some(mut result) = result {
         if let Completion::Failed(error) = &mut result {
             source.hide_quoted_payload(Some(error));
         }
         return Ok(render("200 OK", &ResultPage { frame, queue, id, result, payload: None }));
     }
-    Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail}")))
+    if let Some(other) = find_elsewhere(&queue, id)? {
+        return Ok(Response::redirect(&frame.here.with("queue", other).to_string()));
+    }
+    let hint = "Queue::keep_finished sets whether and for how long finished tasks are kept.";
+    Err(PageError::not_found("This task is not in the queue", format!("Task “{id}” {detail} {hint}")))
+}
+
+/// Another queue of the group that knows this id. One that cannot be read is a problem of its own.
+fn find_elsewhere(queue: &OpenQueue, id: &str) -> Result<Option<String>, Error> {
+    let (inspector, deadline) = (queue.client.inspector(), Instant::now() + LOOKUP_LIMIT);
+    for name in inspector.queue_names()?.into_iter().filter(|name| *name != queue.stats.queue) {
+        let limit = deadline.saturating_duration_since(Instant::now());
+        match queue.client.for_queue(&name).and_then(|client| knows_task(&client, id, limit)) {
+            Ok(true) => return Ok(Some(name)),
+            Err(error) if error.kind() != ErrorKind::Permanent => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 fn json(value: &str) -> String {
