@@ -43,7 +43,7 @@ use self::candidate::Candidate;
 use self::children::Keepers;
 pub(crate) use self::exit::USAGE;
 use self::exit::{EarlyExit, Ending};
-use self::invocation::{Invocation, is_program};
+use self::invocation::{Invocation, command_digest, is_program};
 use self::job::Job;
 pub(crate) use self::keeper::run as keep;
 pub(crate) use self::launch::exec;
@@ -101,6 +101,19 @@ fn invocation(options: &RunOptions) -> Invocation {
     let RunOptions { command, timeout, finish, grace, linger, lease, .. } = options;
     let (timeout, finish, grace, linger) = (*timeout, finish.unwrap_or_default(), *grace, *linger);
     let (command, env, output_prefix) = (command.clone(), Vec::new(), options.capture.then(String::new));
-    Invocation { command, env, input: None, output_prefix, timeout, finish, grace, linger, ttl: lease.ttl }
-        .with_env("TASKRUNNER_GROUP", &options.target.group)
+    let digest = if options.schedule.commands_differ { String::new() } else { command_digest(&command) };
+    Invocation {
+        command,
+        digest,
+        waits_for_background: false,
+        env,
+        input: None,
+        output_prefix,
+        timeout,
+        finish,
+        grace,
+        linger,
+        ttl: lease.ttl,
+    }
+    .with_env("TASKRUNNER_GROUP", &options.target.group)
 }

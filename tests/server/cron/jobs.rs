@@ -80,7 +80,7 @@ fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
     );
     let job = JobFixture::new(Mode::Cron, "", &script);
     job.miss(1);
-    let other = "@every 200ms test -e out && echo >> ticks; sleep 60 &\n";
+    let other = "@every 200ms test -e out && echo >> ticks; (sleep 60 &)\n";
     job.fleet.write("crontab", &(job.fleet.read("crontab") + other));
     let _machine = job.start("first", &["--linger", "0"]);
     job.fleet.wait_for_lines("ticks", 3);
@@ -99,4 +99,31 @@ fn a_machine_with_another_zone_is_reported() {
     let _second = fleet.cron("second", &[]);
     let (_, text) = eventually(CAP, || fleet.status("shop/backup").disagreement.ok_or("no disagreement"));
     assert_has(&text, &["0 3 29 2 * UTC", "0 3 29 2 * Europe/Berlin"]);
+}
+
+#[test]
+fn a_job_starts_in_the_home_that_its_file_sets() {
+    let fleet = Fleet::new();
+    fleet.write("crontab", "HOME=/usr\n@every 200ms pwd\nHOME=/nowhere\n@every 200ms true\n");
+    let machine = fleet.cron("first", &[]);
+    machine.prints(": /usr\n");
+    machine.prints("failed: exit status");
+}
+
+#[test]
+fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 0.2; exit 7");
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("job.sh", "job.sh >/dev/null 2>&1 &"));
+    let _machine = job.lead(&["--linger", "0"]);
+    job.control("run");
+    assert_eq!(job.wait_for_runs(&[RunOutcome::Failed])[0].detail, "exit status 7");
+}
+
+#[test]
+fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
+    let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
+    let _machine = job.lead(&[]);
+    job.control("run");
+    job.wait_for_runs(&[RunOutcome::Succeeded]);
+    assert_eq!(job.fleet.read("out"), "done\n");
 }

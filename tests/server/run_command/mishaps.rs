@@ -160,3 +160,20 @@ fn a_daily_run_is_not_repeated_after_the_clock_is_set_back() {
     run.prints("the next run is due");
     assert_eq!((scene.status().last_due, scene.status().next_due), (Some(due), Some(due + HOUR * 24)));
 }
+
+#[test]
+fn an_interval_with_a_zone_gets_a_warning() {
+    let scene = Scene::new();
+    scene.start(&["--cron", "@every 1d", "--zone", "Asia/Tokyo"], "true").prints("ignores Asia/Tokyo");
+}
+
+#[test]
+fn commands_can_differ_on_purpose() {
+    let scene = Scene::new();
+    let leader = scene.start(&rarely(), "true");
+    leader.prints("the next run is due");
+    let intended = scene.start(&[&rarely()[..], &["--commands-differ"]].concat(), "echo second");
+    intended.prints("waiting for");
+    scene.start(&rarely(), "echo third").prints("add --commands-differ");
+    assert!(!intended.printed().contains("another command"), "{}", intended.printed());
+}

@@ -47,8 +47,14 @@ pub(crate) struct CronOptions {
     pub(crate) grace: Duration,
 
     /// Time for processes that a job leaves behind to finish before they are stopped
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = grace_period)]
-    pub(crate) linger: Duration,
+    ///
+    /// By default, a run lasts until its background processes have ended, and only daemons are stopped, after 3s.
+    #[arg(long, value_name = "DURATION", value_parser = grace_period)]
+    pub(crate) linger: Option<Duration>,
+
+    /// Do not report that the machines' files have different commands or variables
+    #[arg(long)]
+    pub(crate) commands_differ: bool,
 
     #[command(flatten)]
     pub(crate) server: RedisOptions,

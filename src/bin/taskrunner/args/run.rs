@@ -127,6 +127,9 @@ pub(crate) struct KeeperOptions {
     pub(crate) warning: Duration,
 
     #[arg(long)]
+    pub(crate) waits_for_background: bool,
+
+    #[arg(long)]
     pub(crate) until: u64,
 
     #[arg(last = true, required = true)]

@@ -8,7 +8,7 @@ use taskrunner::runner::{Missed, Schedule};
 use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::output::{CliError, usage};
 use crate::secrets::is_secret;
-use crate::timetable::Timetable;
+use crate::timetable::{Timetable, zone_warning};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
@@ -50,6 +50,11 @@ pub(crate) struct ScheduleOptions {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_delay, requires = "retries")]
     #[arg(conflicts_with_all = OTHER_MODES)]
     retry_delay: Duration,
+
+    /// With a schedule, do not report that the machines have different commands
+    #[arg(long, requires = "timing")]
+    #[arg(conflicts_with_all = OTHER_MODES)]
+    pub(crate) commands_differ: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -81,7 +86,7 @@ impl ScheduleOptions {
             let hint = self.cron.iter().chain([&self.zone]).find_map(|value| shell_mistake(value.trim()));
             usage(with_hint(format!("{option}: {error}"), hint))
         })?;
-        if let Some(warning) = warning {
+        if let Some(warning) = warning.or_else(|| zone_warning(&schedule, self.zone.trim())) {
             log::warn!("{option}: {warning}");
         }
         let missed = match self.missed {

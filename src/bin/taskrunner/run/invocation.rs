@@ -15,6 +15,8 @@ use sha1::{Digest, Sha1};
 #[derive(Clone)]
 pub(crate) struct Invocation {
     pub(crate) command: Vec<OsString>,
+    /// What the machines compare. Empty if their commands differ on purpose.
+    pub(crate) digest: String,
     /// Variables to set, or without a value to remove, in order.
     pub(crate) env: Vec<(String, Option<String>)>,
     /// Its standard input. Without it, the command gets that of this process.
@@ -26,6 +28,8 @@ pub(crate) struct Invocation {
     pub(crate) finish: Duration,
     pub(crate) grace: Duration,
     pub(crate) linger: Duration,
+    /// Whether `linger` limits only daemons.
+    pub(crate) waits_for_background: bool,
     pub(crate) ttl: Duration,
 }
 
@@ -33,12 +37,6 @@ impl Invocation {
     pub(crate) fn with_env(mut self, name: &str, value: impl Into<String>) -> Self {
         self.env.push((name.to_owned(), Some(value.into())));
         self
-    }
-
-    /// Tells two commands apart. It is too short to reveal a password in either.
-    pub(super) fn digest(&self) -> String {
-        let words = Vec::from_iter(self.command.iter().map(|word| word.as_bytes()));
-        short_digest(&words.join(&0))
     }
 
     /// A pipe from which the command can read its input.
@@ -52,6 +50,11 @@ impl Invocation {
         }
         Ok(Some(reader.into()))
     }
+}
+
+/// Tells two commands apart. It is too short to reveal a password in either.
+pub(crate) fn command_digest(words: &[impl AsRef<OsStr>]) -> String {
+    short_digest(&Vec::from_iter(words.iter().map(|word| word.as_ref().as_bytes())).join(&0))
 }
 
 pub(crate) fn short_digest(bytes: &[u8]) -> String {

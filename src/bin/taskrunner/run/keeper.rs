@@ -132,6 +132,9 @@ impl Keeper<'_> {
                 self.stop_once(Cause::Terminal);
             }
             Stage::Lingering { until } if now < until => return Some(until.min(warn_at)),
+            Stage::Lingering { .. } if self.options.waits_for_background && processes::has_background() => {
+                self.stage = Stage::Lingering { until: now + self.options.linger };
+            }
             Stage::Lingering { .. } => self.stop_once(Cause::Linger),
             Stage::Stopping { until } if now < until.min(self.deadline) => {
                 // A shell runs its trap only after its child has ended, and that child may be in another group.

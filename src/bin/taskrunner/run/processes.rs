@@ -14,6 +14,7 @@ const MAX_NAMED: usize = 5;
 // Indexes into the result of `stat`: the field numbers of proc_pid_stat(5), minus 3.
 const STATE: usize = 0;
 const PARENT: usize = 1;
+const SESSION: usize = 3;
 const EXIT_CODE: usize = 49;
 
 /// Makes this process the parent of every process below it that loses its own, so that none of them gets away. Only Linux
@@ -39,6 +40,14 @@ pub(super) fn below_this_one(others: &[Pid]) -> Vec<Pid> {
         next += 1;
     }
     found.split_off(1)
+}
+
+/// Whether a process below this one is still in its session, which a daemon leaves.
+pub(super) fn has_background() -> bool {
+    let session = |pid: Pid| stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION);
+    let own = session(getpid());
+    // One look can miss a process that is being adopted.
+    (0..2).any(|_| below_this_one(&[]).into_iter().any(|pid| session(pid) == own))
 }
 
 /// The children of a process, as the kernel lists them for each of its threads. `None` if there is no such list.

@@ -69,7 +69,8 @@ pub(crate) enum NextStep {
 
 impl Scheduler {
     pub(crate) fn new(timetable: Timetable, invocation: &Invocation, log: RunLog) -> Self {
-        let (command, prefix) = (invocation.digest(), invocation.output_prefix.clone().unwrap_or_default());
+        let (command, prefix) =
+            (invocation.digest.clone(), invocation.output_prefix.clone().unwrap_or_default());
         let (known, unrecorded, killed_keepers, disagrees_since, term) = Default::default();
         Self {
             timetable,
@@ -87,7 +88,7 @@ impl Scheduler {
 
     /// Applies a changed definition.
     pub(crate) fn redefine(&mut self, timetable: Timetable, invocation: &Invocation) {
-        (self.timetable, self.command, self.term.is_declared) = (timetable, invocation.digest(), false);
+        (self.timetable, self.command, self.term.is_declared) = (timetable, invocation.digest.clone(), false);
     }
 
     /// Reads the record, and writes what needs no command.
@@ -130,7 +131,11 @@ impl Scheduler {
             true if ours != theirs => {
                 Some(format!("a standby has the schedule {ours:?}, but {name} follows {theirs:?}"))
             }
-            true if self.command != *command => Some(format!("a standby has another command than {name}")),
+            true if self.command != *command && !self.command.is_empty() && !command.is_empty() => {
+                Some(format!(
+                    "a standby has another command than {name} (if that is intended, add --commands-differ)"
+                ))
+            }
             _ => None,
         }
     }

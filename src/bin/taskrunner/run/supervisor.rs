@@ -96,6 +96,7 @@ impl Supervisor<'_> {
             .arg0("taskrunner")
             .args(["keeper", "--grace", &duration(*grace), "--linger", &duration(*linger)])
             .args(["--warning", &duration((*ttl / 10).min(*grace))])
+            .args(self.invocation.waits_for_background.then_some("--waits-for-background"))
             .args(["--until", &until.as_nanos().to_string(), "--"])
             .args(command)
             .env("TASKRUNNER_TOKEN", token.to_string())

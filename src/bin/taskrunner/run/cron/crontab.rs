@@ -2,20 +2,23 @@
 
 #[cfg(test)]
 mod tests;
+mod times;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io::Read;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use taskrunner::runner::{Missed, Schedule};
 
+use self::times::split_schedule;
 use crate::args::CronOptions;
 use crate::args::values::{duration, retries, retry_delay, timeout};
 use crate::output::{CliError, report, usage};
 use crate::run::invocation::{is_program, short_digest};
-use crate::timetable::Timetable;
+use crate::timetable::{Timetable, zone_warning};
 
 const MAX_BYTES: u64 = 4 << 20;
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -52,8 +55,20 @@ pub(super) struct Setting<'a> {
 }
 
 impl CronJob {
-    pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        self.env.get(name).map(String::as_str)
+    /// The program and the arguments that run it.
+    pub(super) fn words(&self) -> Vec<&str> {
+        // In the foreground, the command's own exit status counts.
+        let command = self.command.trim_end().strip_suffix('&').filter(|rest| !rest.ends_with(['&', '\\']));
+        let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
+        in_home.into_iter().flatten().chain([self.shell(), "-c", command.unwrap_or(&self.command)]).collect()
+    }
+
+    pub(super) fn shell(&self) -> &str {
+        self.variable("SHELL").unwrap_or("/bin/sh")
+    }
+
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.env.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 }
 
@@ -181,8 +196,9 @@ impl Parser<'_> {
         }
         match str::from_utf8(line).map_err(|_| "this line is not UTF-8; save the file in that encoding")? {
             "" => Ok(()),
-            line if line.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first)) => {
-                self.job(number, line)
+            line if line.starts_with(|first: char| first.is_ascii_digit() || "*@~-".contains(first)) => {
+                // In cronie, a dash keeps the job out of the system's log.
+                self.job(number, line.strip_prefix('-').unwrap_or(line).trim_start())
             }
             line => self.variable(number, line),
         }
@@ -195,8 +211,15 @@ impl Parser<'_> {
                 "this is neither a job nor a variable; write five time fields and a command, or NAME=VALUE",
             )?;
         match name {
+            _ if value.is_empty() => {}
+            "HOME" if !Path::new(value).is_dir() => {
+                self.crontab.warnings.push((number, "HOME is not a directory on this machine, so the jobs below will fail".to_owned()));
+            }
+            "RANDOM_DELAY" => {
+                self.crontab.warnings.push((number, "RANDOM_DELAY delays no job here; give the jobs different minutes".to_owned()));
+            }
             "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
-            "MAILTO" if !value.is_empty() && !self.setting.notifies => self.crontab.warnings.push((
+            "MAILTO" if !self.setting.notifies => self.crontab.warnings.push((
                 number,
                 r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#.to_owned(),
             )),
@@ -213,44 +236,13 @@ impl Parser<'_> {
     }
 
     fn job(&mut self, number: usize, line: &str) -> Result<(), String> {
-        let count = match line.split_whitespace().next().unwrap_or_default() {
-            "@reboot" => {
-                return Err(
-                    "@reboot is not a time; start the command as a service, or with `taskrunner run`"
-                        .to_owned(),
-                );
-            }
-            "@every" => 2,
-            first if first.starts_with('@') => 1,
-            _ => 5,
-        };
-        let (mut fields, mut rest) = (Vec::new(), line);
-        for _ in 0..count {
-            let (field, after) =
-                rest.split_once([' ', '\t']).ok_or("a job needs five time fields and a command")?;
-            fields.push(field.to_owned());
-            rest = after.trim_start();
-        }
-        // Unlike ours, cron's days must both match if either begins with a star.
-        if let [_, _, day, _, weekday] = &mut fields[..]
-            && [&*day, &*weekday].iter().all(|it| *it != "*")
-            && (day.starts_with('*') || weekday.starts_with('*'))
-        {
-            weekday.insert(0, '+');
-        }
-        let zone = self.env.get("CRON_TZ").map_or(self.setting.zone, String::as_str).to_owned();
-        let schedule = Schedule::cron(&fields.join(" "), &zone);
-        // With a field missing, the last one is the start of the command.
-        let is_time = |field: &String| {
-            let mut words = field.split(|it: char| it.is_ascii_digit() || "*,/-#?+".contains(it));
-            field.starts_with('@')
-                || !field.starts_with(['/', '-'])
-                    && words.all(|word| word.len() <= 3 && !word.contains(['=', '.']))
-        };
-        schedule.validate(SystemTime::now()).map_err(|error| match fields.iter().all(is_time) {
-            true => error.to_string(),
-            false => "a job needs five time fields before its command".to_owned(),
-        })?;
+        let zone = self.env.get("CRON_TZ").filter(|zone| !zone.is_empty());
+        let zone = zone.map_or(self.setting.zone, String::as_str).to_owned();
+        let (schedule, rest) = split_schedule(line, &zone)?;
+        self.crontab.warnings.extend(zone_warning(&schedule, &zone).map(|warning| (number, warning)));
+        // In cronie, -n sends mail only after a failure, as --notify does anyway.
+        let rest =
+            rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
         let (command, input) = split_input(rest);
         self.check_command(number, &command)?;
         if self.crontab.jobs.len() >= MAX_JOBS {
@@ -272,11 +264,16 @@ impl Parser<'_> {
             return Err("a job has five time fields, not six; for seconds, write @every 30s".to_owned());
         }
         let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
+        let home = self.env.get("HOME").filter(|_| first.contains('/')).map_or("", String::as_str);
         let is_found = BUILTINS.split(' ').any(|it| it == first)
-            || is_program(first.as_ref(), self.env.get("PATH").map(AsRef::as_ref));
+            || is_program(Path::new(home).join(first).as_ref(), self.env.get("PATH").map(AsRef::as_ref));
+        // No command starts with an option, a redirection or an address, as the arguments of `mail` do.
+        let may_be_user = !is_found
+            && !first.contains('/')
+            && words.next().is_some_and(|next| !next.starts_with(['-', '<', '>']) && !next.contains('@'));
         let is_user =
             first == "root" || self.setting.users.lines().any(|user| user.split(':').next() == Some(first));
-        if is_user && !is_found && words.next().is_some() {
+        if is_user && may_be_user {
             return Err(format!(
                 "{first} is a user, as in /etc/cron.d; remove that column, and run taskrunner as that user, or start the \
                  command with `runuser -u {first} --`; if it is a program, install it or give its path"
@@ -285,7 +282,9 @@ impl Parser<'_> {
         if is_plain && !is_found {
             let warning =
                 "the command's first word is not an executable file on this machine, so its runs will fail";
-            self.crontab.warnings.push((number, warning.to_owned()));
+            let advice =
+                "; if it is a user, as in /etc/cron.d, remove that column, and run taskrunner as that user";
+            self.crontab.warnings.push((number, [warning, if may_be_user { advice } else { "" }].concat()));
         }
         Ok(())
     }

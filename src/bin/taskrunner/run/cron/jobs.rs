@@ -13,7 +13,7 @@ use crate::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::output::{CliError, report};
 use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
-use crate::run::invocation::Invocation;
+use crate::run::invocation::{Invocation, command_digest};
 use crate::run::job::{Job, POLL_INTERVAL};
 use crate::run::protocol::now;
 use crate::run::scheduler::{NextStep, Scheduler, Work};
@@ -26,6 +26,7 @@ const ROUND: Duration = Duration::from_millis(100);
 const CLOCK_TOLERANCE: f64 = 0.5;
 /// The pause of a job whose command or thread the system has refused.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+const DAEMON_LINGER: Duration = Duration::from_secs(3);
 
 pub(super) enum JobEvent {
     Promoted(String, Leadership),
@@ -233,18 +234,24 @@ impl<'a> Jobs<'a> {
     }
 
     fn invocation(&self, job: &CronJob) -> Invocation {
-        let CronOptions { finish, grace, linger, lease, .. } = self.options;
+        let CronOptions { finish, grace, linger, lease, commands_differ, .. } = self.options;
         let hidden = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
         let set = job.env.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
         let invocation = Invocation {
-            command: [job.variable("SHELL").unwrap_or("/bin/sh"), "-c", &job.command].map(Into::into).into(),
+            command: job.words().into_iter().map(Into::into).collect(),
+            digest: if *commands_differ {
+                String::new()
+            } else {
+                command_digest(&[job.shell(), "-c", &job.command])
+            },
             env: hidden.into_iter().chain(set).collect(),
             input: Some(job.input.as_str().into()),
             output_prefix: Some(format!("{}: ", job.name)),
             timeout: job.timeout,
             finish: *finish,
             grace: *grace,
-            linger: *linger,
+            linger: linger.unwrap_or(DAEMON_LINGER),
+            waits_for_background: linger.is_none(),
             ttl: lease.ttl,
         };
         invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.group, job.name))

@@ -5,7 +5,11 @@ use super::*;
 fn parse(text: impl AsRef<[u8]>) -> Result<Crontab, (usize, String)> {
     Crontab::parse(
         text.as_ref(),
-        &Setting { zone: "UTC", notifies: false, users: "www-data:x:33:33::/:/bin/false\n" },
+        &Setting {
+            zone: "UTC",
+            notifies: false,
+            users: "www-data:x:33:33::/:/bin/false\nmail:x:8:8::/:/bin/false\n",
+        },
     )
 }
 
@@ -73,6 +77,12 @@ fn an_error_has_its_line_and_says_what_to_do() {
         ("* * * * *", "five time fields"),
         ("61 * * * * true", "not a cron expression"),
         ("0 0 30 2 * true", "never due"),
+        ("0 0 31 2 * true", "comment it out"),
+        ("~ 3 * * * true", "a fixed value"),
+        ("0 1~5 * * * true", "a fixed value"),
+        ("0 3 * * ~/hunter2 x", "five time fields"),
+        ("0 22-2 * * * true", "cannot wrap around"),
+        ("0 0 * * Friday-mon true", "cannot wrap around"),
         ("export A=hunter2", "NAME=VALUE"),
         ("CRON_TZ=Mars", "no time zone"),
         ("@hourly true", "a name of its own"),
@@ -97,6 +107,34 @@ fn an_error_has_its_line_and_says_what_to_do() {
         .expect("valid")
         .warnings;
     assert!(matches!(&warnings[..], [(1, zone), (2, _)] if zone.contains("CRON_TZ")), "{warnings:?}");
+}
+
+#[test]
+fn the_spellings_of_other_crons_mean_the_same_here() {
+    for (theirs, ours) in [
+        ("0 0 * January,sept Sunday true", "0 0 * Jan,sep Sun true"),
+        ("0 0 * * tues-thursday true", "0 0 * * tue-thu true"),
+        ("0 0 * * 6-0,0-0 true", "0 0 * * 6-7,0-0 true"),
+        ("-0 0 * * * true", "0 0 * * * true"),
+        ("-@daily -n  true", "@daily true"),
+    ] {
+        assert_eq!(jobs(theirs), jobs(ours));
+    }
+    assert_eq!(parse("CRON_TZ=Asia/Tokyo\nCRON_TZ=\n@daily true").expect("valid").jobs[0].zone, "UTC");
+}
+
+#[test]
+fn a_doubtful_line_gets_the_warning_that_fits() {
+    for (text, ending) in [
+        ("PATH=/nowhere\n@daily mail -s hello ops", "its runs will fail"),
+        ("PATH=/nowhere\n@daily pi /home/pi/backup", "run taskrunner as that user"),
+        ("\nHOME=/nowhere", "the jobs below will fail"),
+        ("HOME=/bin\nRANDOM_DELAY=5\n@daily ./sh", "different minutes"),
+        ("CRON_TZ=Asia/Tokyo\n@every 1d true\n@every 5m true", "five time fields"),
+    ] {
+        let warnings = parse(text).expect("valid").warnings;
+        assert!(matches!(&warnings[..], [(2, warning)] if warning.ends_with(ending)), "{text}: {warnings:?}");
+    }
 }
 
 #[test]
