@@ -3,6 +3,7 @@
 mod deploys;
 mod failures;
 mod files;
+mod isolation;
 mod jobs;
 mod operating;
 mod outages;

@@ -41,6 +41,8 @@ struct LocalShard {
     activity: ElectionActivity,
     is_candidate: bool,
     is_removed: bool,
+    /// Whether this instance holds it only while no other member will.
+    is_last_resort: bool,
     /// Since when no member has held it.
     free_since: Option<Instant>,
     /// Since when this instance has held it, as of the last request.
@@ -157,6 +159,12 @@ impl Balancer {
             if !is_candidate && mem::take(&mut shard.is_candidate) {
                 self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(false)));
             }
+        }
+    }
+
+    pub(crate) fn set_last_resort(&mut self, name: &str, is_last_resort: bool) {
+        if let Some(shard) = self.shards.get_mut(name) {
+            self.has_changed |= mem::replace(&mut shard.is_last_resort, is_last_resort) != is_last_resort;
         }
     }
 
@@ -323,7 +331,7 @@ impl Balancer {
         let shards = self.shards.iter().map(|(name, shard)| KnownShard {
             name,
             is_held: shard.activity == ElectionActivity::Holding,
-            is_eligible: !shard.is_removed && !shard.is_impaired(),
+            is_eligible: !shard.is_removed && !shard.is_impaired() && !shard.is_last_resort,
         });
         let overrunning =
             self.shards.values().filter(|it| it.activity == ElectionActivity::Overrunning).count();
@@ -372,9 +380,12 @@ impl Balancer {
             if now < opens_at {
                 self.reassign_at = self.reassign_at.min(opens_at);
             }
-            let is_wanted = match placement.assignee == Some(me) {
+            let can_hold = !shard.is_removed && !shard.is_impaired();
+            let steps_in =
+                shard.is_last_resort && can_hold && placement.assignee.is_none() && take_one(&mut spare);
+            let is_wanted = match placement.assignee == Some(me) || steps_in {
                 true => placement.holder.is_none_or(|holder| holder == me),
-                false => now >= opens_at && !shard.is_removed && !shard.is_impaired() && take_one(&mut spare),
+                false => now >= opens_at && can_hold && take_one(&mut spare),
             };
             if is_wanted != shard.is_candidate && (shard.is_active() || take_one(&mut room)) {
                 (shard.is_candidate, self.has_changed) = (is_wanted, true);

@@ -329,6 +329,13 @@ impl Shards {
         self.group.lease()
     }
 
+    /// For the command line: whether to hold this shard only while no other instance will.
+    #[doc(hidden)]
+    pub fn set_last_resort(&self, shard: &str, is_last_resort: bool) {
+        // A stopped instance holds nothing anyway.
+        self.send(ShardsCommand::SetLastResort(shard.to_owned(), is_last_resort)).ok();
+    }
+
     /// Waits for the threads, and returns what those that are left are doing.
     fn join(&self, until: Instant) -> Vec<&'static str> {
         let mut running = Vec::new();

@@ -1,5 +1,7 @@
 //! Passes a command's output on, and keeps its end.
 
+mod line_buffer;
+
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
@@ -11,13 +13,24 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use self::line_buffer::LineBuffer;
+
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
 const LONGEST_LINE: u64 = 16 << 10;
 /// How long the rest of the output may take once the command has ended. It only waits for whoever reads ours.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-type Tail = Arc<Mutex<VecDeque<u8>>>;
+static STDOUT: LineBuffer = LineBuffer::new();
+static STDERR: LineBuffer = LineBuffer::new();
+
+type Tail = Arc<Mutex<Captured>>;
+
+#[derive(Default)]
+pub(super) struct Captured {
+    end: VecDeque<u8>,
+    pub(super) dropped_lines: usize,
+}
 
 pub(super) struct Capture {
     tail: Tail,
@@ -26,26 +39,46 @@ pub(super) struct Capture {
 }
 
 impl Capture {
-    /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on.
+    /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on, or dropped
+    /// if nobody reads them. Without one the output may be data, so the command waits for its reader.
     pub(super) fn start(command: &mut Command, prefix: &str) -> io::Result<Self> {
         let (tail, (running, ended)) = (Tail::default(), bounded(0));
-        let pipe_to = |target: BorrowedFd<'_>| {
-            let (target, (reader, writer)) = (File::from(target.try_clone_to_owned()?), io::pipe()?);
+        let pipe_to = |target: BorrowedFd<'_>, buffer: &'static LineBuffer| {
+            let mut direct = match prefix {
+                "" => Some(File::from(target.try_clone_to_owned()?)),
+                _ => buffer.start(target).map(|()| None)?,
+            };
+            let (reader, writer) = io::pipe()?;
             let (tail, prefix, running) = (Arc::clone(&tail), prefix.to_owned(), Sender::clone(&running));
             thread::Builder::new().name("tr-output".to_owned()).spawn(move || {
-                copy(reader, target, &prefix, &tail);
+                copy(reader, &prefix, &tail, |piece| match &mut direct {
+                    // A closed log must not fail the job.
+                    Some(target) => _ = target.write_all(&piece),
+                    None if buffer.push(piece) => {}
+                    None => tail.lock().unwrap_or_else(PoisonError::into_inner).dropped_lines += 1,
+                });
+                buffer.flush();
                 drop(running);
             })?;
             Ok::<_, io::Error>(writer)
         };
-        command.stdout(pipe_to(io::stdout().as_fd())?).stderr(pipe_to(io::stderr().as_fd())?);
+        command
+            .stdout(pipe_to(io::stdout().as_fd(), &STDOUT)?)
+            .stderr(pipe_to(io::stderr().as_fd(), &STDERR)?);
         Ok(Self { tail, ended })
     }
 
-    /// The end of both streams, in the order in which it was read. Call it when the command has ended.
-    pub(super) fn finish(self) -> String {
+    /// Call it when the command has ended.
+    pub(super) fn finish(self) -> Captured {
         self.ended.recv_timeout(DRAIN_LIMIT).ok();
-        let bytes = Vec::from_iter(self.tail.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
+        std::mem::take(&mut self.tail.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Captured {
+    /// The end of both streams, in the order in which it was read.
+    pub(super) fn into_text(self) -> String {
+        let bytes = Vec::from(self.end);
         // A replacement character is longer than the byte that it stands for.
         let text = String::from_utf8_lossy(&bytes);
         let start = (text.len().saturating_sub(KEPT_BYTES)..).find(|at| text.is_char_boundary(*at));
@@ -53,7 +86,12 @@ impl Capture {
     }
 }
 
-fn copy(reader: PipeReader, mut target: File, prefix: &str, tail: &Tail) {
+/// Gives a slow reader a last chance before the exit. Returns how many lines it has missed.
+pub(super) fn flush_output() -> usize {
+    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(DRAIN_LIMIT)
+}
+
+fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(Vec<u8>)) {
     let mut reader = BufReader::new(reader);
     loop {
         let mut piece = prefix.as_bytes().to_vec();
@@ -70,14 +108,13 @@ fn copy(reader: PipeReader, mut target: File, prefix: &str, tail: &Tail) {
             _ => return,
         }
         let mut kept = tail.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.extend(&piece[prefix.len()..]);
-        let excess = kept.len().saturating_sub(KEPT_BYTES);
-        kept.drain(..excess);
+        kept.end.extend(&piece[prefix.len()..]);
+        let excess = kept.end.len().saturating_sub(KEPT_BYTES);
+        kept.end.drain(..excess);
         drop(kept);
         if !prefix.is_empty() && !piece.ends_with(b"\n") {
             piece.push(b'\n');
         }
-        // A closed log must not fail the job.
-        target.write_all(&piece).ok();
+        pass_on(piece);
     }
 }

@@ -6,6 +6,7 @@
 mod crontab;
 mod jobs;
 mod listing;
+mod open_files;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -13,14 +14,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{bounded, select, unbounded};
-use signal_hook::consts::SIGHUP;
+use crossbeam_channel::{Receiver, bounded, select, unbounded};
+use signal_hook::consts::{SIGHUP, SIGTERM};
 use taskrunner::election::{ErrorKind, RunLog, Shards};
 
 use self::crontab::Crontab;
 use self::jobs::{JobEvent, Jobs};
+use super::capture::flush_output;
 use super::children::Keepers;
 use super::exit::EarlyExit;
+use super::job::describe_dropped;
+use super::protocol::now;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::args::CronOptions;
 use crate::output::{CliError, election_error, io_error, report, usage};
@@ -51,11 +55,11 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
         .map_err(|error| io_error("cannot listen for signals", &error))?;
     let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let (sender, events) = unbounded();
-    let mut jobs =
-        Jobs::new(options, group, RunLog::open(&store, group).map_err(failed)?, keepers, sender.clone());
+    let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
     let builder = options.shards(store, group, crontab.names());
-    let builder = builder
-        .on_promote(move |name, leadership| _ = sender.send(JobEvent::Promoted(name.to_owned(), leadership)));
+    let builder = builder.on_promote(move |name, leadership| {
+        _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership))
+    });
     let shards = Arc::new(builder.start().map_err(failed)?);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
         && error.kind() == ErrorKind::Permanent
@@ -63,42 +67,81 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
         return Err(failed(error));
     }
     report(&format!("scheduling {} in group {group:?}", counted(crontab.jobs.len(), "job")));
+    let mut jobs = Jobs::new(options, &shards, log, keepers, sender);
     jobs.load(crontab);
 
+    let inbox = Inbox { events, signals };
     let signal = loop {
-        events.try_iter().for_each(|event| jobs.handle(event));
         let pause = jobs.advance();
-        select! {
-            recv(events) -> event => event.into_iter().for_each(|event| jobs.handle(event)),
-            recv(signals.incoming) -> signal => match signals.note(signal) {
-                signal if STOP_SIGNALS.contains(&signal) => break signal,
-                SIGHUP => reload(options, &shards, &mut jobs),
-                _ => {}
-            },
-            default(pause) => {}
+        match inbox.wait(&mut jobs, pause) {
+            Some(signal) if STOP_SIGNALS.contains(&signal) => break signal,
+            Some(SIGHUP) => reload(options, &shards, &mut jobs),
+            _ => {}
         }
     };
+    stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
+    if let lines @ 1.. = flush_output() {
+        report(&describe_dropped(lines));
+    }
+    Ok(signal)
+}
 
-    // Idle jobs move at once. The others move when their threads let go of them.
-    let (stopping, (done, stopped)) = (Arc::clone(&shards), bounded(1));
+struct Inbox {
+    events: Receiver<JobEvent>,
+    signals: Signals,
+}
+
+impl Inbox {
+    /// Waits for events, which go to the jobs, or for a signal.
+    fn wait(&self, jobs: &mut Jobs<'_>, limit: Duration) -> Option<i32> {
+        select! {
+            recv(self.events) -> event => event.into_iter().chain(self.events.try_iter()).for_each(|it| jobs.handle(it)),
+            recv(self.signals.incoming) -> signal => return Some(self.signals.note(signal)),
+            default(limit) => {}
+        }
+        None
+    }
+}
+
+fn stop(
+    shards: &Arc<Shards>,
+    jobs: &mut Jobs<'_>,
+    inbox: &Inbox,
+    signal: i32,
+    finish: Duration,
+) -> Result<(), CliError> {
+    let (finish_by, is_stop) = (now().saturating_add(finish), |signal: &i32| STOP_SIGNALS.contains(signal));
+    let (mut interrupt, mut later_runs) = (Some(signal).filter(|it| *it != SIGTERM), Vec::new());
+    if interrupt.is_none() {
+        // All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
+        jobs.finish();
+        jobs.offer_all();
+        while interrupt.is_none() && now() < finish_by && jobs.running().any(|is_finishing| is_finishing) {
+            let pause = jobs.advance().min(finish_by.saturating_sub(now()));
+            interrupt = inbox.wait(jobs, pause).filter(is_stop);
+        }
+        later_runs = jobs.finish();
+    }
+
+    // Idle jobs are released at once, and the others when their threads let go of them.
+    let (stopping, (done, stopped)) = (Arc::clone(shards), bounded(1));
     let stop =
         thread::Builder::new().name("tr-stop".to_owned()).spawn(move || _ = done.send(stopping.stop()));
     stop.map_err(|error| io_error("cannot start a thread", &error))?;
-    jobs.signal(signal);
-    while jobs.are_busy() {
-        select! {
-            recv(events) -> event => event.into_iter().for_each(|event| jobs.handle(event)),
-            recv(signals.incoming) -> signal => match signals.note(signal) {
-                signal if STOP_SIGNALS.contains(&signal) => jobs.signal(signal),
-                _ => {}
-            },
+    while jobs.running().next().is_some() {
+        interrupt.into_iter().for_each(|signal| jobs.signal(signal));
+        let left = finish_by.checked_sub(now());
+        if left.is_none() {
+            // Their time counts from the first signal too.
+            later_runs.drain(..).for_each(|run| _ = run.send(SIGTERM));
         }
+        interrupt = inbox.wait(jobs, left.unwrap_or(Duration::MAX)).filter(is_stop);
     }
     match stopped.recv_timeout(RELEASE_LIMIT) {
         Ok(result) => result.unwrap_or_else(|error| report(&error.to_string())),
         Err(_) => report("some leases could not be released, and will expire"),
     }
-    Ok(signal)
+    Ok(())
 }
 
 fn reload(options: &CronOptions, shards: &Shards, jobs: &mut Jobs<'_>) {

@@ -15,6 +15,7 @@ use super::supervisor::Supervisor;
 use super::term::{Holder, Term};
 use crate::lines::rfc3339;
 use crate::output::{CliError, io_error, report};
+use crate::text::counted;
 
 /// How often a job looks for an operator's requests.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,9 +114,18 @@ impl<'a> Job<'a> {
         let (ending, output) =
             supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
         let outcome = ending.outcome();
-        let output =
-            if matches!(outcome, RunOutcome::Failed | RunOutcome::TimedOut) { output } else { String::new() };
-        Ok((ending, RunResult { due, outcome, detail: ending.to_string(), output }))
+        let mut detail = ending.to_string();
+        if output.dropped_lines > 0 {
+            let loss = describe_dropped(output.dropped_lines);
+            report(&format!("{}{loss}", invocation.output_prefix.as_deref().unwrap_or_default()));
+            detail = format!("{detail}; {loss}");
+        }
+        let output = if matches!(outcome, RunOutcome::Failed | RunOutcome::TimedOut) {
+            output.into_text()
+        } else {
+            String::new()
+        };
+        Ok((ending, RunResult { due, outcome, detail, output }))
     }
 
     /// Records the result of a run that completes no due time.
@@ -156,6 +166,10 @@ impl<'a> Job<'a> {
             self.invocation.output_prefix.as_deref().unwrap_or("")
         ));
     }
+}
+
+pub(super) fn describe_dropped(lines: usize) -> String {
+    format!("dropped {} of output that nobody read in time", counted(lines, "line"))
 }
 
 fn with_due(invocation: Invocation, due: SystemTime) -> Invocation {

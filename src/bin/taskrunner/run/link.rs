@@ -5,6 +5,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const WRITE_LIMIT: Duration = Duration::from_millis(50);
 
 /// The supervisor's end.
 pub(super) struct KeeperLink {
-    socket: UnixStream,
+    socket: Arc<UnixStream>,
     /// Disconnects if the keeper ends without a report.
     pub(super) report: Receiver<Report>,
 }
@@ -32,9 +33,10 @@ impl KeeperLink {
     pub(super) fn open(socket: UnixStream, input: Option<BorrowedFd<'_>>) -> io::Result<Self> {
         socket.set_write_timeout(Some(WRITE_LIMIT))?;
         let (sender, report) = bounded(1);
-        let reader = BufReader::new(socket.try_clone()?);
+        let socket = Arc::new(socket);
+        let reader = Arc::clone(&socket);
         thread::Builder::new().name("tr-keeper".to_owned()).spawn(move || {
-            for line in reader.lines().map_while(Result::ok) {
+            for line in BufReader::new(&*reader).lines().map_while(Result::ok) {
                 match Report::parse(&line) {
                     Some(report) => _ = sender.send(report),
                     None => output::report(&line),

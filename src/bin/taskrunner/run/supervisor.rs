@@ -4,6 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -13,7 +14,7 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use taskrunner::election::Reason;
 
-use super::capture::Capture;
+use super::capture::{Capture, Captured};
 use super::children::Keepers;
 use super::exit::Ending;
 use super::invocation::Invocation;
@@ -57,19 +58,22 @@ struct Observed {
 
 impl Supervisor<'_> {
     /// Returns when the command and everything that it has started have ended, with the end of its output if that is captured.
-    pub(super) fn run(&self, term: &Term<'_>) -> io::Result<(Ending, String)> {
+    pub(super) fn run(&self, term: &Term<'_>) -> io::Result<(Ending, Captured)> {
+        // A start needs several more open files than a run, so jobs that are due together take turns.
+        static STARTING: Mutex<()> = Mutex::new(());
+        let turn = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         // Either may have happened while the start was being recorded.
         if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
-            return Ok((Ending::Stopped(ExitStatus::from_raw(signal)), String::new()));
+            return Ok((Ending::Stopped(ExitStatus::from_raw(signal)), Captured::default()));
         }
         if self.ends_with_term && !term.leadership.is_valid() || term.lease_remaining().is_zero() {
-            return Ok((Ending::Demoted(term.demotion_reason()), String::new()));
+            return Ok((Ending::Demoted(term.demotion_reason()), Captured::default()));
         }
         let (until, input) = (deadline(term), self.invocation.open_input()?);
         let (ours, theirs) = UnixStream::pair()?;
         let (keeper, capture) = self.start_keeper(theirs, term.leadership.token(), until)?;
         let link = KeeperLink::open(ours, input.as_ref().map(AsFd::as_fd));
-        drop(input);
+        drop((input, turn));
         let observed = link.map(|link| self.watch(keeper, &link, term, until));
         let has_ended = matches!(observed, Ok(Observed { report: Some(Report::Ended { .. }), .. }));
         self.kill_all(keeper, term, has_ended)?;

@@ -6,9 +6,11 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Sender;
-use taskrunner::election::{Leadership, RunLog};
+use signal_hook::consts::SIGTERM;
+use taskrunner::election::{Leadership, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
+use super::open_files::make_room;
 use crate::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::output::{CliError, report};
 use crate::run::children::Keepers;
@@ -36,11 +38,12 @@ pub(super) enum JobEvent {
 
 pub(super) struct Jobs<'a> {
     options: &'a CronOptions,
-    group: &'a str,
+    shards: &'a Shards,
     log: RunLog,
     keepers: Arc<Keepers>,
     events: Sender<JobEvent>,
     slots: BTreeMap<String, Slot>,
+    max_running: usize,
     poll_at: Duration,
     /// The server's clock minus ours in seconds, and the time of the last request. `None` while Redis does not answer.
     polled: Option<(f64, Option<SystemTime>)>,
@@ -59,22 +62,42 @@ struct Slot {
 enum SlotState {
     Idle(Box<Scheduler>),
     /// Its thread has the scheduler, and takes signals.
-    Busy(Sender<i32>),
+    Busy {
+        signals: Sender<i32>,
+        is_finishing: bool,
+    },
 }
 
 impl<'a> Jobs<'a> {
     pub(super) fn new(
         options: &'a CronOptions,
-        group: &'a str,
+        shards: &'a Shards,
         log: RunLog,
         keepers: Keepers,
         events: Sender<JobEvent>,
     ) -> Self {
         let (slots, poll_at, polled) = Default::default();
-        Self { options, group, log, keepers: Arc::new(keepers), events, slots, poll_at, polled }
+        Self {
+            options,
+            shards,
+            max_running: 0,
+            log,
+            keepers: Arc::new(keepers),
+            events,
+            slots,
+            poll_at,
+            polled,
+        }
     }
 
     pub(super) fn load(&mut self, crontab: Crontab) {
+        self.max_running = make_room(crontab.jobs.len() + self.running().count());
+        if self.max_running < crontab.jobs.len() {
+            let most = self.max_running;
+            report(&format!(
+                "the limit on open files lets only {most} jobs run at once; raise it with ulimit -n or LimitNOFILE"
+            ));
+        }
         self.slots.values_mut().for_each(|slot| slot.job = None);
         for job in crontab.jobs {
             let slot = self.slots.remove(&job.name).unwrap_or_else(|| {
@@ -107,14 +130,35 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    pub(super) fn are_busy(&self) -> bool {
-        self.slots.values().any(|slot| matches!(slot.state, SlotState::Busy(_)))
+    /// For each run in progress, whether it was asked to finish.
+    pub(super) fn running(&self) -> impl Iterator<Item = bool> {
+        self.slots.values().filter_map(|slot| match slot.state {
+            SlotState::Busy { is_finishing, .. } => Some(is_finishing),
+            SlotState::Idle(_) => None,
+        })
+    }
+
+    /// Leaves each job to another machine as soon as there is one.
+    pub(super) fn offer_all(&mut self) {
+        self.slots.keys().for_each(|name| self.shards.set_last_resort(name, true));
+    }
+
+    /// Asks the runs to finish that do not know of the stop yet. Returns where to send them further signals.
+    pub(super) fn finish(&mut self) -> Vec<Sender<i32>> {
+        let ask = |slot: &mut Slot| {
+            let SlotState::Busy { signals, is_finishing: is_finishing @ false } = &mut slot.state else {
+                return None;
+            };
+            *is_finishing = true;
+            signals.send(SIGTERM).ok().map(|()| signals.clone())
+        };
+        self.slots.values_mut().filter_map(ask).collect()
     }
 
     /// Passes a stop signal to the jobs that run.
     pub(super) fn signal(&self, signal: i32) {
         for slot in self.slots.values() {
-            if let SlotState::Busy(signals) = &slot.state {
+            if let SlotState::Busy { signals, .. } = &slot.state {
                 // Its thread may just have ended.
                 signals.send(signal).ok();
             }
@@ -135,13 +179,14 @@ impl<'a> Jobs<'a> {
                     .map(|(name, slot)| (slot.wake_at, name.clone())),
             )
         };
+        let room = self.max_running.saturating_sub(self.running().count());
         // While Redis does not answer, each job would wait for it in turn.
-        if self.polled.is_none() {
+        if self.polled.is_none() || room == 0 {
             return self.poll_at.saturating_sub(now());
         }
         let (mut due, end) = (idle(&self.slots, now()), now() + ROUND);
         due.sort();
-        for (_, name) in due.into_iter().take_while(|_| now() < end) {
+        for (_, name) in due.into_iter().take(room).take_while(|_| now() < end) {
             let slot = self.slots.remove(&name).expect("it was just listed");
             let slot = self.visit(&name, slot);
             self.slots.insert(name, slot);
@@ -227,7 +272,9 @@ impl<'a> Jobs<'a> {
             report(&format!("{name}: cannot start a thread: {error}"));
             return Slot { wake_at: now() + FAILURE_PAUSE, ..slot };
         }
-        if let SlotState::Idle(scheduler) = std::mem::replace(&mut slot.state, SlotState::Busy(relay)) {
+        if let SlotState::Idle(scheduler) =
+            std::mem::replace(&mut slot.state, SlotState::Busy { signals: relay, is_finishing: false })
+        {
             hand_in.send(scheduler).ok();
         }
         slot
@@ -254,10 +301,10 @@ impl<'a> Jobs<'a> {
             waits_for_background: linger.is_none(),
             ttl: lease.ttl,
         };
-        invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.group, job.name))
+        invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.shards.group(), job.name))
     }
 
     fn forget_removed(&mut self) {
-        self.slots.retain(|_, slot| slot.job.is_some() || matches!(slot.state, SlotState::Busy(_)));
+        self.slots.retain(|_, slot| slot.job.is_some() || matches!(slot.state, SlotState::Busy { .. }));
     }
 }

@@ -1,0 +1,100 @@
+//! Neither one job nor a deploy stops the other jobs.
+
+use taskrunner::election::RunOutcome::{Interrupted, Succeeded};
+
+use super::*;
+
+const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a ticks\n";
+
+#[test]
+fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
+    let job = JobFixture::new(Mode::Cron, "", "seq -f %01000g 6000");
+    job.miss(1);
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + TICKS));
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let (mut machine, _) = Process::capture_through(
+        &mut job.fleet.command(&["cron", "--group", "shop", "crontab"]),
+        writer.into(),
+    );
+    let detail = job.wait_for_runs(&[Succeeded]).remove(0).detail;
+    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 2);
+    let reading = thread::spawn(|| std::io::read_to_string(reader).expect("text"));
+    // A later run's output comes after all that was buffered.
+    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 3);
+    machine.signal(Signal::TERM);
+    machine.wait();
+    let printed = reading.join().expect("no panic").matches("backup: ").count();
+    assert_has(&detail, &[&format!("dropped {} lines", 6000 - printed)]);
+}
+
+/// Starts a machine after this `ulimit`, with jobs that are due together and hold on to their open files.
+fn crowded(fleet: &Fleet, limit: &str, jobs: usize) -> Process {
+    let line = |number| format!("@every 1s echo {number} >> out; exec sleep 600\n");
+    fleet.write("crontab", &String::from_iter((0..jobs).map(line)));
+    let script = format!("ulimit {limit}; exec \"$0\" cron --group shop --ttl 1h crontab");
+    let mut command = Command::new("sh");
+    command.args(["-c", &script, env!("CARGO_BIN_EXE_taskrunner")]);
+    Process::capture(command.env("REDIS_URL", fleet.server.url()).current_dir(&fleet.dir))
+}
+
+#[test]
+fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
+    for (limit, jobs) in [("-n 1024", 200), ("-S -n 64", 30)] {
+        let fleet = Fleet::new();
+        let machine = crowded(&fleet, limit, jobs);
+        for count in (10..=jobs).step_by(10) {
+            fleet.wait_for_lines("out", count);
+        }
+        assert!(!machine.printed().contains("open files"), "{}", machine.printed());
+    }
+}
+
+#[test]
+fn jobs_beyond_the_hard_limit_on_open_files_wait_for_their_turn() {
+    let fleet = Fleet::new();
+    let machine = crowded(&fleet, "-n 72", 30);
+    machine.prints("only 2 jobs run at once");
+    fleet.wait_for_lines("out", 2);
+    let mut running = taskrunner::election::groups(&fleet.store()).expect("the server answers");
+    running.retain(|job| job.last_run.is_some());
+    assert_eq!(running.len(), 2);
+    fleet.exits(&["job", "abort", "--group", running[0].name.as_ref().expect("a name")], 0);
+    fleet.wait_for_lines("out", 3);
+}
+
+#[test]
+fn other_jobs_keep_running_while_all_machines_stop_during_a_long_run() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    job.miss(1);
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + TICKS));
+    let mut first = job.start("first", &[]);
+    job.fleet.wait_for_lines("out", 1);
+    let mut second = job.start("second", &[]);
+    second.prints("scheduling");
+    first.signal(Signal::TERM);
+    job.fleet.wait_for_leader("shop/ticks", "second");
+    second.signal(Signal::TERM);
+    second.wait();
+    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 3);
+    job.fleet.write("go", "");
+    assert_eq!(first.exit_code(), 128 + 15);
+    job.wait_for_runs(&[Succeeded]);
+}
+
+#[test]
+fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; sleep 600"));
+    job.miss(1);
+    job.fleet
+        .write("crontab", &(job.fleet.read("crontab") + "# taskrunner: name=later\n0 3 29 2 * sh job.sh\n"));
+    let mut machine = job.start("first", &[]);
+    job.fleet.wait_for_leader("shop/later", "first");
+    job.fleet.wait_for_lines("out", 1);
+    machine.signal(Signal::TERM);
+    machine.prints("letting the run finish");
+    job.fleet.exits(&["job", "run", "--group", "shop/later"], 0);
+    job.fleet.wait_for_lines("out", 2);
+    machine.signal(Signal::TERM);
+    machine.wait();
+    assert_eq!(job.fleet.runs("shop/later")[0].outcome, Interrupted);
+}
