@@ -64,7 +64,7 @@ pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
 #[doc(hidden)]
-pub use record::{EndedRun, JobChange, JobState};
+pub use record::{CrontabMachine, CrontabRecord, EndedRun, JobChange, JobState};
 #[cfg(feature = "runner")]
 pub(crate) use record::{GroupKeyList, has_shards};
 pub use record::{

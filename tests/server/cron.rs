@@ -1,6 +1,7 @@
 //! `taskrunner cron`, and what its jobs share with a scheduled `taskrunner run`.
 
 mod deploys;
+mod edits;
 mod failures;
 mod files;
 mod isolation;
@@ -163,12 +164,24 @@ impl JobFixture {
         machine.wait();
         let (status, interval) = (self.status(), humantime::parse_duration(self.every).expect("a duration"));
         let first = status.next_due.expect("it was announced") - interval * count;
-        let lease = &status.lease.key;
-        let key = if self.mode == Mode::Run { term_of(lease) } else { format!("{lease}:term") };
-        let [done, next] = [first - interval, first]
-            .map(|time| time.duration_since(UNIX_EPOCH).expect("after 1970").as_micros().to_string());
-        self.fleet.server.command(&["HSET", &key, "last_due", &done, "next_due", &next, "announced", &next]);
+        let [done, next] = [first - interval, first].map(micros);
+        self.fleet.server.command(&[
+            "HSET",
+            &self.key(),
+            "last_due",
+            &done,
+            "next_due",
+            &next,
+            "announced",
+            &next,
+        ]);
         (0..count).map(|index| first + interval * index).collect()
+    }
+
+    /// The key of its record.
+    fn key(&self) -> String {
+        let lease = self.status().lease.key;
+        if self.mode == Mode::Run { term_of(&lease) } else { format!("{lease}:term") }
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
@@ -207,6 +220,10 @@ impl JobFixture {
     fn logged(&self) -> Vec<SystemTime> {
         self.fleet.read("out").lines().map(time).collect()
     }
+}
+
+fn micros(time: SystemTime) -> String {
+    time.duration_since(UNIX_EPOCH).expect("after 1970").as_micros().to_string()
 }
 
 fn time(text: &str) -> SystemTime {

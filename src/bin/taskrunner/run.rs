@@ -23,8 +23,8 @@ mod keeper;
 mod launch;
 mod link;
 mod once;
+mod planner;
 mod processes;
-mod progress;
 mod protocol;
 mod restart;
 mod schedule;
@@ -48,6 +48,7 @@ use self::job::Job;
 pub(crate) use self::keeper::run as keep;
 pub(crate) use self::launch::exec;
 use self::once::Period;
+use self::planner::{Line, Listing};
 use self::scheduler::Scheduler;
 use self::signals::Signals;
 use crate::args::RunOptions;
@@ -83,10 +84,16 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
             if !is_program(&options.command[0], None) {
                 report("the command is not an executable file on this machine, so its runs will fail");
             }
+            let digest = if options.schedule.commands_differ {
+                String::new()
+            } else {
+                command_digest(&options.command)
+            };
+            let line = Line { timetable, digest, listing: Listing::default() };
             schedule::run(
                 &candidate,
                 &job,
-                Scheduler::new(timetable, &invocation, job.log.clone()),
+                Scheduler::new(line, &invocation, job.log.clone()),
                 options.lease.wait,
             )
         }
@@ -101,10 +108,8 @@ fn invocation(options: &RunOptions) -> Invocation {
     let RunOptions { command, timeout, finish, grace, linger, lease, .. } = options;
     let (timeout, finish, grace, linger) = (*timeout, finish.unwrap_or_default(), *grace, *linger);
     let (command, env, output_prefix) = (command.clone(), Vec::new(), options.capture.then(String::new));
-    let digest = if options.schedule.commands_differ { String::new() } else { command_digest(&command) };
     Invocation {
         command,
-        digest,
         waits_for_background: false,
         env,
         input: None,

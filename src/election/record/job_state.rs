@@ -19,6 +19,8 @@ pub struct JobState {
     pub declared: Option<(String, String)>,
     pub resumed_at: Option<SystemTime>,
     pub is_run_requested: bool,
+    /// Whether its leader has found that the last run hangs.
+    pub is_hung: bool,
     pub is_abort_requested: bool,
 }
 
@@ -32,6 +34,7 @@ impl RawRecord {
             declared: text("command").zip(text("declared_by")),
             resumed_at: self.time_in("resumed").filter(|at| *at <= self.now()),
             is_run_requested: is_open("run_request"),
+            is_hung: is_open("hung"),
             is_abort_requested: is_open("abort"),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! This folder reaches a store only through `store::record`, and takes no part in an election.
 
+mod crontab;
 mod entries;
 mod groups;
 mod job_state;
@@ -10,6 +11,7 @@ mod run_log;
 mod snapshot;
 mod standby;
 
+pub use crontab::{CrontabMachine, CrontabRecord};
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 #[cfg(feature = "runner")]
 pub(crate) use groups::{GroupKeyList, has_shards};

@@ -1,5 +1,7 @@
 //! Writes a job's runs and due times to its group's record.
 
+mod edits;
+
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
@@ -46,6 +48,8 @@ pub struct JobChange<'a> {
     pub skipped: Option<(SystemTime, &'a str)>,
     pub last_due: Option<SystemTime>,
     pub next_due: Option<Option<SystemTime>>,
+    /// Marks the run in progress.
+    pub is_hung: bool,
 }
 
 #[doc(hidden)]
@@ -86,8 +90,7 @@ impl RunLog {
     /// Why the store did not answer. A replica is an error too, because it may not have the last run yet.
     pub fn status(&self) -> Result<GroupStatus, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        let record = self.call(|it| it.read_one(lease, &status_fields(), true));
-        Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.status(lease, Some(name)))
+        Ok(self.read(lease, &status_fields())?.status(lease, Some(name)))
     }
 
     /// Announces a schedule's next due time. With `last_due`, also marks all times up to that one as done.
@@ -239,6 +242,11 @@ impl RunLog {
         }
     }
 
+    fn read(&self, lease: &str, fields: &[String]) -> Result<RawRecord, Error> {
+        let record = self.call(|it| it.read_one(lease, fields, true));
+        record.map_err(|error| Error::reading("read the runs of", self.group.name(), error))
+    }
+
     /// A call that times out also fails those that wait for it, so that many jobs do not each take their turn.
     fn call<T>(
         &self,
@@ -269,23 +277,19 @@ impl RunLog {
         Self { session: Arc::clone(&self.session), group: self.group.shard(name) }
     }
 
-    /// Marks this group as a crontab. Returns the store's time, and when one of its jobs last got a request.
-    pub fn poll_crontab(&self) -> Result<(SystemTime, Option<SystemTime>), Error> {
-        let lease = Group::crontab_of(self.group.lease());
-        let poll = |session: &mut dyn RecordSession| {
-            let record = session.read_one(&lease, &["requested".to_owned()], true)?;
-            if !record.exists() {
-                session.set(&lease, &[time_field("requested", Some(record.now()))])?;
-            }
-            Ok((record.now(), record.time_in("requested")))
-        };
-        self.call(poll).map_err(|error| Error::reading("read the requests of", self.group.name(), error))
+    pub fn restore_pause(
+        &self,
+        since: Option<SystemTime>,
+        resumed_at: Option<SystemTime>,
+    ) -> Result<(), Error> {
+        let fields = [time_field("paused", since), time_field("resumed", resumed_at)];
+        let set = self.call(|it| it.set(self.group.lease(), &fields));
+        set.map_err(|error| Error::store(Operation::Record, self.group.name(), error))
     }
 
     pub fn runs(&self) -> Result<Vec<RunRecord>, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        let record = self.call(|it| it.read_one(lease, &history_fields(), true));
-        Ok(record.map_err(|error| Error::reading("read the runs of", name, error))?.history(lease, name).runs)
+        Ok(self.read(lease, &history_fields())?.history(lease, name).runs)
     }
 
     pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {
@@ -329,6 +333,7 @@ impl RunLog {
                     (ring_field("run", number), skipped.encode()),
                 ]);
             }
+            fields.extend(change.is_hung.then(|| ("hung".to_owned(), record.last_start())));
             fields.extend(change.last_due.map(|due| time_field("last_due", Some(due))));
             fields.extend(
                 change

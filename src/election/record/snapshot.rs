@@ -124,7 +124,7 @@ pub struct History {
 pub(super) fn status_fields() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by failure \
         run run_by run_seen runs last_run last_success last_due next_due revision \
-        last_output schedule command declared_by announced paused resumed run_request abort disagreement";
+        last_output schedule command declared_by announced paused resumed run_request abort hung disagreement";
     names.split(' ').map(str::to_owned).chain(slot_fields().flatten()).collect()
 }
 

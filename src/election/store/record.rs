@@ -34,7 +34,7 @@ pub trait RecordSession: Send {
     }
 
     /// Sets fields, if no term has begun after this token's and the field `revision` has this value. Returns whether
-    /// it did.
+    /// it did. On a server, the token 0 stands for a record without terms.
     fn write(
         &mut self,
         lease: &str,

@@ -167,3 +167,53 @@ fn a_restarted_command_goes_on_in_its_input() {
         Process::capture(command.stdin(fs::File::open(fleet.dir.path().join("input")).expect("a file")));
     assert_eq!(fleet.wait_for_lines("out", 2)[..2], ["a", "b"]);
 }
+
+#[test]
+fn rebalancing_does_not_bring_a_retry_back_to_a_broken_machine() {
+    let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
+    // The delay outlasts the ttl, after which a machine is owed its share.
+    let line =
+        |name| format!("# taskrunner: name={name} retries=1 retry-delay=4s\n@every 1s test -z \"$BROKEN\"\n");
+    fleet.write("crontab", &names.map(line).concat());
+    let _healthy = fleet.cron("healthy", &["--ttl", "3s"]);
+    let args = ["cron", "--group", "shop", "--wait", "100ms", "--ttl", "3s", "--name", "broken", "crontab"];
+    let broken = Process::capture(fleet.command(&args).env("BROKEN", "1"));
+    broken.prints("is retried in");
+    let retry = eventually(CAP, || {
+        let retries = names.into_iter().filter_map(|name| {
+            fleet.runs(&format!("shop/{name}")).into_iter().skip_while(|run| run.outcome != Failed).nth(1)
+        });
+        Some(Vec::from_iter(retries)).filter(|it| it.len() >= 2).ok_or("too few retries")
+    });
+    assert!(retry.iter().all(|run| run.instance.starts_with("healthy")), "{retry:?}");
+}
+
+#[test]
+fn a_prompt_retry_runs_on_another_machine_too() {
+    let job = JobFixture::new(
+        Mode::Cron,
+        "retries=1 retry-delay=20ms",
+        &format!("{LOG_DUE}; {WAIT_FOR_GO}; exit 2"),
+    );
+    job.miss(1);
+    let _first = job.lead(&[]);
+    let second = job.start("second", &[]);
+    second.prints("scheduling");
+    job.fleet.write("go", "");
+    assert_has(&job.wait_for_runs(&[Failed; 2])[1].instance, &["second"]);
+}
+
+#[test]
+fn a_hung_run_is_logged_and_notified() {
+    in_both_modes(|mode| {
+        let job = JobFixture::every("300ms", mode, "", &format!("{LOG_DUE}; sleep 600"));
+        let machine = job.start("first", &NOTIFY);
+        job.fleet.wait_for_lines("out", 1);
+        let (server, started) = (&job.fleet.server, job.status().last_run.expect("it runs").started_at);
+        let stored = server.command(&["HGET", &job.key(), "last_run"]);
+        let older = stored.text().replace(&micros(started), &micros(started - Duration::from_secs(36_000)));
+        server.command(&["HSET", &job.key(), "last_run", &older]);
+        assert_notified(&job, "hung", "still running after 10h", job.logged()[0]);
+        machine.prints("seems to hang");
+    });
+}

@@ -58,3 +58,18 @@ fn a_machine_with_many_runs_stops_although_redis_hangs() {
     machine.signal(Signal::INT);
     assert_eq!(machine.exit_code(), 130);
 }
+
+#[test]
+fn a_pause_survives_a_redis_that_restarts_empty() {
+    in_both_modes(|mode| {
+        let mut job = JobFixture::new(mode, "", LOG_DUE);
+        job.miss(1);
+        job.control("pause");
+        let (since, _machine) = (job.status().paused_since, job.lead(&SHORT_LEASE));
+        job.control("run");
+        job.wait_for_runs(&[RunOutcome::Succeeded]);
+        job.fleet.server.restart();
+        job.fleet.wait_for_leader(job.group, "first");
+        assert_eq!((job.status().paused_since, job.fleet.read("out").as_str()), (since, "\n"));
+    });
+}

@@ -34,7 +34,7 @@ pub(crate) struct CronOptions {
     #[arg(long, value_name = "ZONE")]
     pub(crate) zone: Option<String>,
 
-    /// A shell command to run after a failed, timed-out or skipped run
+    /// A shell command to run after a failed, timed-out, hung or skipped run
     #[arg(long, value_name = "COMMAND", long_help = NOTIFY)]
     pub(crate) notify: Option<String>,
 
@@ -64,14 +64,10 @@ pub(crate) struct CronOptions {
 }
 
 impl CronOptions {
-    pub(crate) fn shards<'a>(
-        &self,
-        store: RedisStore,
-        group: &str,
-        jobs: impl Iterator<Item = &'a str>,
-    ) -> ShardsBuilder {
+    /// It has no shards until the jobs are loaded.
+    pub(crate) fn shards(&self, store: RedisStore, group: &str) -> ShardsBuilder {
         let lease = &self.lease;
-        let builder = Shards::builder(store, group, jobs)
+        let builder = Shards::builder(store, group, Vec::<String>::new())
             .ttl(lease.ttl)
             .wait(lease.wait)
             .jitter(lease.jitter)

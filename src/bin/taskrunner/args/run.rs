@@ -45,7 +45,7 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) finish: Option<Duration>,
 
-    /// A shell command to run after a failed, timed-out or skipped run
+    /// A shell command to run after a failed, timed-out, hung or skipped run
     #[arg(long, value_name = "COMMAND", long_help = NOTIFY)]
     pub(crate) notify: Option<String>,
 
@@ -155,7 +155,7 @@ pub(crate) enum OnFailure {
 }
 
 pub(super) const NOTIFY: &str = "\
-A shell command to run after a failed, timed-out or skipped run
+A shell command to run after a failed, timed-out, hung or skipped run
 
 It has 30 s. It gets the job in TASKRUNNER_GROUP, the outcome in
 TASKRUNNER_STATUS, the cause in TASKRUNNER_DETAIL, the due time in

@@ -7,6 +7,7 @@ mod crontab;
 mod jobs;
 mod listing;
 mod open_files;
+mod register;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -56,26 +57,26 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
     let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let (sender, events) = unbounded();
     let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
-    let builder = options.shards(store, group, crontab.names());
+    let builder = options.shards(store, group);
     let builder = builder.on_promote(move |name, leadership| {
         _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership))
     });
     let shards = Arc::new(builder.start().map_err(failed)?);
+    let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());
+    jobs.load(crontab);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
         && error.kind() == ErrorKind::Permanent
     {
         return Err(failed(error));
     }
-    report(&format!("scheduling {} in group {group:?}", counted(crontab.jobs.len(), "job")));
-    let mut jobs = Jobs::new(options, &shards, log, keepers, sender);
-    jobs.load(crontab);
+    report(&format!("scheduling {} in group {group:?}", counted(count, "job")));
 
     let inbox = Inbox { events, signals };
     let signal = loop {
         let pause = jobs.advance();
         match inbox.wait(&mut jobs, pause) {
             Some(signal) if STOP_SIGNALS.contains(&signal) => break signal,
-            Some(SIGHUP) => reload(options, &shards, &mut jobs),
+            Some(SIGHUP) => reload(options, &mut jobs),
             _ => {}
         }
     };
@@ -144,15 +145,12 @@ fn stop(
     Ok(())
 }
 
-fn reload(options: &CronOptions, shards: &Shards, jobs: &mut Jobs<'_>) {
-    let loaded = Crontab::load(options).and_then(|crontab| {
-        shards.set_names(crontab.names()).map_err(|error| election_error(&error))?;
-        Ok(crontab)
-    });
-    match loaded {
+fn reload(options: &CronOptions, jobs: &mut Jobs<'_>) {
+    match Crontab::load(options) {
         Ok(crontab) => {
-            report(&format!("reloaded; scheduling {}", counted(crontab.jobs.len(), "job")));
+            let count = crontab.jobs.len();
             jobs.load(crontab);
+            report(&format!("reloaded; scheduling {}", counted(count, "job")));
         }
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {
             report(&format!("not reloaded, so the old jobs go on: {error}"));

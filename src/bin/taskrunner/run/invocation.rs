@@ -15,8 +15,6 @@ use sha1::{Digest, Sha1};
 #[derive(Clone)]
 pub(crate) struct Invocation {
     pub(crate) command: Vec<OsString>,
-    /// What the machines compare. Empty if their commands differ on purpose.
-    pub(crate) digest: String,
     /// Variables to set, or without a value to remove, in order.
     pub(crate) env: Vec<(String, Option<String>)>,
     /// Its standard input. Without it, the command gets that of this process.

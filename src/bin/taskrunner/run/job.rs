@@ -1,15 +1,15 @@
 //! The command together with its record in Redis, and with the command that tells somebody of a failure.
 
 use std::cell::RefCell;
-use std::thread;
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
+use crossbeam_channel::{Receiver, never};
 use taskrunner::election::{EndedRun, JobChange, RunLog, RunOutcome, RunRecord};
 
 use super::children::Keepers;
 use super::exit::{EarlyExit, Ending};
 use super::invocation::{Invocation, SharedInput};
+use super::planner::RunResult;
 use super::signals::Signals;
 use super::supervisor::Supervisor;
 use super::term::{Holder, Term};
@@ -17,34 +17,22 @@ use crate::lines::rfc3339;
 use crate::output::{CliError, io_error, report};
 use crate::text::counted;
 
-/// How often a job looks for an operator's requests.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Job<'a> {
     pub(super) signals: &'a Signals,
     pub(super) log: RunLog,
     pub(super) invocation: &'a Invocation,
-    /// A line for the shell.
-    notify: Option<&'a str>,
+    pub(super) notifier: Notifier<'a>,
     keepers: &'a Keepers,
     input: RefCell<SharedInput>,
 }
 
-/// How a run or a due time has ended.
-#[derive(Clone)]
-pub(crate) struct RunResult {
-    pub(super) due: Option<SystemTime>,
-    pub(super) outcome: RunOutcome,
-    pub(super) detail: String,
-    /// Kept only after a failure.
-    pub(super) output: String,
-}
-
-impl RunResult {
-    pub(super) fn of<'a>(&'a self, run: &'a RunRecord) -> EndedRun<'a> {
-        EndedRun { run, outcome: self.outcome, detail: &self.detail, output: &self.output }
-    }
+pub(super) struct Notifier<'a> {
+    /// For the shell.
+    line: Option<&'a str>,
+    invocation: &'a Invocation,
+    keepers: &'a Keepers,
 }
 
 impl<'a> Job<'a> {
@@ -54,7 +42,8 @@ impl<'a> Job<'a> {
         signals: &'a Signals,
         log: RunLog,
     ) -> Self {
-        Self { signals, log, invocation, notify, keepers, input: RefCell::new(SharedInput::Unused) }
+        let notifier = Notifier { line: notify, invocation, keepers };
+        Self { signals, log, invocation, notifier, keepers, input: RefCell::new(SharedInput::Unused) }
     }
 
     /// Runs the command once. Nothing depends on its record, so it runs even if that cannot be written.
@@ -72,36 +61,20 @@ impl<'a> Job<'a> {
             self.finish(term, &record, &result);
         }
         if ending.is_failure() {
-            self.notify(term, &result);
+            self.notifier.notify(term, &result);
         }
         Ok(ending)
     }
 
-    /// Like [`execute`](Self::execute), for a scheduled run: an operator can abort it, and it reads its input from the start.
-    pub(super) fn execute_abortable(
-        &self,
-        term: &Term<'_>,
-        due: Option<SystemTime>,
-    ) -> Result<(Ending, RunResult), CliError> {
-        let (log, (abort, aborts), (_running, ended)) = (self.log.clone(), bounded(1), bounded::<()>(0));
-        let watch = move || {
-            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if log.status().is_ok_and(|status| status.job.is_abort_requested) {
-                    abort.send(()).ok();
-                    return;
-                }
-            }
-        };
-        let spawned = thread::Builder::new().name("tr-abort".to_owned()).spawn(watch);
-        spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    /// A scheduled run reads its input from the start.
+    pub(super) fn rewind_input(&self) {
         if self.invocation.input.is_none() {
             self.input.borrow_mut().rewind().into_iter().for_each(report);
         }
-        self.execute(term, due, aborts)
     }
 
     /// Runs the command once, and leaves the record to the caller.
-    fn execute(
+    pub(super) fn execute(
         &self,
         term: &Term<'_>,
         due: Option<SystemTime>,
@@ -131,17 +104,19 @@ impl<'a> Job<'a> {
     /// Records the result of a run that completes no due time.
     pub(super) fn finish(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
-        let change = JobChange { ended: Some(result.of(record)), ..JobChange::default() };
+        let change = JobChange { ended: Some(ended_run(record, result)), ..JobChange::default() };
         if !term.lease_remaining().is_zero()
             && let Err(error) = self.log.change(record.token, &change)
         {
             report_unrecorded(&error);
         }
     }
+}
 
+impl Notifier<'_> {
     /// Runs the user's notification, if any. What it is told never becomes part of its command line.
     pub(super) fn notify(&self, term: &Term<'_>, result: &RunResult) {
-        let Some(line) = self.notify else { return };
+        let Some(line) = self.line else { return };
         let invocation = Invocation {
             command: ["/bin/sh", "-c", line].map(Into::into).into(),
             input: Some(result.output.as_str().into()),
@@ -149,7 +124,8 @@ impl<'a> Job<'a> {
             ..self.invocation.clone()
         };
         let invocation = result.due.into_iter().fold(invocation, with_due);
-        let invocation = invocation.with_env("TASKRUNNER_STATUS", result.outcome.as_str());
+        let status = if result.outcome == RunOutcome::Running { "hung" } else { result.outcome.as_str() };
+        let invocation = invocation.with_env("TASKRUNNER_STATUS", status);
         let invocation = &invocation.with_env("TASKRUNNER_DETAIL", &result.detail);
         // A stop does not cut it short.
         let (_sender, signals) = &Signals::relayed();
@@ -166,6 +142,10 @@ impl<'a> Job<'a> {
             self.invocation.output_prefix.as_deref().unwrap_or("")
         ));
     }
+}
+
+pub(super) fn ended_run<'a>(run: &'a RunRecord, result: &'a RunResult) -> EndedRun<'a> {
+    EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output }
 }
 
 pub(super) fn describe_dropped(lines: usize) -> String {

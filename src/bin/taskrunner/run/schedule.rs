@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::candidate::Candidate;
 use super::exit::{EarlyExit, Ending};
-use super::job::{Job, POLL_INTERVAL};
+use super::job::Job;
+use super::planner::{NextStep, POLL_INTERVAL};
 use super::protocol::now;
-use super::scheduler::{NextStep, Scheduler};
+use super::scheduler::Scheduler;
 
 /// `wait` is the longest that this machine stays out of the election after a failure.
 pub(super) fn run(
@@ -18,13 +19,10 @@ pub(super) fn run(
     loop {
         let mut observe_at = Duration::ZERO;
         let term = candidate.next_term(|| {
-            let log = job.log.clone();
-            if now() >= observe_at
-                && let Ok(status) = job.signals.interruptible(move || log.status())?
-            {
-                let (pause, disagree) = scheduler.observe(&status);
-                observe_at = now() + pause;
-                job.signals.interruptible(disagree)?;
+            if now() >= observe_at {
+                let (mut standby, id) = (scheduler.clone(), candidate.elector().id().to_owned());
+                (observe_at, scheduler) =
+                    job.signals.interruptible(move || (standby.observe(&id) + now(), standby))?;
             }
             Ok(())
         })?;
@@ -39,7 +37,7 @@ pub(super) fn run(
                         return Ok(ending);
                     }
                 }
-                NextStep::HandOver(left) => {
+                NextStep::HandOver { left, .. } => {
                     // A machine that is alone must be back in time for the next run.
                     term.hand_over("a scheduled run has failed", wait.min(left / 4));
                     break;

@@ -63,6 +63,31 @@ impl CronJob {
         in_home.into_iter().flatten().chain([self.shell(), "-c", command.unwrap_or(&self.command)]).collect()
     }
 
+    /// What an unnamed job is known by.
+    pub(super) fn text(&self) -> String {
+        format!("{}\n{}", self.command, self.input)
+    }
+
+    /// Tells two definitions apart.
+    pub(super) fn digest(&self, with_command: bool) -> String {
+        let Timetable { schedule, missed, max_late, retries, retry_delay } = &self.timetable;
+        let limits = [self.timeout, *max_late, Some(*retry_delay)]
+            .map(|it| it.unwrap_or(Duration::MAX).as_millis().to_string());
+        let mut text = format!(
+            "{} {} {} {retries} {}\n",
+            self.name,
+            schedule.timing(),
+            missed.as_str(),
+            limits.join(" ")
+        );
+        if with_command {
+            text.extend(
+                self.env.iter().map(|(name, value)| format!("{name}={value}\n")).chain([self.text()]),
+            );
+        }
+        short_digest(text.as_bytes())
+    }
+
     pub(super) fn shell(&self) -> &str {
         self.variable("SHELL").unwrap_or("/bin/sh")
     }
@@ -139,19 +164,18 @@ impl Crontab {
     /// A job without a name is named after its command, so that it keeps its history if its line or its time changes.
     fn with_names(mut self) -> Result<Self, (usize, String)> {
         let mut counts = HashMap::<String, usize>::new();
-        let text = |job: &CronJob| format!("{}\n{}", job.command, job.input);
         self.jobs
             .iter()
             .filter(|job| job.name.is_empty())
-            .for_each(|job| *counts.entry(text(job)).or_default() += 1);
+            .for_each(|job| *counts.entry(job.text()).or_default() += 1);
         let mut lines = HashMap::new();
         for job in &mut self.jobs {
             if job.name.is_empty() {
-                let timing = if counts[&text(job)] > 1 { job.timetable.schedule.timing() } else { "" };
+                let timing = if counts[&job.text()] > 1 { job.timetable.schedule.timing() } else { "" };
                 job.name = format!(
                     "{}-{}",
                     program_name(&job.command),
-                    short_digest((text(job) + timing).as_bytes())
+                    short_digest((job.text() + timing).as_bytes())
                 );
             }
             if let Some(first) = lines.insert(job.name.clone(), job.line) {

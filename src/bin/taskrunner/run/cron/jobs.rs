@@ -11,14 +11,16 @@ use taskrunner::election::{Leadership, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use super::open_files::make_room;
+use super::register::Register;
 use crate::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::output::{CliError, report};
 use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
-use crate::run::job::{Job, POLL_INTERVAL};
+use crate::run::job::Job;
+use crate::run::planner::{Line, Listing, NextStep, POLL_INTERVAL, Work};
 use crate::run::protocol::now;
-use crate::run::scheduler::{NextStep, Scheduler, Work};
+use crate::run::scheduler::Scheduler;
 use crate::run::signals::Signals;
 use crate::run::term::{Holder, Term};
 
@@ -28,6 +30,8 @@ const ROUND: Duration = Duration::from_millis(100);
 const CLOCK_TOLERANCE: f64 = 0.5;
 /// The pause of a job whose command or thread the system has refused.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// Fewer failed polls in a row may be just machines that reload at the same time.
+const QUIET_POLLS: u32 = 5;
 const DAEMON_LINGER: Duration = Duration::from_secs(3);
 
 pub(super) enum JobEvent {
@@ -43,6 +47,11 @@ pub(super) struct Jobs<'a> {
     keepers: Arc<Keepers>,
     events: Sender<JobEvent>,
     slots: BTreeMap<String, Slot>,
+    register: Register<'a>,
+    /// A file that Redis does not know yet. Its jobs must be in the catalog before this machine takes their leases.
+    pending: Option<Crontab>,
+    is_stopping: bool,
+    failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
     /// The server's clock minus ours in seconds, and the time of the last request. `None` while Redis does not answer.
@@ -54,6 +63,9 @@ struct Slot {
     job: Option<CronJob>,
     /// Its definition has changed since its scheduler last saw it.
     is_changed: bool,
+    listing: Listing,
+    /// What the shards were last told.
+    is_last_resort: Option<bool>,
     state: SlotState,
     leadership: Option<Leadership>,
     wake_at: Duration,
@@ -76,21 +88,35 @@ impl<'a> Jobs<'a> {
         keepers: Keepers,
         events: Sender<JobEvent>,
     ) -> Self {
-        let (slots, poll_at, polled) = Default::default();
+        let (slots, pending, is_stopping, failed_polls, max_running, poll_at, polled) = Default::default();
+        let (register, keepers) = (Register::new(log.clone(), shards), Arc::new(keepers));
         Self {
             options,
             shards,
-            max_running: 0,
             log,
-            keepers: Arc::new(keepers),
+            keepers,
             events,
             slots,
+            register,
+            pending,
+            is_stopping,
+            failed_polls,
+            max_running,
             poll_at,
             polled,
         }
     }
 
     pub(super) fn load(&mut self, crontab: Crontab) {
+        self.register.load(&crontab, self.options.commands_differ);
+        self.pending = Some(crontab);
+        self.poll();
+    }
+
+    fn apply(&mut self, crontab: Crontab) {
+        if let Err(error) = self.shards.set_names(crontab.names()) {
+            report(&error.to_string());
+        }
         self.max_running = make_room(crontab.jobs.len() + self.running().count());
         if self.max_running < crontab.jobs.len() {
             let most = self.max_running;
@@ -101,14 +127,32 @@ impl<'a> Jobs<'a> {
         self.slots.values_mut().for_each(|slot| slot.job = None);
         for job in crontab.jobs {
             let slot = self.slots.remove(&job.name).unwrap_or_else(|| {
-                let scheduler =
-                    Scheduler::new(job.timetable.clone(), &self.invocation(&job), self.log.of_job(&job.name));
-                let state = SlotState::Idle(Box::new(scheduler));
-                Slot { job: None, is_changed: false, state, leadership: None, wake_at: Duration::ZERO }
+                let listing = Listing::default();
+                let scheduler = Scheduler::new(
+                    self.line(&job, &listing),
+                    &self.invocation(&job),
+                    self.log.of_job(&job.name),
+                );
+                let (state, wake_at) = (SlotState::Idle(Box::new(scheduler)), Duration::ZERO);
+                Slot {
+                    job: None,
+                    is_changed: false,
+                    listing,
+                    is_last_resort: None,
+                    state,
+                    leadership: None,
+                    wake_at,
+                }
             });
             self.slots.insert(
                 job.name.clone(),
-                Slot { job: Some(job), is_changed: true, wake_at: Duration::ZERO, ..slot },
+                Slot {
+                    job: Some(job),
+                    is_changed: true,
+                    is_last_resort: None,
+                    wake_at: Duration::ZERO,
+                    ..slot
+                },
             );
         }
         self.forget_removed();
@@ -117,6 +161,8 @@ impl<'a> Jobs<'a> {
     pub(super) fn handle(&mut self, event: JobEvent) {
         match event {
             JobEvent::Promoted(name, leadership) => {
+                // Another machine may just have renamed the job.
+                self.poll_at = Duration::ZERO;
                 if let Some(slot) = self.slots.get_mut(&name) {
                     (slot.leadership, slot.wake_at) = (Some(leadership), now());
                 }
@@ -140,6 +186,7 @@ impl<'a> Jobs<'a> {
 
     /// Leaves each job to another machine as soon as there is one.
     pub(super) fn offer_all(&mut self) {
+        self.is_stopping = true;
         self.slots.keys().for_each(|name| self.shards.set_last_resort(name, true));
     }
 
@@ -195,21 +242,31 @@ impl<'a> Jobs<'a> {
         next.unwrap_or(self.poll_at).saturating_sub(now())
     }
 
-    /// One read tells whether any job has a request, and whether the clock has jumped.
+    /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
-        let polled = self.log.poll_crontab().ok().map(|(time, requested)| {
-            (
-                time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() - now().as_secs_f64(),
-                requested,
-            )
-        });
+        let record = self.register.poll();
+        self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
+        match &record {
+            Ok(_) => self.follow_catalog(),
+            Err(error) if self.failed_polls == QUIET_POLLS => {
+                report(&format!("the jobs are waiting for Redis: {error}"))
+            }
+            Err(_) => {}
+        }
+        let offset = |time: SystemTime| {
+            time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() - now().as_secs_f64()
+        };
+        let polled = record.ok().map(|record| (offset(record.now), record.requested));
         let is_same = self
             .polled
             .zip(polled)
             .is_some_and(|(old, new)| (old.0 - new.0).abs() < CLOCK_TOLERANCE && old.1 == new.1);
         if !is_same {
-            let held = self.slots.values_mut().filter(|slot| slot.leadership.is_some());
-            held.for_each(|slot| slot.wake_at = slot.wake_at.min(now()));
+            // A standby has to know of a pause too, in case Redis loses it. The leaders go first.
+            for slot in self.slots.values_mut() {
+                let delay = if slot.leadership.is_some() { Duration::ZERO } else { ROUND };
+                slot.wake_at = slot.wake_at.min(now() + delay);
+            }
             self.polled = polled;
         }
         // A job that has moved away is watched again.
@@ -221,23 +278,35 @@ impl<'a> Jobs<'a> {
         self.poll_at = now() + if polled.is_some() { POLL_INTERVAL } else { POLL_INTERVAL / 5 };
     }
 
+    fn follow_catalog(&mut self) {
+        if let Some(crontab) = self.pending.take() {
+            self.apply(crontab);
+        }
+        for (name, listing) in self.register.take_catalog().into_iter().flat_map(|catalog| catalog.listings())
+        {
+            if let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.listing != listing) {
+                (slot.listing, slot.is_changed) = (listing, true);
+            }
+        }
+    }
+
     fn visit(&self, name: &str, mut slot: Slot) -> Slot {
         let (SlotState::Idle(scheduler), Some(job)) = (&mut slot.state, &slot.job) else { return slot };
         if std::mem::take(&mut slot.is_changed) {
-            scheduler.redefine(job.timetable.clone(), &self.invocation(job));
+            scheduler.planner.redefine(self.line(job, &slot.listing));
+        }
+        let is_last_resort = self.is_stopping || scheduler.planner.avoids_job();
+        if slot.is_last_resort.replace(is_last_resort) != Some(is_last_resort) {
+            self.shards.set_last_resort(name, is_last_resort);
         }
         let pause = match slot.leadership.clone().filter(Leadership::is_valid) {
-            None => scheduler.log.status().map_or(POLL_INTERVAL, |status| {
-                let (pause, disagree) = scheduler.observe(&status);
-                disagree();
-                pause
-            }),
+            None => scheduler.observe(self.shards.id()),
             Some(leadership) => match scheduler.plan(&leadership) {
                 NextStep::Sleep(time) => time,
                 NextStep::Work(work) => return self.start(name, slot, leadership, work),
-                NextStep::HandOver(left) => {
+                NextStep::HandOver { left, is_retry } => {
                     // A machine that is alone must be back in time for the next run.
-                    if left / 4 >= self.options.lease.wait {
+                    if left / 4 >= self.options.lease.wait || is_retry && self.shards.status().members > 1 {
                         leadership.step_down();
                     }
                     Duration::ZERO
@@ -280,17 +349,22 @@ impl<'a> Jobs<'a> {
         slot
     }
 
+    fn line(&self, job: &CronJob, listing: &Listing) -> Line {
+        let digest =
+            (!self.options.commands_differ).then(|| command_digest(&[job.shell(), "-c", &job.command]));
+        Line {
+            timetable: job.timetable.clone(),
+            digest: digest.unwrap_or_default(),
+            listing: listing.clone(),
+        }
+    }
+
     fn invocation(&self, job: &CronJob) -> Invocation {
-        let CronOptions { finish, grace, linger, lease, commands_differ, .. } = self.options;
+        let CronOptions { finish, grace, linger, lease, .. } = self.options;
         let hidden = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
         let set = job.env.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
         let invocation = Invocation {
             command: job.words().into_iter().map(Into::into).collect(),
-            digest: if *commands_differ {
-                String::new()
-            } else {
-                command_digest(&[job.shell(), "-c", &job.command])
-            },
             env: hidden.into_iter().chain(set).collect(),
             input: Some(job.input.as_str().into()),
             output_prefix: Some(format!("{}: ", job.name)),

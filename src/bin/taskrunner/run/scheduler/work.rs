@@ -3,88 +3,47 @@
 use std::thread;
 use std::time::SystemTime;
 
-use humantime::format_duration;
+use crossbeam_channel::{RecvTimeoutError, bounded};
 use taskrunner::election::{Error, JobChange, RunLog, RunOutcome};
 
-use super::{MAX_ABANDONED, RETRY_PAUSE, Scheduler};
+use super::{RETRY_PAUSE, Scheduler, job_change};
 use crate::lines::rfc3339;
+use crate::output::{CliError, io_error};
 use crate::run::exit::{EarlyExit, Ending};
-use crate::run::job::{Job, RunResult};
-use crate::run::progress::SkipReason;
+use crate::run::job::{Job, ended_run};
+use crate::run::planner::{POLL_INTERVAL, RunResult, Work};
 use crate::run::protocol::now;
 use crate::run::term::Term;
 
-/// A keeper that is killed in this many runs in a row is the command's doing, as with `kill -9 0`.
-const MAX_KILLED_KEEPERS: u32 = 3;
-
-pub(crate) enum Work {
-    Due(DueRun),
-    /// The run that an operator has asked for.
-    Requested,
-    Notify(RunResult),
-}
-
-pub(crate) struct DueRun {
-    pub(super) due: SystemTime,
-    pub(super) done_until: SystemTime,
-    pub(super) has_retry: bool,
-    /// It has lost its machine too often to be started again.
-    pub(super) is_hopeless: bool,
-}
-
-pub(super) struct FinishedRun {
-    result: RunResult,
-    /// `None` if it is retried.
-    done_until: Option<SystemTime>,
-    /// Whether the job is at fault.
-    is_failure: bool,
-}
-
 impl Scheduler {
     /// Returns how the command has ended, if it ran.
-    pub(crate) fn perform(
+    pub(in crate::run) fn perform(
         &mut self,
         work: Work,
         term: &Term<'_>,
         job: &Job<'_>,
     ) -> Result<Option<Ending>, EarlyExit> {
         let planned = match work {
-            Work::Due(run) => Some(run),
-            Work::Requested => None,
+            Work::Run(planned) => planned,
             Work::Notify(result) => {
-                job.notify(term, &result);
+                job.notifier.notify(term, &result);
                 return Ok(None);
             }
         };
-        let due = planned.as_ref().map(|run| run.due);
+        let due = planned.map(|run| run.due);
         let Some(record) = self.retry(term, job, false, |log| log.start(&term.leadership, due))? else {
             return Ok(None);
         };
-        self.known.iter_mut().for_each(|known| known.unfinished = due);
-        let name = due
-            .map_or_else(|| "the requested run".to_owned(), |due| format!("the run due at {}", rfc3339(due)));
-        let (mut run, ending) =
-            match (self.unrecorded.take().filter(|run| due.is_some() && run.result.due == due), &planned) {
-                (Some(mut run), _) => {
-                    run.result.detail =
-                        format!("{}; recorded late", run.result.detail.trim_end_matches("; recorded late"));
-                    (run, None)
-                }
-                (None, Some(DueRun { is_hopeless: true, done_until, .. })) => {
-                    let detail = format!(
-                        "not started again, because {MAX_ABANDONED} runs lost their machine or Redis"
-                    );
-                    self.say(&format!("{name} failed: {detail}"));
-                    let result =
-                        RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() };
-                    (FinishedRun { result, done_until: Some(*done_until), is_failure: true }, None)
-                }
-                _ => {
-                    let (ending, result) = job.execute_abortable(term, due)?;
-                    (self.term.idle_since, self.term.has_failed) = (None, ending.may_succeed_elsewhere());
-                    (self.judge(&name, planned.as_ref(), ending, result), Some(ending))
-                }
-            };
+        let (run, ending) = match self.planner.started(planned, record.started_at) {
+            Some(run) => (run, None),
+            None => {
+                let (ending, result) = self
+                    .execute(term, job, due)
+                    .inspect_err(|_| job.finish(term, &record, &self.planner.refused()))?;
+                (self.planner.ended(ending, result), Some(ending))
+            }
+        };
+        run.message.iter().for_each(|message| self.say(message));
         if run.result.outcome == RunOutcome::Interrupted {
             job.finish(term, &record, &run.result);
             if !matches!(ending, Some(Ending::Stopped(_))) {
@@ -92,68 +51,55 @@ impl Scheduler {
             }
             return Ok(ending);
         }
-        run.done_until = run.done_until.filter(|_| due.is_some());
-        let merged = due.zip(run.done_until).and_then(|(due, until)| {
-            let first = self.timetable.schedule.next_after(due).filter(|first| *first <= until)?;
-            Some((first, self.describe_skipped(first, until, SkipReason::Covered)))
-        });
-        let change = JobChange {
-            ended: Some(run.result.of(&record)),
-            skipped: merged.as_ref().map(|(first, detail)| (*first, &**detail)),
-            last_due: run.done_until,
-            ..JobChange::default()
-        };
+        let change = JobChange { ended: Some(ended_run(&record, &run.result)), ..job_change(&run.change) };
         let recorded = self.retry(term, job, true, |log| log.change(record.token, &change));
-        if !matches!(recorded, Ok(Some(()))) && due.is_some() {
-            self.say(&format!("{name} may be repeated, because its result could not be recorded"));
-            self.unrecorded = Some(run);
+        if let Some(due) = due.filter(|_| !matches!(recorded, Ok(Some(())))) {
+            self.say(&format!(
+                "the run due at {} may be repeated, because its result could not be recorded",
+                rfc3339(due)
+            ));
             return recorded.map(|_| ending);
         }
-        run.done_until.into_iter().for_each(|done_until| self.note_done(done_until));
-        if let Some((first, detail)) = merged {
+        self.planner.recorded(&run);
+        if let Some((first, detail)) = change.skipped {
             // Nothing is lost, so this must not match an alert on "skipping".
             self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(first)));
         }
-        if run.is_failure && (run.done_until.is_some() || due.is_none()) {
-            job.notify(term, &run.result);
+        if run.notifies {
+            job.notifier.notify(term, &run.result);
         }
         recorded.map(|_| ending)
     }
 
-    /// Decides what follows from a run, and reports it.
-    fn judge(
+    /// Runs the command, while another thread follows the record.
+    fn execute(
         &mut self,
-        name: &str,
-        planned: Option<&DueRun>,
-        ending: Ending,
-        mut result: RunResult,
-    ) -> FinishedRun {
-        self.killed_keepers =
-            if ending == Ending::KeeperKilled { self.killed_keepers.saturating_add(1) } else { 0 };
-        let is_failure = ending.is_failure() || self.killed_keepers >= MAX_KILLED_KEEPERS;
-        if self.killed_keepers >= MAX_KILLED_KEEPERS {
-            result.outcome = RunOutcome::Failed;
-        }
-        let is_retried = is_failure && planned.is_some_and(|run| run.has_retry);
-        match (result.outcome, planned) {
-            (RunOutcome::Succeeded, _) => {}
-            (RunOutcome::Interrupted, Some(_)) => {
-                self.say(&format!("{name} was interrupted and will be repeated: {ending}"));
-            }
-            (RunOutcome::Interrupted, None) => self.say(&format!("{name} was interrupted: {ending}")),
-            _ if is_retried => {
-                self.say(&format!(
-                    "{name} failed, and is retried in {}: {ending}",
-                    format_duration(self.timetable.retry_delay)
-                ));
-            }
-            _ => self.say(&format!("{name} failed: {ending}")),
-        }
-        FinishedRun {
-            result,
-            done_until: planned.filter(|_| !is_retried).map(|run| run.done_until),
-            is_failure,
-        }
+        term: &Term<'_>,
+        job: &Job<'_>,
+        due: Option<SystemTime>,
+    ) -> Result<(Ending, RunResult), CliError> {
+        thread::scope(|scope| {
+            let (notifier, (abort, aborts), (_running, ended)) =
+                (&job.notifier, bounded(1), bounded::<()>(0));
+            let watch = move || {
+                while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let Ok(status) = self.log.status() else { continue };
+                    if status.job.is_abort_requested {
+                        abort.send(()).ok();
+                        return;
+                    }
+                    if let Ok(record) = self.with_history(&status)
+                        && let Ok(Some(hung)) = self.decide(|planner| planner.watch(&record))
+                    {
+                        notifier.notify(term, &hung);
+                    }
+                }
+            };
+            let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
+            spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+            job.rewind_input();
+            job.execute(term, due, aborts)
+        })
     }
 
     /// Calls Redis at least once, and repeats the call until it succeeds. Returns `None` if the term ends first.

@@ -1,6 +1,6 @@
 -- Sets fields of the term key, unless another term has begun or the fields have changed since they were read.
 -- KEYS: lease, term.
--- ARGV: token, the revision that was read, then fields and values, which include a new revision.
+-- ARGV: token (0 for a record without terms), the revision that was read, then fields and values, which include a new revision.
 --#include "includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)
@@ -11,6 +11,6 @@ if refused then return refused end
 
 local holder = redis.call('GET', lease)
 local term = redis.call('HMGET', term_key, 'token', 'holder', 'revision')
-if term[1] ~= token or (holder and holder ~= term[2]) or (term[3] or '') ~= revision then return 0 end
+if (term[1] or '0') ~= token or (holder and holder ~= term[2]) or (term[3] or '') ~= revision then return 0 end
 redis.call('HSET', term_key, unpack(fields))
 return 1

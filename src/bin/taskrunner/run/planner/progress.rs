@@ -2,13 +2,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use taskrunner::election::{GroupStatus, RunOutcome};
+use taskrunner::election::RunOutcome;
 use taskrunner::runner::Missed;
 
+use super::record::Record;
+use crate::text::counted;
 use crate::timetable::Timetable;
 
 /// The resolution of due times.
 pub(super) const TICK: Duration = Duration::from_millis(1);
+/// The most skipped due times that one entry of the history counts.
+const MAX_COUNTED: usize = 1000;
 
 /// How far the group has got.
 #[derive(Clone, Copy)]
@@ -20,9 +24,11 @@ pub(super) struct Progress {
     pub(super) announced: Option<SystemTime>,
     /// The due time of the last run, if that did not succeed. It is still open unless it is done.
     pub(super) unfinished: Option<SystemTime>,
-    resumed_at: Option<SystemTime>,
+    pub(super) resumed_at: Option<SystemTime>,
+    /// When the job was last added to its crontab.
+    pub(super) listed_at: Option<SystemTime>,
     /// When the last run began, if it had no due time and succeeded.
-    ran_unscheduled_at: Option<SystemTime>,
+    pub(super) ran_unscheduled_at: Option<SystemTime>,
 }
 
 /// What the leader does next. Each has the progress that follows from it.
@@ -38,23 +44,43 @@ pub(super) enum SkipReason {
     Missed,
     TooLate,
     Paused,
+    Removed,
     /// Another run has done their work.
     Covered,
 }
 
-impl From<&GroupStatus> for Progress {
-    fn from(status: &GroupStatus) -> Self {
-        let run = status.last_run.as_ref();
+impl SkipReason {
+    pub(super) fn describe(self, timetable: &Timetable, first: SystemTime, until: SystemTime) -> String {
+        let times = std::iter::successors(Some(first), |time| timetable.schedule.next_after(*time));
+        let count = match times.take_while(|time| *time <= until).take(MAX_COUNTED + 1).count() {
+            count @ ..=MAX_COUNTED => counted(count, "due time"),
+            _ => format!("more than {MAX_COUNTED} due times"),
+        };
+        let why = match self {
+            Self::Missed => "no machine was free to run the job, or its last run was still going",
+            Self::TooLate => "the run would have been too late",
+            Self::Paused => "the job was paused",
+            Self::Removed => "the job was removed from the crontab",
+            Self::Covered => "a later run has made up for it",
+        };
+        format!("{count}; {why}")
+    }
+}
+
+impl From<&Record> for Progress {
+    fn from(record: &Record) -> Self {
+        let run = record.last_run.as_ref();
         let (succeeded, other) = (
             run.filter(|it| it.outcome == RunOutcome::Succeeded),
             run.filter(|it| it.outcome != RunOutcome::Succeeded),
         );
         Self {
-            now: status.now,
-            done_until: status.last_due,
-            announced: status.job.announced,
+            now: record.now,
+            done_until: record.last_due,
+            announced: record.announced,
             unfinished: other.and_then(|run| run.due),
-            resumed_at: status.job.resumed_at,
+            resumed_at: record.pause.resumed_at,
+            listed_at: None,
             ran_unscheduled_at: succeeded.filter(|run| run.due.is_none()).map(|run| run.started_at),
         }
     }
@@ -82,7 +108,9 @@ impl Progress {
                 );
             Some(Step::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
         };
-        if let Some(step) = skip(self.resumed_at, SkipReason::Paused) {
+        if let Some(step) =
+            skip(self.resumed_at, SkipReason::Paused).or_else(|| skip(self.listed_at, SkipReason::Removed))
+        {
             return step;
         }
         // An interrupted run is repeated under every policy.
@@ -137,6 +165,7 @@ mod tests {
             announced,
             unfinished,
             resumed_at: None,
+            listed_at: None,
             ran_unscheduled_at: None,
         }
     }

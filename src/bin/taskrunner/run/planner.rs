@@ -1,0 +1,20 @@
+//! What a scheduled job does next on one machine, for `run` and for `cron`. No I/O, clock or thread.
+//!
+//! Each event is a method of [`Planner`] that takes the job's [`Record`], which has the time, and returns a [`Decision`].
+//! Every due time ends in the history as a run or as skipped. It is marked as done in the write that records that, so the
+//! next leader repeats a run that has no result.
+
+mod catalog;
+mod leading;
+mod progress;
+mod record;
+mod running;
+mod standby;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub(super) use self::catalog::{Catalog, Listed, Listing};
+pub(super) use self::leading::{NextStep, Work};
+pub(super) use self::record::{Change, Record, Write};
+pub(super) use self::state::{Decision, Line, POLL_INTERVAL, Planner, RunResult};

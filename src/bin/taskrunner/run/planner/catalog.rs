@@ -1,0 +1,152 @@
+//! Which jobs a crontab has and had, since when, and which names belong to one job.
+//!
+//! The stored form has a line for each name: `NAME JOB COMMAND TIMING SINCE REMOVED`, with times in Unix ms or `-`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// How many names that have left the file are remembered.
+const MAX_REMOVED: usize = 1000;
+
+/// A job in a file, with digests of its command and its schedule.
+#[derive(Clone, Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) command: String,
+    pub(crate) timing: String,
+}
+
+/// What the catalog says about a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Listing {
+    pub(crate) is_in_crontab: bool,
+    /// When it was last added. `None` if that was before the catalog began.
+    pub(super) since: Option<SystemTime>,
+    /// Its names in other versions of the file.
+    pub(super) aliases: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Catalog(Vec<Entry>);
+
+#[derive(Clone, Debug)]
+struct Entry {
+    line: Listed,
+    /// The same for all names of one job, of which at most one is in the file.
+    job: u64,
+    since: Option<SystemTime>,
+    removed_at: Option<SystemTime>,
+}
+
+impl Catalog {
+    /// The catalog of a crontab that has none. An older release may have run its jobs.
+    pub(crate) fn first(file: &[Listed]) -> Self {
+        Self(
+            (0..)
+                .zip(file)
+                .map(|(job, line)| Entry { line: line.clone(), job, since: None, removed_at: None })
+                .collect(),
+        )
+    }
+
+    pub(crate) fn parse(text: &str) -> Self {
+        let time = |word: &str| UNIX_EPOCH.checked_add(Duration::from_millis(word.parse().ok()?));
+        let entry = |line: &str| {
+            let [name, job, command, timing, since, removed, ..] = Vec::from_iter(line.split(' '))[..] else {
+                return None;
+            };
+            let line =
+                Listed { name: name.to_owned(), command: command.to_owned(), timing: timing.to_owned() };
+            Some(Entry { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed) })
+        };
+        Self(text.lines().filter_map(entry).collect())
+    }
+
+    /// The catalog after a machine has loaded this file.
+    pub(crate) fn with_file(&self, file: &[Listed], now: SystemTime) -> Self {
+        let unused = self.0.iter().map(|entry| entry.job + 1).max().unwrap_or(0);
+        let listed =
+            file.iter().zip(self.predecessors(file)).zip(unused..).map(|((line, old), unused)| Entry {
+                line: line.clone(),
+                job: old.map_or(unused, |old| old.job),
+                since: old.filter(|old| old.removed_at.is_none()).map_or(Some(now), |old| old.since),
+                removed_at: None,
+            });
+        let names: HashSet<_> = file.iter().map(|line| &line.name).collect();
+        let removed = self.0.iter().filter(|entry| !names.contains(&entry.line.name));
+        let mut removed =
+            Vec::from_iter(removed.map(|it| Entry { removed_at: it.removed_at.or(Some(now)), ..it.clone() }));
+        removed.sort_by_key(|entry| Reverse(entry.removed_at));
+        Self(listed.chain(removed.into_iter().take(MAX_REMOVED)).collect())
+    }
+
+    /// The entry that each line continues: one with its name, or else with its command. No job is continued twice.
+    fn predecessors(&self, file: &[Listed]) -> Vec<Option<&Entry>> {
+        let jobs: HashMap<_, _> = self.0.iter().map(|entry| (&entry.line.name, entry.job)).collect();
+        let keys = |line: &Listed| {
+            let job = jobs.get(&line.name).map(u64::to_string).unwrap_or_default();
+            [line.name.clone(), job, format!("{} {}", line.command, line.timing), line.command.clone()]
+        };
+        let (mut found, mut taken) = (vec![None; file.len()], HashSet::new());
+        for (is_removed, key) in
+            [false, true].into_iter().flat_map(|is_removed| (0..4).map(move |key| (is_removed, key)))
+        {
+            let mut candidates = HashMap::<_, Vec<_>>::new();
+            for entry in
+                self.0.iter().filter(|it| it.removed_at.is_some() == is_removed && !taken.contains(&it.job))
+            {
+                candidates.entry(keys(&entry.line)[key].clone()).or_default().push(entry);
+            }
+            for (line, found) in file.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
+                *found = candidates
+                    .get(&keys(line)[key])
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .find(|it| taken.insert(it.job));
+            }
+        }
+        found
+    }
+
+    pub(crate) fn listings(&self) -> impl Iterator<Item = (&str, Listing)> {
+        let jobs = self.by_job();
+        self.0.iter().map(move |entry| {
+            let (all, name) = (jobs[&entry.job].iter(), &*entry.line.name);
+            let aliases = all.clone().map(|it| it.line.name.clone()).filter(|it| it != name).collect();
+            (name, Listing { is_in_crontab: true, since: all.filter_map(|it| it.since).max(), aliases })
+        })
+    }
+
+    /// The names of the jobs that have left the file, and when they did.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = (String, SystemTime)> {
+        self.by_job().into_values().filter(|all| all.iter().all(|it| it.removed_at.is_some())).flat_map(
+            |all| {
+                let removed_at = all.iter().filter_map(|it| it.removed_at).max();
+                all.into_iter().filter_map(move |it| Some((it.line.name.clone(), removed_at?)))
+            },
+        )
+    }
+
+    fn by_job(&self) -> BTreeMap<u64, Vec<&Entry>> {
+        let mut jobs = BTreeMap::<_, Vec<_>>::new();
+        self.0.iter().for_each(|entry| jobs.entry(entry.job).or_default().push(entry));
+        jobs
+    }
+}
+
+impl fmt::Display for Catalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |time: &Option<SystemTime>| {
+            time.and_then(|it| it.duration_since(UNIX_EPOCH).ok())
+                .map_or("-".to_owned(), |it| it.as_millis().to_string())
+        };
+        self.0.iter().try_for_each(
+            |Entry { line: Listed { name, command, timing }, job, since, removed_at }| {
+                writeln!(f, "{name} {job} {command} {timing} {} {}", time(since), time(removed_at))
+            },
+        )
+    }
+}

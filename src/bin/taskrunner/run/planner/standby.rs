@@ -1,0 +1,48 @@
+//! What a machine does while another one has the job.
+
+use std::time::Duration;
+
+use super::record::{Record, Write};
+use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
+use crate::text::instance_name;
+
+/// A standby looks at the record at least this often, and repeats a disagreement more often.
+const STANDBY_PAUSE: Duration = Duration::from_secs(60);
+const DISAGREE_EVERY: Duration = Duration::from_secs(10);
+
+impl Planner {
+    /// A standby has read the record. Returns when to read it again.
+    pub(crate) fn observe(&mut self, record: &Record, own_id: &str) -> Decision<Duration> {
+        let mut effects = Effects::default();
+        self.remember(record, &mut effects);
+        let (difference, since) =
+            (self.difference(record, instance_name(own_id)), self.memory.disagrees_since.take());
+        let longest = if difference.is_some() { DISAGREE_EVERY } else { STANDBY_PAUSE };
+        if let Some(text) = difference {
+            let advice = "outside a deploy, give all machines the same, and each job a group of its own";
+            effects.messages.extend(since.is_none().then(|| format!("{text}; {advice}")));
+            let since = *self.memory.disagrees_since.insert(since.unwrap_or(record.now));
+            effects.writes.push(Write::Disagree { since, now: record.now, text });
+        }
+        // Soon after each run, and ever more rarely while one lasts.
+        let pause = match record.next_due.map(|due| due.duration_since(record.now)) {
+            Some(Ok(left)) => left + POLL_INTERVAL,
+            Some(Err(late)) => late.duration().clamp(POLL_INTERVAL, DISAGREE_EVERY),
+            None => DISAGREE_EVERY,
+        };
+        Decision { effects, next: pause.min(longest) }
+    }
+
+    fn difference(&self, record: &Record, own_name: &str) -> Option<String> {
+        let (digest, leader) =
+            record.declared.as_ref().filter(|(_, id)| record.leader.as_ref() == Some(id))?;
+        let (ours, theirs) = (self.line.timetable.schedule.timing(), record.schedule.as_deref()?);
+        let name = instance_name(leader);
+        if ours != theirs {
+            return Some(format!("{own_name} has the schedule {ours:?}, but {name} follows {theirs:?}"));
+        }
+        (self.line.digest != *digest && !self.line.digest.is_empty() && !digest.is_empty()).then(|| {
+            format!("{own_name} has another command than {name} (if that is intended, add --commands-differ)")
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! The planner in virtual time.
+
+mod world;
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+use taskrunner::runner::Missed;
+
+use self::world::{Event, File, MACHINES, World};
+use super::*;
+
+const FILE: File = File { name: Some("a"), is_frequent: false };
+
+fn event() -> impl Strategy<Value = Event> {
+    let names = proptest::sample::select(&[None, Some("a"), Some("b"), Some("c")]);
+    let file = (names, any::<bool>()).prop_map(|(name, is_frequent)| File { name, is_frequent });
+    prop_oneof![
+        2 => (file, 0..2 * MACHINES).prop_map(|(file, missed_by)| Event::Deploy { file, missed_by }),
+        16 => (0..MACHINES).prop_map(Event::Visit),
+        6 => (1..50_u64).prop_map(Event::Minutes),
+        6 => any::<bool>().prop_map(|succeeds| Event::End { succeeds }),
+        1 => (0..MACHINES).prop_map(Event::Die),
+        2 => (0..MACHINES).prop_map(Event::Restart),
+        1 => proptest::bool::weighted(0.3).prop_map(Event::Pause),
+        1 => Just(Event::Retire),
+    ]
+}
+
+proptest! {
+    #![proptest_config(crate::cases::cases(8))]
+
+    /// The world checks each start: no overlap, no due time that has succeeded, and none outside the file.
+    #[test]
+    fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice(
+        events in proptest::collection::vec(event(), 50..200),
+        missed in proptest::sample::select(&[Missed::Once, Missed::Skip, Missed::All]),
+        // Two hours before the clocks of Berlin change.
+        start in proptest::sample::select(&["2027-03-27T23:00:00Z", "2027-10-30T23:00:00Z"]),
+    ) {
+        let mut world = World::new(start, missed, FILE);
+        world.apply(events);
+        world.apply((0..MACHINES).map(Event::Restart));
+        world.apply([Event::Deploy { file: FILE, missed_by: MACHINES }, Event::Minutes(45)]);
+        for _ in 0..200 {
+            world.apply([Event::Pause(false), Event::Visit(0), Event::End { succeeds: true }]);
+            if world.unrecorded.is_empty() {
+                break;
+            }
+        }
+        prop_assert_eq!(world.unrecorded, []);
+    }
+}
+
+/// The first machine has just started the run of 00:30.
+fn running() -> World {
+    let mut world = World::new("2027-01-01T00:00:00Z", Missed::Once, FILE);
+    world.apply([Event::Visit(0), Event::Minutes(30), Event::Visit(0)]);
+    world
+}
+
+#[test]
+fn a_run_hangs_once_it_blocks_a_due_time_and_takes_three_times_as_long_as_any_success() {
+    for (usual, expected) in [(1, 60), (40, 120)] {
+        let mut world = running();
+        world.apply([
+            Event::Minutes(usual),
+            Event::End { succeeds: true },
+            Event::Minutes(60 - usual),
+            Event::Visit(0),
+        ]);
+        let notified = (1..600).filter(|_| {
+            world.apply([Event::Minutes(1), Event::Visit(0)]);
+            std::mem::take(&mut world.is_hang_notified)
+        });
+        let notified = Vec::from_iter(notified);
+        assert!(notified == [expected] || notified == [expected + 1], "{notified:?}");
+    }
+}
+
+#[test]
+fn a_machine_avoids_a_failed_job_until_that_succeeds_elsewhere_an_hour_later() {
+    let mut world = running();
+    world.apply([Event::End { succeeds: false }, Event::Visit(0)]);
+    for is_avoided in [true, false] {
+        world.apply([Event::Minutes(45), Event::Visit(1), Event::End { succeeds: true }, Event::Visit(0)]);
+        assert_eq!(world.planner(0).avoids_job(), is_avoided);
+    }
+}
+
+#[test]
+fn a_new_name_continues_a_job_only_if_the_old_name_leaves_the_file() {
+    let file = |text: &str| {
+        let line = |it: &str| Listed {
+            name: it[..1].to_owned(),
+            command: it[1..2].to_owned(),
+            timing: it[2..].to_owned(),
+        };
+        Vec::from_iter(text.split(' ').map(line))
+    };
+    // A line is a name, a command and a schedule. Expected are the aliases of the last file's lines.
+    for (files, expected) in [
+        (&["aX1", "bX2"][..], &["a"][..]),
+        (&["aX1", "bY1"], &[""]),
+        (&["aX1", "bX1 aX1"], &["", ""]),
+        (&["aX1", "bX2 cX1"], &["", "a"]),
+        (&["aX1", "bX1", "bY1", "aX1"], &["b"]),
+        (&["aX1", "bX1", "aX1 bX1"], &["", ""]),
+    ] {
+        let now = std::time::UNIX_EPOCH + Duration::from_secs(1);
+        let catalog =
+            files.iter().fold(Catalog::first(&[]), |catalog, text| catalog.with_file(&file(text), now));
+        let aliases = catalog.listings().take(expected.len()).map(|(_, listing)| listing.aliases.concat());
+        assert_eq!(Vec::from_iter(aliases), expected, "{files:?}");
+    }
+}

@@ -1,0 +1,104 @@
+//! What the machines of a crontab share, besides its jobs' records.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use super::entries::{encode_time, parse_time};
+use crate::election::store::record::RawRecord;
+
+/// A machine renews its entry three times as often.
+const ENTRY_LASTS: Duration = Duration::from_secs(30);
+/// For how long the files may differ.
+const DEPLOY: Duration = Duration::from_secs(60);
+
+/// For the command line: the record of a crontab.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct CrontabRecord {
+    pub now: SystemTime,
+    /// When one of its jobs last got a request.
+    pub requested: Option<SystemTime>,
+    /// Changes with the catalog. Empty if there is none.
+    pub edition: String,
+    /// It is large, so it is read and written only on demand.
+    pub catalog: Option<String>,
+    /// The live ones.
+    pub machines: Vec<CrontabMachine>,
+    pub(super) revision: String,
+}
+
+/// Stored as a line `SEEN LOADED FILE ID`.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct CrontabMachine {
+    pub id: String,
+    /// A digest of its jobs.
+    pub file: String,
+    pub loaded_at: SystemTime,
+    pub seen_at: SystemTime,
+}
+
+impl CrontabRecord {
+    /// Since when the machines have had different files, and which, if that has outlasted a deploy.
+    #[must_use]
+    pub fn disagreement(&self) -> Option<(SystemTime, String)> {
+        let latest = &self.machines.iter().max_by_key(|machine| machine.loaded_at)?.file;
+        let [old, new] =
+            [false, true].map(|is_new| self.machines.iter().filter(move |it| (it.file == *latest) == is_new));
+        let since = old.clone().map(|it| it.loaded_at).min()?.max(new.clone().map(|it| it.loaded_at).min()?);
+        // The entry of a stopped machine stays for a while.
+        let [old, new] = [old, new].map(|side| {
+            let ids = side.filter(|it| it.seen_at >= since + DEPLOY).map(|it| &*it.id);
+            Vec::from_iter(BTreeSet::from_iter(
+                ids.map(|id| id.rsplit_once('/').map_or(id, |(name, _)| name)),
+            ))
+            .join(", ")
+        });
+        (!old.is_empty() && !new.is_empty())
+            .then(|| (since, format!("the crontab on {old} differs from the one loaded later on {new}")))
+    }
+
+    pub(super) fn field_names(with_catalog: bool) -> Vec<String> {
+        let names = ["requested", "edition", "machines", "revision"].into_iter();
+        names.chain(with_catalog.then_some("catalog")).map(str::to_owned).collect()
+    }
+
+    pub(super) fn parse(record: &RawRecord) -> Self {
+        let (now, text) = (record.now(), |name| record.field(name).unwrap_or_default());
+        let machine = |line: &str| {
+            let [seen, loaded, file, id] = Vec::from_iter(line.splitn(4, ' '))[..] else { return None };
+            let seen_at =
+                parse_time(seen).filter(|at| now.duration_since(*at).is_ok_and(|age| age < ENTRY_LASTS))?;
+            Some(CrontabMachine {
+                id: id.to_owned(),
+                file: file.to_owned(),
+                loaded_at: parse_time(loaded)?,
+                seen_at,
+            })
+        };
+        Self {
+            now,
+            requested: record.time_in("requested"),
+            edition: text("edition").to_owned(),
+            catalog: record.field("catalog").map(str::to_owned),
+            machines: text("machines").lines().filter_map(machine).collect(),
+            revision: text("revision").to_owned(),
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<(String, String)> {
+        let line = |it: &CrontabMachine| {
+            format!(
+                "{} {} {} {}\n",
+                encode_time(Some(it.seen_at)),
+                encode_time(Some(it.loaded_at)),
+                it.file,
+                it.id
+            )
+        };
+        let fields =
+            [("edition", self.edition.clone()), ("machines", self.machines.iter().map(line).collect())];
+        let fields = fields.into_iter().chain(self.catalog.clone().map(|catalog| ("catalog", catalog)));
+        fields.map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+}

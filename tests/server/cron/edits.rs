@@ -1,0 +1,96 @@
+//! Edits and rollbacks of a crontab.
+
+use taskrunner::election::RunOutcome::{Running, Skipped, Succeeded};
+
+use super::*;
+
+/// The group of the line `sh job.sh` without a name.
+fn unnamed(fleet: &Fleet) -> String {
+    let listing = fleet.exits(&["cron", "--check", "crontab"], 0);
+    format!("shop/{}", listing.split_whitespace().find(|word| word.starts_with("sh-")).expect(&listing))
+}
+
+fn reload(fleet: &Fleet, machine: &Process, text: &str) {
+    let reloads = || machine.stderr().matches("reloaded; ").count();
+    let before = reloads();
+    fleet.write("crontab", text);
+    machine.signal(Signal::HUP);
+    wait_until(|| reloads() > before);
+}
+
+#[test]
+fn a_line_that_a_rollback_restores_waits_for_its_next_due_time() {
+    let fleet = Fleet::new();
+    let line = |file| format!("@every 300ms echo $TASKRUNNER_DUE >> {file}\n");
+    fleet.write("crontab", &line("old"));
+    let machine = fleet.cron("first", &[]);
+    fleet.wait_for_lines("old", 1);
+    reload(&fleet, &machine, &line("new"));
+    let edited = fleet.wait_for_lines("new", 2);
+    let count = fleet.read("old").lines().count();
+    reload(&fleet, &machine, &line("old"));
+    let restored = fleet.wait_for_lines("old", count + 1);
+    assert!(time(&restored[count]) > time(&edited[1]), "{restored:?} after {edited:?}");
+}
+
+#[test]
+fn a_job_that_was_removed_between_two_restarts_records_its_open_times_as_skipped() {
+    let job = JobFixture::new(Mode::Cron, "", LOG_DUE);
+    job.miss(2);
+    let original = job.fleet.read("crontab");
+    job.fleet.write("crontab", "# taskrunner: name=other\n0 3 29 2 * true\n");
+    let _first = job.start("first", &[]);
+    job.fleet.wait_for_leader("shop/other", "first");
+    job.fleet.write("crontab", &original);
+    let _second = job.start("second", &[]);
+    job.wait_until_idle();
+    assert_eq!(job.fleet.read("out"), "");
+    assert_eq!(job.wait_for_runs(&[Skipped])[0].detail, "2 due times; the job was removed from the crontab");
+}
+
+#[test]
+fn a_removed_job_leaves_nothing_for_an_older_release_to_catch_up_on() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let machine = job.lead(&[]);
+    reload(&job.fleet, &machine, "");
+    wait_until(|| job.status().last_due.is_none());
+}
+
+#[test]
+fn a_job_that_gets_a_name_and_loses_it_again_keeps_its_run_history_and_pause() {
+    let job = JobFixture::every("200ms", Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    let (fleet, named, plain) = (&job.fleet, job.fleet.read("crontab"), "@every 200ms sh job.sh\n");
+    fleet.write("crontab", plain);
+    let (machine, old) = (job.start("first", &[]), unnamed(fleet));
+    fleet.wait_for_lines("out", 1);
+    fleet.exits(&["job", "pause", "--group", &old], 0);
+    reload(fleet, &machine, &named);
+    machine.prints("backup: waiting until no machine has this job");
+    assert_eq!(fleet.runs(&old)[0].outcome, Running);
+    fleet.write("go", "");
+    fleet.wait_for_leader(job.group, "first");
+    let runs = fleet.runs(job.group);
+    assert!(runs[0].outcome == Succeeded && job.status().paused_since.is_some(), "{runs:?}");
+    assert_eq!((vec![runs[0].due.expect("it was due")], fleet.status(&old).schedule), (job.logged(), None));
+
+    job.control("resume");
+    fleet.wait_for_lines("out", 2);
+    reload(fleet, &machine, plain);
+    wait_until(|| job.status().schedule.is_none());
+    fleet.wait_for_lines("out", job.logged().len() + 1);
+    assert!(job.logged().is_sorted_by(|a, b| a < b), "{:?}", job.logged());
+}
+
+#[test]
+fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
+    let job = JobFixture::every("200ms", Mode::Cron, "missed=all", LOG_DUE);
+    let mut stale = job.lead(&[]);
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("backup", "dump"));
+    let second = job.start("second", &[]);
+    second.prints("dump: waiting until no machine has this job under the name backup");
+    job.fleet.wait_for_lines("out", job.logged().len() + 2);
+    stale.signal(Signal::TERM);
+    stale.wait();
+    job.fleet.wait_for_lines("out", job.logged().len() + 2);
+    assert!(job.logged().is_sorted_by(|a, b| *a + Duration::from_millis(200) == *b), "{:?}", job.logged());
+}
