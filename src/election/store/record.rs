@@ -5,7 +5,7 @@
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
 //!
 //! A term that fails gets its reason at once. The latest such term is also in the field `failure`, as `TOKEN TIME HOLDER`, a
-//! newline and the error. Shards have only that field.
+//! newline and the error. Shards have only that field and `streak`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -33,6 +33,15 @@ pub trait RecordSession: Send {
         self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")
     }
 
+    /// Reads these fields of hashes in one slot, in one round trip. Only a monitor needs it, so the embedded store has no rows.
+    fn read_hashes(
+        &mut self,
+        _keys: &[String],
+        _fields: &[&str],
+    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+        Ok(Vec::new())
+    }
+
     /// Sets fields, if no term has begun after this token's and the field `revision` has this value. Returns whether
     /// it did. On a server, the token 0 stands for a record without terms.
     fn write(
@@ -46,8 +55,13 @@ pub trait RecordSession: Send {
     /// Sets fields, whoever leads.
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError>;
 
-    /// The group's name, if it has shards and a live member.
+    /// The group's name, if it has shards, unless its last member has stopped cleanly.
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
+
+    /// Deletes a record except for its token, unless it is in use. Returns whether it did, which only a server does.
+    fn forget(&mut self, _lease: &str) -> Result<bool, CallError> {
+        Ok(false)
+    }
 
     fn leases(&mut self) -> Result<LeaseScan, CallError>;
 }

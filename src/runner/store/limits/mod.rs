@@ -27,7 +27,7 @@
 //! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
 //! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
 //!
-//! `hand_over.lua` and `moved.lua` decode records by position, as the scripts of release 9215a0f do.
+//! `hand_over.lua`, `moved.lua` and `coalesce/swap.lua` decode records by position, as the scripts of release 9215a0f do.
 
 pub(super) mod admit;
 pub(super) mod dispatch;
@@ -56,7 +56,7 @@ impl QueueKeys {
         self.beside_stream("limit-held")
     }
 
-    /// In the order of `keys.lua`.
+    /// In the order in which scripts name them.
     pub(crate) fn limit_keys(&self) -> [String; 6] {
         let [timers, checks] = ["limit-timers", "limit-checks"].map(|name| self.beside_stream(name));
         [self.limits(), self.limit_lanes(), self.limit_tasks(), self.limit_held(), timers, checks]
@@ -67,8 +67,10 @@ impl QueueKeys {
         format!("taskrunner:wake:{}", self.limits())
     }
 
-    /// The command that runs a script which includes `rules.lua`, on its own keys followed by those of the limits.
+    /// The command that runs a script which includes `rules.lua`, on the stream, the limits' keys and its own.
     pub(super) fn eval_limits(&self, script: Script, own: &[&str]) -> Cmd {
-        script.eval_with(&[own, &self.limit_keys().each_ref().map(String::as_str)].concat(), &[id_seed()])
+        let limits = self.limit_keys();
+        let keys = [&self.stream].into_iter().chain(&limits).map(String::as_str).chain(own.iter().copied());
+        script.eval_with(&Vec::from_iter(keys), &[id_seed()])
     }
 }

@@ -1,17 +1,27 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
---#include "keys.lua"
---#include "records.lua"
---#include "line.lua"
---#include "../includes/append.lua"
 --#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "entries.lua"
+--#include "line.lua"
+--#include "records.lua"
 
 -- For how many seconds only looser declarations must arrive before they apply.
 local LOOSEN_AFTER = 3
 local ONE_AT_A_TIME = '1 0 1'
 
-local function open_limits(stream)
-  local keys = limit_keys
-  local self = limit_records(keys)
+-- Whether one coalescing rule holds tasks back for less time than another.
+local function is_shorter(rule, other)
+  local quiet, at_most, other_quiet, other_at_most = string.match((rule or '0,0') .. ',' .. (other or '0,0'), '(%d+),(%d+),(%d+),(%d+)')
+  return (quiet == other_quiet and at_most - other_at_most or quiet - other_quiet) < 0
+end
+
+local function set_coalescing(limit, name, rule)
+  if limit.waiting > 0 then limit.revisit_from = name end
+  limit.coalescing = rule
+end
+
+local function open_limits(queue)
+  local self = limit_records(queue)
   local now, checks, admitted = self.now, self.checks, {}
   local tasks_left, bytes_left = 500, 1048576
 
@@ -25,21 +35,30 @@ local function open_limits(stream)
     local burst, interval = lane.limit.burst, lane.limit.interval
     return burst - lane.spent + (burst == 1 and interval <= 100000 and 0.5 or 1e-9)
   end
-  local function is_debouncing(lane) return lane.quiet_until and lane.quiet_until > now end
-  local function room(lane) return is_debouncing(lane) and 0 or self.allowance(lane) - lane.admitted end
+  -- The end of a coalescing key's quiet time and postponement, unless both have passed.
+  local function closed_until(lane)
+    local time = (lane.quiet_until or lane.postponed_until) and math.max(lane.quiet_until or 0, lane.postponed_until or 0)
+    return time and time > now and time
+  end
+  local function room(lane) return closed_until(lane) and 0 or self.allowance(lane) - lane.admitted end
 
   -- The strictest declaration of a live instance wins. A producer's counts until an instance has made one. A looser one
   -- has to be repeated, since an expiry would let it win after every outage.
   function self.declare(name, numbers, source, rule)
     local limit = self.limit(name)
-    if string.sub(name, -1) == '1' and (rule or source == 'worker') then limit.coalescing = rule end
-    if source == 'producer' and limit.source then return end
+    local has_new_rule = rule ~= limit.coalescing and string.sub(name, -1) == '1'
+    if source == 'producer' and limit.source then
+      if has_new_rule and rule and not (limit.source == 'worker' and limit.coalescing) then set_coalescing(limit, name, rule) end
+      return
+    end
     local ms, interval, burst = math.floor(now / 1000), read_numbers(numbers)
     local is_looser = interval < limit.interval or interval == limit.interval and burst > limit.burst
+      or has_new_rule and is_shorter(rule, limit.coalescing)
     if is_looser and (limit.source == 'worker' or numbers == '') then
       if math.abs(ms - limit.declared) >= 900 then limit.declared, limit.disputed = ms, limit.disputed + 1 end
       if limit.disputed < LOOSEN_AFTER then return end
     end
+    if has_new_rule then set_coalescing(limit, name, rule) end
     -- The timers are also wrong after the clock was set back.
     if limit.waiting > 0 and (numbers ~= limit.numbers or ms < limit.declared) then limit.revisit_from = name end
     limit.numbers, limit.interval, limit.burst = numbers, interval, burst
@@ -88,7 +107,7 @@ local function open_limits(stream)
     if lane.entry then self.task(lane.latest) end
     count_admitted(lane, 1)
     task.passed, lane.latest, lane.entry = task.passed + 1, task.id, nil
-    lane.quiet_until, lane.place = nil, nil
+    if lane.quiet_until or lane.postponed_until or lane.place then lane.quiet_until, lane.postponed_until, lane.place = nil, nil, nil end
   end
 
   -- Gives a new task the permits of one with the same first lane, which the caller then removes. Returns whether it has also
@@ -97,7 +116,7 @@ local function open_limits(stream)
     local is_alike = table.concat(task.lanes, '\n') == table.concat(old.lanes, '\n')
     for i = 1, is_alike and old.passed or 1 do grant(self.lane(task.lanes[i]), task) end
     local held_by = is_alike and old.fields and task.lanes[task.passed + 1]
-    if held_by then line.add(self, self.lane(held_by), task, old) end
+    if held_by then join_line(self, self.lane(held_by), task, old) end
     return held_by
   end
 
@@ -125,7 +144,7 @@ local function open_limits(stream)
     local pair = self.lane(first .. '\t' .. second)
     self.set_lanes(task, {pair.name, full, lanes[3], lanes[4]})
     if task.passed == 0 and is_free(pair) then grant(pair, task) end
-    line.add(self, self.lane(task.lanes[task.passed + 1]), task)
+    join_line(self, self.lane(task.lanes[task.passed + 1]), task)
     return false
   end
 
@@ -135,7 +154,7 @@ local function open_limits(stream)
     for i = task.passed + 1, #task.lanes do
       local lane = self.lane(task.lanes[i])
       if not is_free(lane) then
-        line.add(self, lane, task)
+        join_line(self, lane, task)
         return false
       end
       grant(lane, task)
@@ -166,7 +185,7 @@ local function open_limits(stream)
   function self.remove(task)
     local fields = task.fields and self.take_fields(task)
     local held_by = fields and task.lanes[task.passed + 1]
-    if held_by then line.remove(self, self.lane(held_by), task) end
+    if held_by then leave_line(self, self.lane(held_by), task) end
     self.rewind(task, 0)
     count_users(task.lanes, -1)
     self.tasks[task.id], checks[task.id] = false, false
@@ -191,15 +210,15 @@ local function open_limits(stream)
   -- Returns an id for a new task, which no entry has or will get.
   function self.reserve_id()
     self.check_access()
-    local id = append(stream, 'payload', '')
-    redis.call('XDEL', stream, id)
+    local id = append(queue, next_id(queue), 'payload', '')
+    redis.call('XDEL', queue.stream, id)
     return id
   end
 
   -- The id of the next entry, which has to be appended before any other. A permit names its entry, and so needs it first.
   function self.entry_id()
-    if not has_appended then self.reserve_id() end
-    return next_id()
+    if not queue.has_appended then self.reserve_id() end
+    return next_id(queue)
   end
 
   -- Reserving the last id reserves those before it.
@@ -209,19 +228,11 @@ local function open_limits(stream)
     return ids
   end
 
-  -- Other scripts expect the message first and `retry` last.
-  function self.append(entry, id, fields, permit)
-    if type(fields) == 'string' then return redis.call('XADD', stream, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
-    fields = self.list_fields(id, fields)
-    redis.call('XADD', stream, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
-  end
-
   -- Adds a new task, whose message is its first field, and returns its id. `enter` replaces `advance`.
   function self.add(fields, list, id, enter)
     id = id or self.reserve_id()
     local task = self.new_task(id, id)
-    if fields[3] then push_pair(fields, 'retry', id .. ' 0 ') end
-    task.fields = fields[3] and fields or fields[2]
+    task.fields = stored_fields(id, fields)
     self.set_lanes(task, self.declare_all(list, 'producer'))
     if (enter or self.advance)(task) then admitted[#admitted + 1] = task end
     return id
@@ -236,13 +247,13 @@ local function open_limits(stream)
         return
       end
       tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(task.fields)
-      line.remove(self, lane, task)
+      leave_line(self, lane, task)
       if not (task.passed == 1 and split_pair(task.lanes[1])) then grant(lane, task) end
       if self.advance(task, lane) then admitted[#admitted + 1] = task end
     end
   end
 
-  -- Returns the arguments of `append` for an admitted task.
+  -- Returns the arguments of `append_admitted` for a task.
   local function make_entry(task)
     task.entry = self.entry_id()
     local permit, lane = task.entry .. '\n', self.lane(task.lanes[1])
@@ -260,9 +271,14 @@ local function open_limits(stream)
   local function timer_of(lane)
     local interval = lane.limit.interval
     if lane.first and lane.admitted < lane.limit.burst then
-      if not is_debouncing(lane) then return now + math.max(1 - room(lane), 0) * interval end
+      local opens_at = closed_until(lane)
+      if not opens_at then return now + math.max(1 - room(lane), 0) * interval end
       -- An earlier timer stays, since an instance that wakes for nothing takes it that another one keeps the time.
-      return lane.timer > now and math.min(lane.timer, lane.quiet_until) or lane.quiet_until
+      return lane.timer > now and math.min(lane.timer, opens_at) or opens_at
+    end
+    if lane.newest and lane.admitted == 0 then
+      -- timers.lua forgets the last run. The pauses grow, since a backlog can keep it for long.
+      return lane.timer > now and lane.timer or math.ceil((now + math.min(2 * math.abs(now - lane.ended_at), 3.6e9) + 1) / 1000000) * 1000000
     end
     if lane.admitted > 0 or lane.spent == 0 then return 0 end
     return math.ceil((now + lane.spent * interval) / 1000000) * 1000000
@@ -270,7 +286,7 @@ local function open_limits(stream)
 
   -- The µs until the first timer, or false.
   function self.next_timer()
-    local first = redis.call('ZRANGE', keys.timers, 0, 0, 'WITHSCORES')[2]
+    local first = redis.call('ZRANGE', queue.timers, 0, 0, 'WITHSCORES')[2]
     return first and math.max(first - now, 0) or false
   end
 
@@ -284,18 +300,18 @@ local function open_limits(stream)
     end
     if first < math.huge and not is_quiet and first - now + 1000 < (self.next_timer() or math.huge) then
       -- If the user may not publish, an instance finds the timer within a second.
-      redis.pcall('PUBLISH', 'taskrunner:wake:' .. keys.limits, 'timer')
+      redis.pcall('PUBLISH', 'taskrunner:wake:' .. queue.limits, 'timer')
     end
-    self.save_scores(keys.timers, timers)
+    self.save_scores(queue.timers, timers)
   end
 
   function self.check_access()
     if self.is_checked then return end
-    check_access(keys.tasks, 'HDEL', 'HSET')
-    check_access(stream, 'XDEL')
-    check_access(keys.timers, 'ZRANGE')
-    check_access(keys.checks, 'ZREM')
-    check_access(keys.held, 'ZADD')
+    check_access(queue.tasks, 'HDEL', 'HSET')
+    check_access(queue.stream, 'XDEL')
+    check_access(queue.timers, 'ZRANGE')
+    check_access(queue.checks, 'ZREM')
+    check_access(queue.held, 'ZADD')
     self.is_checked = true
   end
 
@@ -317,7 +333,7 @@ local function open_limits(stream)
     end
     set_timers(is_quiet)
     self.save()
-    for _, entry in ipairs(entries) do self.append(unpack(entry)) end
+    for _, entry in ipairs(entries) do append_admitted(queue, unpack(entry)) end
   end
   return self
 end
