@@ -82,6 +82,22 @@ fn other_jobs_keep_running_while_all_machines_stop_during_a_long_run() {
 }
 
 #[test]
+fn a_stopping_machine_does_not_keep_a_job_that_the_deploy_removes() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    job.miss(1);
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + TICKS));
+    let first = job.start("first", &[]);
+    job.fleet.wait_for_lines("out", 1);
+    job.fleet.wait_for_lines("ticks", 1);
+    first.signal(Signal::TERM);
+    job.fleet.write("crontab", "");
+    let _second = job.start("second", &[]);
+    wait_until(|| job.fleet.status("shop/ticks").lease.leader.is_none());
+    job.fleet.write("go", "");
+    job.wait_for_runs(&[Succeeded]);
+}
+
+#[test]
 fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; sleep 600"));
     job.miss(1);

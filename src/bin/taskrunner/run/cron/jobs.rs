@@ -188,6 +188,16 @@ impl<'a> Jobs<'a> {
     pub(super) fn offer_all(&mut self) {
         self.is_stopping = true;
         self.slots.keys().for_each(|name| self.shards.set_last_resort(name, true));
+        self.drop_outdated();
+    }
+
+    /// A stopping machine gets no reload, so it follows the removals of the others.
+    fn drop_outdated(&mut self) {
+        for (name, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.listing.is_removed) {
+            self.shards.remove(name).ok();
+            slot.job = None;
+        }
+        self.forget_removed();
     }
 
     /// Asks the runs to finish that do not know of the stop yet. Returns where to send them further signals.
@@ -287,6 +297,9 @@ impl<'a> Jobs<'a> {
             if let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.listing != listing) {
                 (slot.listing, slot.is_changed) = (listing, true);
             }
+        }
+        if self.is_stopping {
+            self.drop_outdated();
         }
     }
 

@@ -21,7 +21,9 @@ pub(crate) struct Listed {
 /// What the catalog says about a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
-    pub(crate) is_in_crontab: bool,
+    pub(super) is_in_crontab: bool,
+    /// Whether the file that was loaded last lacks this name.
+    pub(crate) is_removed: bool,
     /// When it was last added. `None` if that was before the catalog began.
     pub(super) since: Option<SystemTime>,
     /// Its names in other versions of the file.
@@ -116,7 +118,15 @@ impl Catalog {
         self.0.iter().map(move |entry| {
             let (all, name) = (jobs[&entry.job].iter(), &*entry.line.name);
             let aliases = all.clone().map(|it| it.line.name.clone()).filter(|it| it != name).collect();
-            (name, Listing { is_in_crontab: true, since: all.filter_map(|it| it.since).max(), aliases })
+            (
+                name,
+                Listing {
+                    is_in_crontab: true,
+                    is_removed: entry.removed_at.is_some(),
+                    since: all.filter_map(|it| it.since).max(),
+                    aliases,
+                },
+            )
         })
     }
 
