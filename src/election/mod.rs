@@ -67,7 +67,8 @@ pub use periodic::{PastRun, PeriodicRun, once_per};
 pub use record::{CrontabMachine, CrontabRecord, EndedRun, JobChange, JobState};
 #[cfg(feature = "runner")]
 pub(crate) use record::{
-    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_roster,
+    FailedTerms, GroupKeyList, Roster, different_files, failed_shards, forget_records, has_shards,
+    read_roster,
 };
 pub use record::{
     GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermFailure,

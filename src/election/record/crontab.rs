@@ -55,7 +55,7 @@ impl CrontabRecord {
             .join(", ")
         });
         (!old.is_empty() && !new.is_empty())
-            .then(|| (since, format!("the crontab on {old} differs from the one loaded later on {new}")))
+            .then(|| (since, format!("the crontab on {old} has differed from the one loaded later on {new}")))
     }
 
     pub(super) fn field_names(with_catalog: bool) -> Vec<String> {

@@ -26,7 +26,7 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, forget_records, has_shards, read_roster},
+    monitoring::{different_files, failed_shards, forget_records, has_shards, read_roster},
     roster::Roster,
     streak::FailedTerms,
 };

@@ -103,6 +103,9 @@ impl Monitor {
             if found.members.is_empty() {
                 group.roster = election::read_roster(self.store(), &group.status.lease.key);
             }
+            if found.members.len() > 1 {
+                group.status.disagreement = election::different_files(self.store(), &group.status.lease.key);
+            }
             group.shards = Some(found);
             return Ok(());
         }

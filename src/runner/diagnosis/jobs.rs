@@ -52,14 +52,14 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice(advice).command(command("history", group)))
 }
 
-/// The schedule is not stored, so the time since the previous due time stands in for its interval.
+/// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
 pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
     // A run by hand has no due time of its own.
-    let interval = run.due.or(status.job.announced)?.duration_since(status.last_due?).ok()?;
+    let interval = run.due.or(status.job.announced).and_then(|due| due.duration_since(status.last_due?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-    let usual = successes.filter_map(duration).fold(interval, Duration::max);
-    (age(run, status) > SHORT_RUN.max(2 * usual)).then(|| {
+    let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
+    (status.job.is_hung || age(run, status) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
         let (advice, action) = match status.schedule {
             Some(_) => ("If it hangs, give it a timeout. To stop this run:", "job abort"),
@@ -68,7 +68,8 @@ pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
                 "resign",
             ),
         };
-        Problem::warning(ProblemKind::LongRun, summary)
+        let problem = if status.job.is_hung { Problem::critical } else { Problem::warning };
+        problem(ProblemKind::LongRun, summary)
             .since(run.started_at)
             .cause("No later run can start until it ends.")
             .advice(advice)

@@ -57,7 +57,7 @@ pub enum ProblemKind {
     JobFailed,
     /// A run of a scheduled command holds up the later ones.
     LongRun,
-    /// The machines of a scheduled command have different schedules or commands.
+    /// The machines of a scheduled command or a crontab have different schedules or commands.
     Disagreement,
     /// Nobody works on some shards.
     UnheldShards,

@@ -19,7 +19,24 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
             .advice("Read its log, and fix or stop it.")
     });
     let unheld = if found.members.is_empty() { deserted(group, check) } else { unheld(group, found) };
-    failing_shards(group, check).into_iter().chain(unheld).chain(failing).collect()
+    failing_shards(group, check)
+        .into_iter()
+        .chain(unheld)
+        .chain(failing)
+        .chain(different_files(group))
+        .collect()
+}
+
+fn different_files(group: &GroupSnapshot) -> Option<Problem> {
+    let (since, text) = group.status.disagreement.as_ref()?;
+    let summary = format!("The machines of group {} have different crontabs", group.name());
+    let advice = "Copy the file to every machine, and reload. If their commands differ on purpose, add --commands-differ.";
+    Some(
+        Problem::warning(ProblemKind::Disagreement, summary)
+            .since(*since)
+            .cause(format!("For over a minute, {text}."))
+            .advice(advice),
+    )
 }
 
 fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {

@@ -94,3 +94,29 @@ fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
     job.fleet.wait_for_lines("out", job.logged().len() + 2);
     assert!(job.logged().is_sorted_by(|a, b| *a + Duration::from_millis(200) == *b), "{:?}", job.logged());
 }
+
+#[test]
+fn a_machine_that_has_missed_a_reload_is_named_after_a_minute() {
+    let fleet = Fleet::new();
+    let file = |database| format!("DB={database}\n0 3 29 2 * true\n");
+    fleet.write("crontab", &file("old"));
+    let [stale, current] = ["stale", "current"].map(|name| {
+        let machine = fleet.cron(name, &[]);
+        machine.prints("scheduling");
+        machine
+    });
+    reload(&fleet, &current, &file("hunter2"));
+    // The test server always has a warning about its persistence.
+    assert!(!fleet.exits(&["problems"], 3).contains("crontabs"), "it may be a deploy");
+    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    eventually(CAP, || {
+        let mut record = log.read_crontab(false)?;
+        record.machines.iter_mut().for_each(|machine| machine.loaded_at -= Duration::from_secs(120));
+        log.write_crontab(&record)
+    });
+    let text = "the crontab on stale has differed from the one loaded later on current";
+    assert_has(&fleet.exits(&["problems"], 3), &[text, "--commands-differ"]);
+    stale.prints(text);
+    reload(&fleet, &stale, &format!("# A comment does not count.\n{}", file("hunter2")));
+    wait_until(|| log.read_crontab(false).expect("the server answers").disagreement().is_none());
+}

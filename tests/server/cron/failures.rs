@@ -204,7 +204,7 @@ fn a_prompt_retry_runs_on_another_machine_too() {
 }
 
 #[test]
-fn a_hung_run_is_logged_and_notified() {
+fn a_hung_run_is_logged_notified_and_critical() {
     in_both_modes(|mode| {
         let job = JobFixture::every("300ms", mode, "", &format!("{LOG_DUE}; sleep 600"));
         let machine = job.start("first", &NOTIFY);
@@ -215,5 +215,9 @@ fn a_hung_run_is_logged_and_notified() {
         server.command(&["HSET", &job.key(), "last_run", &older]);
         assert_notified(&job, "hung", "still running after 10h", job.logged()[0]);
         machine.prints("seems to hang");
+        assert_has(
+            &job.fleet.exits(&["problems", "--critical"], 3),
+            &["is still running on first", "job abort"],
+        );
     });
 }
