@@ -29,7 +29,7 @@ shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 problems    13  what `taskrunner problems` says about a busy system with rolling deploys, and about a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
-cron         4  `taskrunner cron` with 50 jobs on three machines that are killed, restarted and reloaded
+cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade      9  each of three releases and this build in one group, rolled forward and back; needs the git history
@@ -78,7 +78,14 @@ run() {
     endings) cargo test --test server tasks::endings:: ;;
     dispatch) soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers) ;;
     fenced) soak fenced_writes:: ;;
-    timing | tasks | limits | chaos | shards | problems | cron) soak "$1::" ;;
+    timing | tasks | limits | chaos | shards | problems) soak "$1::" ;;
+    cron)
+        if ((!short)); then
+            CRON_RELEASE=$(tests/release.sh "$release" taskrunner)
+            export CRON_RELEASE
+        fi
+        soak cron::
+        ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;
     growth)

@@ -1,4 +1,4 @@
-//! A crontab on three machines that are killed, restarted and reloaded.
+//! A crontab on three machines that are killed, restarted, reloaded and rolled back, and joined by a broken one.
 //!
 //! Each run appends a start line and an end line to one file, so the order of the lines is the order of the events. The judge
 //! knows only these lines and which machines were killed.
@@ -10,18 +10,19 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
+use std::{env, thread};
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
-use crate::support::command_line::taskrunner;
 use crate::support::{CAP, Process, Server, eventually, rounds, unique_group};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const THIS_BUILD: &str = env!("CARGO_BIN_EXE_taskrunner");
 
 #[test]
 fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
@@ -55,7 +56,7 @@ fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
                     judge.note_kill(busy);
                     group.kill(busy);
                 }
-                Fault::RollingRestart => group.restart_all(),
+                Fault::RollingRestart => group.restart_all(THIS_BUILD),
                 Fault::Reload => {
                     entries.shuffle(&mut random);
                     group.reload(&entries);
@@ -83,6 +84,39 @@ fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
     assert!(judge.repeats > 0, "no kill has hit a run");
 }
 
+#[test]
+fn neither_a_broken_machine_nor_a_rollback_loses_or_repeats_a_due_time() {
+    let (jobs, cycles) = rounds((20, 3), (8, 1));
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let mut judge = Judge::new(&dir.path().join("journal"), jobs);
+    let entries = Vec::from_iter((0..jobs).map(entry));
+    let rename = |(job, entry): (_, &String)| entry.replace("missed=", &format!("name=new-{job} missed="));
+    let renamed = Vec::from_iter(entries.iter().enumerate().map(rename));
+    let server = Server::start();
+    let mut group = Group::start(&server, dir.path(), &entries);
+    judge.wait_for_progress();
+    for _ in 0..cycles {
+        // Each due time has one retry, so a second attempt there would leave a gap.
+        let mut broken = Process::capture(group.command(THIS_BUILD).env("BROKEN", "1"));
+        broken.prints("is retried in");
+        judge.wait_for_progress();
+        broken.signal(Signal::TERM);
+        broken.wait();
+
+        for file in [&renamed, &entries] {
+            group.reload(file);
+            judge.wait_for_progress();
+            // The full run also rolls back to the last release, and forward again.
+            for program in env::var("CRON_RELEASE").iter().flat_map(|release| [release, THIS_BUILD]) {
+                group.restart_all(program);
+                judge.wait_for_progress();
+            }
+        }
+    }
+    group.stop();
+    judge.finish();
+}
+
 #[derive(Clone, Copy)]
 enum Fault {
     Kill,
@@ -96,8 +130,11 @@ fn entry(job: usize) -> String {
     let write = |event| format!("echo {event} {job} $TASKRUNNER_DUE $MACHINE $$ >> \"$JOURNAL\"");
     // Well below the interval, so that a job catches up after a kill.
     let tenths = 1 + job % 3;
+    // In the full run, rebalancing has the time to bring a failed job back.
+    let delay = rounds("5s", "200ms");
     format!(
-        "# taskrunner: {name}missed=all\n@every {INTERVAL:?} {}; sleep 0.{tenths}; {}\n",
+        "# taskrunner: {name}missed=all retries=1 retry-delay={delay}\n\
+         @every {INTERVAL:?} test -z \"$BROKEN\" || exit; {}; sleep 0.{tenths}; {}\n",
         write("start"),
         write("end")
     )
@@ -119,7 +156,7 @@ impl Group {
         let mut group =
             Self { name: unique_group("cron"), url: server.url(), dir: dir.to_owned(), machines, live };
         group.write(entries);
-        (0..3).for_each(|_| group.add());
+        (0..3).for_each(|_| group.add(THIS_BUILD));
         group
     }
 
@@ -127,14 +164,19 @@ impl Group {
         fs::write(self.dir.join("crontab"), entries.concat()).expect("a file can be written");
     }
 
-    /// Starts a machine, and waits until it handles signals.
-    fn add(&mut self) {
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.args(["cron", "--group", &self.name, "--redis", &self.url]).env_remove("RUST_LOG");
         // A lost lease would repeat a run without a kill, so the leases outlast a stall of a second.
-        let number = self.machines.len();
-        let mut command = taskrunner(&["cron", "--group", &self.name, "--redis", &self.url]);
         command.args(["--ttl", "3s", "--wait", "1s"]).arg(self.dir.join("crontab"));
-        command.env("JOURNAL", self.dir.join("journal")).env("MACHINE", number.to_string());
-        self.machines.push(Process::capture(&mut command));
+        command.env("JOURNAL", self.dir.join("journal"));
+        command
+    }
+
+    /// Starts a machine, and waits until it handles signals.
+    fn add(&mut self, program: &str) {
+        let number = self.machines.len();
+        self.machines.push(Process::capture(self.command(program).env("MACHINE", number.to_string())));
         self.machines[number].prints("scheduling");
         self.live.push(number);
     }
@@ -143,13 +185,13 @@ impl Group {
         let status = self.machines[number].kill();
         assert_eq!(status.signal(), Some(Signal::KILL.as_raw()), "machine {number} had ended by itself");
         self.live.retain(|live| *live != number);
-        self.add();
+        self.add(THIS_BUILD);
     }
 
-    fn restart_all(&mut self) {
+    fn restart_all(&mut self, program: &str) {
         for _ in 0..self.live.len() {
             self.stop_oldest();
-            self.add();
+            self.add(program);
         }
     }
 
@@ -217,6 +259,16 @@ impl Judge {
             self.read();
             look(self).ok_or_else(|| ("completed", Vec::from_iter(self.jobs.iter().map(|job| job.completed))))
         })
+    }
+
+    /// Waits until each job has completed a run that had not begun yet.
+    #[track_caller]
+    fn wait_for_progress(&mut self) {
+        self.read();
+        let before = self.jobs.clone();
+        self.wait_for(|judge| {
+            judge.jobs.iter().zip(&before).all(|(job, old)| job.completed >= old.completed + 2).then_some(())
+        });
     }
 
     /// The runs in progress on machines that were not killed.
