@@ -192,7 +192,7 @@ fn rebalancing_does_not_bring_a_retry_back_to_a_broken_machine() {
 fn a_prompt_retry_runs_on_another_machine_too() {
     let job = JobFixture::new(
         Mode::Cron,
-        "retries=1 retry-delay=20ms",
+        "retries=1 retry-delay=350ms",
         &format!("{LOG_DUE}; {WAIT_FOR_GO}; exit 2"),
     );
     job.miss(1);
