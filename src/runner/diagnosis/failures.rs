@@ -1,16 +1,18 @@
 //! Tasks that fail, expire, have failed for good, or cannot be run.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, from_unix_ms};
+use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
 use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, shell_option, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
 pub(crate) const CRASHES: u64 = 3;
+/// Among very many keys, an instance can miss the success between two failures.
+const MIN_KEY_FAILURES: u64 = 5;
 
 pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     let streaks = queue.details.streaks.iter();
@@ -44,7 +46,8 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
 fn failing_key(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
-    let keys = Vec::from_iter(streaks.keys.iter().filter(|(_, it)| queue.check().keeps_failing(it, false)));
+    let keys = streaks.keys.iter().filter(|(_, streak)| streak.failed >= MIN_KEY_FAILURES);
+    let keys = Vec::from_iter(keys.filter(|(_, streak)| queue.check().keeps_failing(streak, false)));
     let (key, streak) = keys.iter().max_by_key(|(_, streak)| streak.failed)?;
     let summary = format!(
         "{} is failing every run of {} for {}",
@@ -101,8 +104,9 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
 fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
     let is_unreadable =
         |task: &&TaskInfo| task.error.as_ref().is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD));
-    let task = queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(task))?;
-    let since = dispatched_at(task);
+    let task =
+        queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(&task.id))?;
+    let since = dispatched_at(&task.id);
     if since.is_some() {
         queue.too_late(since)?;
     }
@@ -118,12 +122,6 @@ fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
             .error(task.error.as_deref()?)
             .advice("Deploy a handler that can read it, or fix its producer and cancel it:");
     Some(problem.command(queue.command("cancel", Some(&task.id))))
-}
-
-/// `None` for a task that was delayed, whose id is a UUID.
-fn dispatched_at(task: &TaskInfo) -> Option<SystemTime> {
-    let (ms, number) = task.id.split_once('-')?;
-    from_unix_ms(number.parse::<u64>().and(ms.parse()).ok()?)
 }
 
 fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
