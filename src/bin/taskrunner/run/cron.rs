@@ -59,7 +59,7 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
     let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
     let builder = options.shards(store, group);
     let builder = builder.on_promote(move |name, leadership| {
-        _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership))
+        _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership));
     });
     let shards = Arc::new(builder.start().map_err(failed)?);
     let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());

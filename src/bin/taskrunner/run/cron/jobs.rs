@@ -259,7 +259,7 @@ impl<'a> Jobs<'a> {
         match &record {
             Ok(_) => self.follow_catalog(),
             Err(error) if self.failed_polls == QUIET_POLLS => {
-                report(&format!("the jobs are waiting for Redis: {error}"))
+                report(&format!("the jobs are waiting for Redis: {error}"));
             }
             Err(_) => {}
         }

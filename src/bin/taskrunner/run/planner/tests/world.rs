@@ -123,10 +123,10 @@ impl World {
             self.now += Duration::from_millis(1);
             match event {
                 Event::Deploy { file, missed_by } => {
-                    (0..MACHINES).filter(|it| *it != missed_by).for_each(|it| self.load(it, file))
+                    (0..MACHINES).filter(|it| *it != missed_by).for_each(|it| self.load(it, file));
                 }
                 Event::Visit(machine) => {
-                    self.name_on(machine).into_iter().for_each(|name| self.visit((machine, name)))
+                    self.name_on(machine).into_iter().for_each(|name| self.visit((machine, name)));
                 }
                 Event::Minutes(minutes) => self.pass(Duration::from_secs(60 * minutes)),
                 Event::End { succeeds } => self.end(succeeds),
@@ -321,7 +321,7 @@ impl World {
             match write {
                 Write::Declare => {
                     (record.schedule, record.declared) =
-                        (Some("any".to_owned()), Some((String::new(), machine.to_string())))
+                        (Some("any".to_owned()), Some((String::new(), machine.to_string())));
                 }
                 Write::Progress(change) => self.change(name, &change),
                 Write::Pause(pause) => record.pause = pause,
