@@ -19,8 +19,6 @@ fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
     let detail = job.wait_for_runs(&[Succeeded]).remove(0).detail;
     job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 2);
     let reading = thread::spawn(|| std::io::read_to_string(reader).expect("text"));
-    // A later run's output comes after all that was buffered.
-    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 3);
     machine.signal(Signal::TERM);
     machine.wait();
     let printed = reading.join().expect("no panic").matches("backup: ").count();

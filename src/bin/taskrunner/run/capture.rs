@@ -14,6 +14,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
+use super::protocol::now;
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
@@ -88,7 +89,8 @@ impl Captured {
 
 /// Gives a slow reader a last chance before the exit. Returns how many lines it has missed.
 pub(super) fn flush_output() -> usize {
-    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(DRAIN_LIMIT)
+    let until = now() + DRAIN_LIMIT;
+    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(until.saturating_sub(now()))
 }
 
 fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(Vec<u8>)) {

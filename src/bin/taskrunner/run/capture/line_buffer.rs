@@ -47,7 +47,7 @@ impl LineBuffer {
 
     /// Returns false if the line was dropped.
     pub(super) fn push(&self, line: Vec<u8>) -> bool {
-        let mut state = self.wait_while(MAX_LAG, |state| state.bytes >= MAX_BYTES);
+        let mut state = self.wait_while(|state| state.bytes >= MAX_BYTES);
         let has_room = state.bytes < MAX_BYTES;
         if has_room {
             state.bytes += line.capacity() + LINE_OVERHEAD;
@@ -59,21 +59,20 @@ impl LineBuffer {
 
     /// Waits until the lines so far are written, or the reader is too far behind.
     pub(super) fn flush(&self) {
-        self.flush_within(MAX_LAG);
-    }
-
-    /// Returns how many lines are left.
-    pub(super) fn flush_within(&self, max_lag: Duration) -> usize {
         let called_at = now();
-        self.wait_while(max_lag, |state| state.lines.front().is_some_and(|(at, _)| *at <= called_at))
-            .lines
-            .len()
+        drop(self.wait_while(|state| state.lines.front().is_some_and(|(at, _)| *at <= called_at)));
     }
 
-    fn wait_while(&self, max_lag: Duration, waits: impl Fn(&Buffered) -> bool) -> MutexGuard<'_, Buffered> {
+    /// Waits however far behind the reader is. Returns how many lines are left.
+    pub(super) fn flush_within(&self, limit: Duration) -> usize {
+        let waited = self.changed.wait_timeout_while(self.lock(), limit, |state| !state.lines.is_empty());
+        waited.unwrap_or_else(PoisonError::into_inner).0.lines.len()
+    }
+
+    fn wait_while(&self, waits: impl Fn(&Buffered) -> bool) -> MutexGuard<'_, Buffered> {
         let mut state = self.lock();
         while waits(&state)
-            && let Some(left) = state.lines.front().and_then(|(at, _)| (*at + max_lag).checked_sub(now()))
+            && let Some(left) = state.lines.front().and_then(|(at, _)| (*at + MAX_LAG).checked_sub(now()))
         {
             state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -95,5 +94,24 @@ impl LineBuffer {
 
     fn lock(&self) -> MutexGuard<'_, Buffered> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use super::*;
+
+    #[test]
+    fn the_last_flush_waits_for_a_reader_that_is_far_behind() {
+        static BUFFER: LineBuffer = LineBuffer::new();
+        let (mut reader, writer) = io::pipe().unwrap();
+        BUFFER.push(vec![b'x'; 2 << 20]);
+        BUFFER.lock().lines[0].0 = Duration::ZERO;
+        BUFFER.start(writer.as_fd()).unwrap();
+        assert_eq!(BUFFER.flush_within(Duration::from_millis(1)), 1);
+        thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
+        assert_eq!(BUFFER.flush_within(Duration::from_secs(30)), 0);
     }
 }
