@@ -175,7 +175,9 @@ fn rebalancing_does_not_bring_a_retry_back_to_a_broken_machine() {
     let line =
         |name| format!("# taskrunner: name={name} retries=1 retry-delay=4s\n@every 1s test -z \"$BROKEN\"\n");
     fleet.write("crontab", &names.map(line).concat());
-    let _healthy = fleet.cron("healthy", &["--ttl", "3s"]);
+    // Only the broken machine has a short ttl, so the healthy one stays a member under load.
+    let _healthy = fleet.cron("healthy", &[]);
+    fleet.wait_for_leader("shop/a", "healthy");
     let args = ["cron", "--group", "shop", "--wait", "100ms", "--ttl", "3s", "--name", "broken", "crontab"];
     let broken = Process::capture(fleet.command(&args).env("BROKEN", "1"));
     broken.prints("is retried in");
@@ -197,8 +199,11 @@ fn a_prompt_retry_runs_on_another_machine_too() {
     );
     job.miss(1);
     let _first = job.lead(&[]);
-    let second = job.start("second", &[]);
-    second.prints("scheduling");
+    job.fleet.wait_for_lines("out", 1);
+    // A job of its own shows when the second machine has joined.
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + "# taskrunner: name=other\n0 3 29 2 * true\n"));
+    let _second = job.start("second", &[]);
+    job.fleet.wait_for_leader("shop/other", "second");
     job.fleet.write("go", "");
     assert_has(&job.wait_for_runs(&[Failed; 2])[1].instance, &["second"]);
 }

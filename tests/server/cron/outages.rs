@@ -65,7 +65,7 @@ fn a_pause_survives_a_redis_that_restarts_empty() {
         let mut job = JobFixture::new(mode, "", LOG_DUE);
         job.miss(1);
         job.control("pause");
-        let (since, _machine) = (job.status().paused_since, job.lead(&SHORT_LEASE));
+        let (since, _machine) = (job.status().paused_since, job.lead(&["--ttl", "6s"]));
         job.control("run");
         job.wait_for_runs(&[RunOutcome::Succeeded]);
         job.fleet.server.restart();
