@@ -21,12 +21,14 @@ fn reload(fleet: &Fleet, machine: &Process, text: &str) {
 #[test]
 fn a_line_that_a_rollback_restores_waits_for_its_next_due_time() {
     let fleet = Fleet::new();
-    let line = |file| format!("@every 300ms echo $TASKRUNNER_DUE >> {file}\n");
+    let line = |file| format!("# taskrunner: name={file}\n@every 300ms echo $TASKRUNNER_DUE >> {file}\n");
     fleet.write("crontab", &line("old"));
     let machine = fleet.cron("first", &[]);
     fleet.wait_for_lines("old", 1);
     reload(&fleet, &machine, &line("new"));
-    let edited = fleet.wait_for_lines("new", 2);
+    // Its last run may still be going.
+    wait_until(|| fleet.status("shop/old").lease.leader.is_none());
+    let edited = fleet.wait_for_lines("new", fleet.read("new").lines().count() + 2);
     let count = fleet.read("old").lines().count();
     reload(&fleet, &machine, &line("old"));
     let restored = fleet.wait_for_lines("old", count + 1);
@@ -106,17 +108,46 @@ fn a_machine_that_has_missed_a_reload_is_named_after_a_minute() {
         machine
     });
     reload(&fleet, &current, &file("hunter2"));
+    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    let read = || log.read_crontab(false).expect("the server answers");
+    wait_until(|| matches!(&read().machines[..], [a, b] if a.file != b.file));
     // The test server always has a warning about its persistence.
     assert!(!fleet.exits(&["problems"], 3).contains("crontabs"), "it may be a deploy");
-    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
     eventually(CAP, || {
         let mut record = log.read_crontab(false)?;
         record.machines.iter_mut().for_each(|machine| machine.loaded_at -= Duration::from_secs(120));
         log.write_crontab(&record)
     });
     let text = "the crontab on stale has differed from the one loaded later on current";
-    assert_has(&fleet.exits(&["problems"], 3), &[text, "--commands-differ"]);
+    wait_until(|| fleet.exits(&["problems"], 3).contains(text));
+    assert_has(&fleet.exits(&["problems"], 3), &["--commands-differ"]);
     stale.prints(text);
     reload(&fleet, &stale, &format!("# A comment does not count.\n{}", file("hunter2")));
-    wait_until(|| log.read_crontab(false).expect("the server answers").disagreement().is_none());
+    wait_until(|| read().disagreement().is_none());
+}
+
+#[test]
+fn a_requested_run_moves_with_a_renamed_job() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    let machine = job.lead(&[]);
+    job.control("run");
+    job.fleet.wait_for_lines("out", 1);
+    job.control("run");
+    reload(&job.fleet, &machine, &job.fleet.read("crontab").replace("backup", "dump"));
+    machine.prints("dump: waiting until no machine has this job");
+    job.fleet.write("go", "");
+    job.fleet.wait_for_lines("out", 2);
+    assert!(!job.status().job.is_run_requested, "an older release would repeat it under the old name");
+}
+
+#[test]
+fn a_rename_after_an_edit_keeps_the_pause_even_if_commands_may_differ() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let machine = job.lead(&["--commands-differ"]);
+    job.control("pause");
+    for (old, new) in [("job.sh", "job.sh --fast"), ("backup", "dump")] {
+        reload(&job.fleet, &machine, &job.fleet.read("crontab").replace(old, new));
+    }
+    job.fleet.wait_for_leader("shop/dump", "first");
+    assert!(job.fleet.status("shop/dump").paused_since.is_some());
 }

@@ -53,7 +53,10 @@ impl RunLog {
             fields.push(("name".to_owned(), self.group.name().to_owned()));
             Ok(())
         })?;
-        other.clear_progress(&source, vec![("schedule".to_owned(), String::new())])
+        other.clear_progress(
+            &source,
+            ["schedule", "run_request"].map(|name| (name.to_owned(), String::new())).into(),
+        )
     }
 
     /// Makes a job start from scratch if it returns to the file, even under a release that knows no catalog. One that left

@@ -67,7 +67,12 @@ impl<'a> Register<'a> {
         let all_agree = record.machines.iter().all(|machine| machine.file == self.digest);
         // The file that was loaded last counts, for as long as any machine has it.
         let is_orphaned = !record.machines.iter().any(|machine| record.edition.starts_with(&machine.file));
-        if is_orphaned || self.loaded_at.is_none() && !record.edition.starts_with(&self.digest) {
+        // With `--commands-differ`, an edited command leaves the digest as it was.
+        let is_recorded = || {
+            record.edition.starts_with(&self.digest)
+                && self.catalog.as_ref().is_some_and(|(_, catalog)| catalog.has_file(&self.file))
+        };
+        if is_orphaned || self.loaded_at.is_none() && !is_recorded() {
             let catalog = match &self.catalog {
                 Some((_, catalog)) => catalog.with_file(&self.file, record.now),
                 None => Catalog::first(&self.file),
@@ -86,7 +91,9 @@ impl<'a> Register<'a> {
         if let (false, Some((_, text))) =
             (std::mem::replace(&mut self.disagrees, disagreement.is_some()), disagreement)
         {
-            report(&format!("{text}; copy it to every machine and reload, or add --commands-differ"));
+            report(&format!(
+                "for over a minute, {text}; copy the right file to every machine and reload, or add --commands-differ"
+            ));
         }
         // A machine of an older release has no entry, and may still have the job.
         if all_agree

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const MAX_REMOVED: usize = 1000;
 
 /// A job in a file, with digests of its command and its schedule.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) name: String,
     pub(crate) command: String,
@@ -64,6 +64,11 @@ impl Catalog {
             Some(Entry { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed) })
         };
         Self(text.lines().filter_map(entry).collect())
+    }
+
+    /// Whether the file that was loaded last has exactly these lines.
+    pub(crate) fn has_file(&self, file: &[Listed]) -> bool {
+        self.0.iter().filter(|entry| entry.removed_at.is_none()).map(|entry| &entry.line).eq(file)
     }
 
     /// The catalog after a machine has loaded this file.
