@@ -310,3 +310,33 @@ fn no_shard_is_held_twice_and_the_group_comes_to_rest_after_any_faults() {
     }
     println!("shards: {worlds} worlds, {terms} terms");
 }
+
+#[test]
+fn an_instance_gets_no_healthy_shards_in_place_of_those_that_it_avoids() {
+    let mut fleet = Fleet::new(1);
+    let broken = fleet.start(0..2, None);
+    fleet.run(TTL);
+    for _ in 0..2 {
+        fleet.start(0..6, None);
+    }
+    fleet.run(3 * TTL);
+    (2..6).for_each(|name| fleet.add(broken, name));
+    for (is_avoided, shares) in [(true, [0, 3, 3]), (false, [2, 2, 2])] {
+        for name in ["0", "1"] {
+            fleet.command(broken, move |it| it.set_last_resort(name, is_avoided));
+        }
+        fleet.run(10 * TTL);
+        assert_eq!(fleet.shares(), shares);
+    }
+}
+
+#[test]
+fn a_shard_that_every_instance_avoids_is_held_and_does_not_stop_rebalancing() {
+    let mut fleet = Fleet::new(1);
+    for _ in 0..2 {
+        let who = fleet.start(0..9, None);
+        fleet.command(who, |it| it.set_last_resort("0", true));
+        fleet.run(10 * TTL);
+    }
+    assert_eq!(fleet.shares(), [4, 5]);
+}

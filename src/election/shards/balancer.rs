@@ -63,6 +63,10 @@ impl LocalShard {
             )
     }
 
+    fn is_avoided(&self) -> bool {
+        self.is_impaired() || self.is_last_resort
+    }
+
     fn is_impaired(&self) -> bool {
         matches!(
             self.activity,
@@ -331,7 +335,7 @@ impl Balancer {
         let shards = self.shards.iter().map(|(name, shard)| KnownShard {
             name,
             is_held: shard.activity == ElectionActivity::Holding,
-            is_eligible: !shard.is_removed && !shard.is_impaired() && !shard.is_last_resort,
+            is_eligible: !shard.is_removed && !shard.is_avoided(),
         });
         let overrunning =
             self.shards.values().filter(|it| it.activity == ElectionActivity::Overrunning).count();
@@ -342,7 +346,7 @@ impl Balancer {
             capacity: self.capacity().saturating_sub(taken),
             // An instance whose work fails must not be handed one healthy shard after another.
             is_settled: self.is_established
-                && (self.is_starved || !self.shards.values().any(LocalShard::is_impaired)),
+                && (self.is_starved || !self.shards.values().any(LocalShard::is_avoided)),
             is_failing: self.is_failing(),
             metadata: self.id.metadata().map(str::to_owned),
             shards: shards.collect(),
@@ -366,7 +370,7 @@ impl Balancer {
         // Enforces the maximum whatever the assignment says, counting shards that are still being handed over.
         let mut room = (self.capacity() as usize).saturating_sub(active).min(STARTS_PER_ROUND);
         let known = self.shards.keys().filter_map(|name| placements.get(&**name));
-        let is_starved = self.shards.values().any(LocalShard::is_impaired) && is_starved(&members, me, known);
+        let is_starved = self.shards.values().any(LocalShard::is_avoided) && is_starved(&members, me, known);
         self.starved_since = is_starved.then(|| self.starved_since.unwrap_or(now));
         let open_after = self.open_after();
         for (name, shard) in &mut self.shards {

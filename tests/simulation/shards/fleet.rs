@@ -193,7 +193,7 @@ impl Fleet {
         self.record = MembershipRecord::default();
     }
 
-    fn command(&mut self, who: usize, change: impl FnOnce(&mut Balancer) + 'static) {
+    pub(super) fn command(&mut self, who: usize, change: impl FnOnce(&mut Balancer) + 'static) {
         self.instances[who].changes.push(Box::new(change));
         self.after(Duration::ZERO, Some(who), |_| {});
     }
