@@ -36,6 +36,9 @@ pub fn control_job(
     let (store, named) = (&*store.as_store()?, Group::new(group)?);
     let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
     let status = record.status(&lease, Some(group));
+    if lease != named.lease() && record.field("schedule") == Some("") {
+        return Err(Error::options(format!("job {group:?} was renamed; use its new name")));
+    }
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.
     if is_unscheduled && !(control == JobControl::Resume && status.paused_since.is_some()) {

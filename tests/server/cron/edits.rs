@@ -75,6 +75,7 @@ fn a_job_that_gets_a_name_and_loses_it_again_keeps_its_run_history_and_pause() {
     assert!(runs[0].outcome == Succeeded && job.status().paused_since.is_some(), "{runs:?}");
     assert_eq!((vec![runs[0].due.expect("it was due")], fleet.status(&old).schedule), (job.logged(), None));
 
+    assert_has(&fleet.exits(&["job", "resume", "--group", &old], 2), &["was renamed"]);
     job.control("resume");
     fleet.wait_for_lines("out", 2);
     reload(fleet, &machine, plain);
