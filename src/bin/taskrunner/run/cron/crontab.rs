@@ -239,6 +239,9 @@ impl Parser<'_> {
             "HOME" if !Path::new(value).is_dir() => {
                 self.crontab.warnings.push((number, "HOME is not a directory on this machine, so the jobs below will fail".to_owned()));
             }
+            "PATH" if value.contains('$') => {
+                self.crontab.warnings.push((number, "as in cron, variables in PATH are not expanded; write out every directory".to_owned()));
+            }
             "RANDOM_DELAY" => {
                 self.crontab.warnings.push((number, "RANDOM_DELAY delays no job here; give the jobs different minutes".to_owned()));
             }
@@ -269,6 +272,11 @@ impl Parser<'_> {
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
         let (command, input) = split_input(rest);
         self.check_command(number, &command)?;
+        // As in `date +%F`.
+        if !input.is_empty() && command.trim_end_matches(['"', '\'']).ends_with('+') {
+            let warning = "as in cron, % ends the command; write \\% for a percent sign";
+            self.crontab.warnings.push((number, warning.to_owned()));
+        }
         if self.crontab.jobs.len() >= MAX_JOBS {
             return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
         }

@@ -128,6 +128,8 @@ fn a_doubtful_line_gets_the_warning_that_fits() {
     for (text, ending) in [
         ("PATH=/nowhere\n@daily mail -s hello ops", "its runs will fail"),
         ("PATH=/nowhere\n@daily pi /home/pi/backup", "run taskrunner as that user"),
+        ("@daily echo%text\n@daily echo $(date '+%F')", "for a percent sign"),
+        ("A=$B\nPATH=$PATH:/opt/bin", "write out every directory"),
         ("\nHOME=/nowhere", "the jobs below will fail"),
         ("HOME=/bin\nRANDOM_DELAY=5\n@daily ./sh", "different minutes"),
         ("CRON_TZ=Asia/Tokyo\n@every 1d true\n@every 5m true", "five time fields"),
