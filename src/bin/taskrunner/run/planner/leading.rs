@@ -59,7 +59,7 @@ impl Planner {
         let aliases = self.line.listing.aliases.iter().zip(aliases);
         if let Some((name, _)) = aliases.clone().find(|(_, it)| it.term.is_some() && it.term < record.term) {
             if !mem::replace(&mut self.term.has_waited, true) {
-                effects.messages.push(format!("waiting until no machine has this job under the name {name}"));
+                effects.messages.push(format!("waiting until no machine has this job under the name {name}, in its file or still running"));
             }
             return Some(NextStep::Sleep(POLL_INTERVAL));
         }

@@ -19,7 +19,11 @@ impl Planner {
             (self.difference(record, instance_name(own_id)), self.memory.disagrees_since.take());
         let longest = if difference.is_some() { DISAGREE_EVERY } else { STANDBY_PAUSE };
         if let Some(text) = difference {
-            let advice = "outside a deploy, give all machines the same, and each job a group of its own";
+            let advice = if self.line.listing.is_in_crontab {
+                "outside a deploy, give all machines the same file"
+            } else {
+                "outside a deploy, give all machines the same, and each job a group of its own"
+            };
             effects.messages.extend(since.is_none().then(|| format!("{text}; {advice}")));
             let since = *self.memory.disagrees_since.insert(since.unwrap_or(record.now));
             effects.writes.push(Write::Disagree { since, now: record.now, text });
