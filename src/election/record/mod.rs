@@ -2,6 +2,7 @@
 //!
 //! This folder reaches a store only through `store::record`, and takes no part in an election.
 
+mod crontab;
 mod entries;
 mod groups;
 mod job_state;
@@ -14,6 +15,7 @@ mod snapshot;
 mod standby;
 mod streak;
 
+pub use crontab::{CrontabMachine, CrontabRecord};
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub use groups::{group_status, groups, history};
 pub use job_state::JobState;
@@ -24,7 +26,7 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, forget_records, has_shards, read_roster},
+    monitoring::{different_files, failed_shards, forget_records, has_shards, read_roster},
     roster::Roster,
     streak::FailedTerms,
 };

@@ -34,7 +34,7 @@ pub(crate) struct CronOptions {
     #[arg(long, value_name = "ZONE")]
     pub(crate) zone: Option<String>,
 
-    /// A shell command to run after a failed, timed-out or skipped run
+    /// A shell command to run after a failed, timed-out, hung or skipped run
     #[arg(long, value_name = "COMMAND", long_help = NOTIFY)]
     pub(crate) notify: Option<String>,
 
@@ -47,8 +47,14 @@ pub(crate) struct CronOptions {
     pub(crate) grace: Duration,
 
     /// Time for processes that a job leaves behind to finish before they are stopped
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = grace_period)]
-    pub(crate) linger: Duration,
+    ///
+    /// By default, a run lasts until its background processes have ended, and only daemons are stopped, after 3s.
+    #[arg(long, value_name = "DURATION", value_parser = grace_period)]
+    pub(crate) linger: Option<Duration>,
+
+    /// Do not report that the machines' files have different commands or variables
+    #[arg(long)]
+    pub(crate) commands_differ: bool,
 
     #[command(flatten)]
     pub(crate) server: RedisOptions,
@@ -58,14 +64,10 @@ pub(crate) struct CronOptions {
 }
 
 impl CronOptions {
-    pub(crate) fn shards<'a>(
-        &self,
-        store: RedisStore,
-        group: &str,
-        jobs: impl Iterator<Item = &'a str>,
-    ) -> ShardsBuilder {
+    /// It has no shards until the jobs are loaded.
+    pub(crate) fn shards(&self, store: RedisStore, group: &str) -> ShardsBuilder {
         let lease = &self.lease;
-        let builder = Shards::builder(store, group, jobs)
+        let builder = Shards::builder(store, group, Vec::<String>::new())
             .ttl(lease.ttl)
             .wait(lease.wait)
             .jitter(lease.jitter)
