@@ -106,10 +106,10 @@ mod tests {
     #[test]
     fn the_last_flush_waits_for_a_reader_that_is_far_behind() {
         static BUFFER: LineBuffer = LineBuffer::new();
-        let (mut reader, writer) = io::pipe().unwrap();
+        let (mut reader, writer) = io::pipe().expect("a pipe");
         BUFFER.push(vec![b'x'; 2 << 20]);
         BUFFER.lock().lines[0].0 = Duration::ZERO;
-        BUFFER.start(writer.as_fd()).unwrap();
+        BUFFER.start(writer.as_fd()).expect("it starts");
         assert_eq!(BUFFER.flush_within(Duration::from_millis(1)), 1);
         thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
         assert_eq!(BUFFER.flush_within(Duration::from_secs(30)), 0);
