@@ -362,7 +362,7 @@ fn what_a_dead_candidate_wins_by_an_attempt_that_comes_late_ends_after_a_ttl() {
     hold_winning_attempt(&mut admin, &key, &proxy);
     ghost.kill9();
     proxy.pass();
-    wait_until(|| admin.command(&["EXISTS", &term_of(&key)]).int() == 1);
+    wait_until(|| admin.command(&["HEXISTS", &term_of(&key), "token"]).int() == 1);
     let field = |name: &str| -> u64 {
         server.command(&["HGET", &term_of(&key), name]).text().parse().expect("a number")
     };
