@@ -58,7 +58,7 @@ fn an_acquires_reply_that_lay_there_while_the_candidate_stood_still_promotes_nob
 
     hold_winning_attempt(&mut admin, &key, &proxy);
     proxy.hold_replies();
-    wait_until(|| admin.command(&["EXISTS", &term_of(&key)]).int() == 1);
+    wait_until(|| admin.command(&["HEXISTS", &term_of(&key), "token"]).int() == 1);
     late.freeze();
     let won = term_field(&mut admin, &key, "token");
     // When the process resumes, the reply is in the kernel's buffer, but the lease that it won has expired.
