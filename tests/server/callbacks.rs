@@ -46,7 +46,7 @@ fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {
 
         // First all buffers fill up; from then on nothing may grow.
         let lengths = || subscriptions.iter().map(Receiver::len).collect::<Vec<_>>();
-        // In steps, since so many attempts take long on a busy machine.
+        // In steps, since 256 attempts take long on a busy machine.
         (1..=16).for_each(|step| wait_for_errors(&elector, 16 * step));
         let full = eventually(CAP, || match lengths() {
             lengths if lengths.iter().all(|length| *length >= 256) => Ok(lengths),

@@ -1,4 +1,4 @@
-//! The task that was dispatched later survives, whichever way either has come to its key.
+//! The task that was dispatched later survives, whatever the order of arrival.
 
 use std::time::SystemTime;
 
