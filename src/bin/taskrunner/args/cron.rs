@@ -39,6 +39,8 @@ pub(crate) struct CronOptions {
     pub(crate) notify: Option<String>,
 
     /// After SIGTERM, let running jobs finish for up to this long
+    ///
+    /// Meanwhile, jobs that no other machine takes keep running here. Their last runs then get this long too.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub(crate) finish: Duration,
 

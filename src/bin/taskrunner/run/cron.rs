@@ -112,7 +112,7 @@ fn stop(
     finish: Duration,
 ) -> Result<(), CliError> {
     let (finish_by, is_stop) = (now().saturating_add(finish), |signal: &i32| STOP_SIGNALS.contains(signal));
-    let (mut interrupt, mut later_runs) = (Some(signal).filter(|it| *it != SIGTERM), Vec::new());
+    let mut interrupt: Option<i32> = Some(signal).filter(|it| *it != SIGTERM);
     if interrupt.is_none() {
         // All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
         jobs.finish();
@@ -121,7 +121,8 @@ fn stop(
             let pause = jobs.advance().min(finish_by.saturating_sub(now()));
             interrupt = inbox.wait(jobs, pause).filter(is_stop);
         }
-        later_runs = jobs.finish();
+        // The runs that began meanwhile get the same time, and none begins after this.
+        jobs.finish();
     }
 
     // Idle jobs are released at once, and the others when their threads let go of them.
@@ -131,12 +132,7 @@ fn stop(
     stop.map_err(|error| io_error("cannot start a thread", &error))?;
     while jobs.running().next().is_some() {
         interrupt.into_iter().for_each(|signal| jobs.signal(signal));
-        let left = finish_by.checked_sub(now());
-        if left.is_none() {
-            // Their time counts from the first signal too.
-            later_runs.drain(..).for_each(|run| _ = run.send(SIGTERM));
-        }
-        interrupt = inbox.wait(jobs, left.unwrap_or(Duration::MAX)).filter(is_stop);
+        interrupt = inbox.wait(jobs, Duration::MAX).filter(is_stop);
     }
     match stopped.recv_timeout(RELEASE_LIMIT) {
         Ok(result) => result.unwrap_or_else(|error| report(&error.to_string())),

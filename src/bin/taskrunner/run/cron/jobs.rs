@@ -200,16 +200,14 @@ impl<'a> Jobs<'a> {
         self.forget_removed();
     }
 
-    /// Asks the runs to finish that do not know of the stop yet. Returns where to send them further signals.
-    pub(super) fn finish(&mut self) -> Vec<Sender<i32>> {
-        let ask = |slot: &mut Slot| {
-            let SlotState::Busy { signals, is_finishing: is_finishing @ false } = &mut slot.state else {
-                return None;
-            };
-            *is_finishing = true;
-            signals.send(SIGTERM).ok().map(|()| signals.clone())
-        };
-        self.slots.values_mut().filter_map(ask).collect()
+    /// Asks the runs to finish that do not know of the stop yet.
+    pub(super) fn finish(&mut self) {
+        for slot in self.slots.values_mut() {
+            if let SlotState::Busy { signals, is_finishing: is_finishing @ false } = &mut slot.state {
+                *is_finishing = true;
+                signals.send(SIGTERM).ok();
+            }
+        }
     }
 
     /// Passes a stop signal to the jobs that run.
