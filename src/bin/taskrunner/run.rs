@@ -111,6 +111,7 @@ fn invocation(options: &RunOptions) -> Invocation {
     Invocation {
         command,
         waits_for_background: false,
+        fails_on_leftovers: false,
         env,
         input: None,
         output_prefix,

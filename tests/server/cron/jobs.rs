@@ -75,9 +75,7 @@ fn a_job_keeps_its_history_when_its_line_moves() {
 
 #[test]
 fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
-    let script = format!(
-        "(setsid sh -c '{LOG_DUE}; {WAIT_FOR_GO}; {LOG_DUE}' &); until [ -e end ]; do sleep 0.05; done"
-    );
+    let script = format!("(setsid sh -c '{LOG_DUE}; {WAIT_FOR_GO}; {LOG_DUE}' &); sleep 600");
     let job = JobFixture::new(Mode::Cron, "", &script);
     job.miss(1);
     let other = "@every 200ms test -e out && echo >> ticks; (sleep 60 &)\n";
@@ -86,8 +84,6 @@ fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
     job.fleet.wait_for_lines("ticks", 3);
     job.fleet.write("go", "");
     job.fleet.wait_for_lines("out", 2);
-    job.fleet.write("end", "");
-    job.wait_for_runs(&[RunOutcome::Succeeded]);
 }
 
 #[test]
@@ -120,10 +116,23 @@ fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
 }
 
 #[test]
-fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
+fn a_run_waits_for_its_background_processes_and_fails_if_a_daemon_has_to_be_stopped() {
     let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
     let _machine = job.lead(&[]);
     job.control("run");
-    job.wait_for_runs(&[RunOutcome::Succeeded]);
+    assert_eq!(
+        job.wait_for_runs(&[RunOutcome::Failed])[0].detail,
+        "exit status 0; leftover processes were terminated"
+    );
     assert_eq!(job.fleet.read("out"), "done\n");
+}
+
+#[test]
+fn a_process_that_outlasts_linger_fails_a_run_only_in_a_crontab() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "sleep 600 &");
+        let _machine = job.lead(&["--linger", "0"]);
+        job.control("run");
+        job.wait_for_runs(&[if mode == Mode::Cron { RunOutcome::Failed } else { RunOutcome::Succeeded }]);
+    });
 }

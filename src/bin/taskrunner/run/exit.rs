@@ -28,6 +28,8 @@ pub(crate) enum Ending {
     Exited(ExitStatus),
     /// The same, but processes that it left behind outlasted `--linger`. They may be mere helpers, such as `gpg-agent`.
     Lingered(ExitStatus),
+    /// The same for a job of a crontab. Cron would have let them finish, so they may have been doing its work.
+    CutShort(ExitStatus),
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
@@ -54,7 +56,9 @@ impl Ending {
     pub(super) fn outcome(self) -> RunOutcome {
         match self {
             Self::Exited(status) | Self::Lingered(status) if status.success() => RunOutcome::Succeeded,
-            Self::Exited(_) | Self::Lingered(_) | Self::Aborted | Self::NeedsTerminal => RunOutcome::Failed,
+            Self::Exited(_) | Self::Lingered(_) | Self::CutShort(_) | Self::Aborted | Self::NeedsTerminal => {
+                RunOutcome::Failed
+            }
             Self::TimedOut(_) => RunOutcome::TimedOut,
             Self::Stopped(_) | Self::Demoted(_) | Self::KeeperKilled => RunOutcome::Interrupted,
         }
@@ -72,7 +76,10 @@ impl Ending {
 
     pub(super) fn exit(self) -> ExitCode {
         let status = match self {
-            Self::Exited(status) | Self::Lingered(status) | Self::Stopped(status) => {
+            Self::Exited(status)
+            | Self::Lingered(status)
+            | Self::CutShort(status)
+            | Self::Stopped(status) => {
                 return match status.code() {
                     Some(code) => ExitCode::from(code as u8),
                     None => exit_by(status.signal().unwrap_or(SIGTERM)),
@@ -91,7 +98,7 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exited(status) => f.write_str(&status.to_string().replace(':', "")),
-            Self::Lingered(status) => {
+            Self::Lingered(status) | Self::CutShort(status) => {
                 write!(f, "{}; leftover processes were terminated", Self::Exited(*status))
             }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),

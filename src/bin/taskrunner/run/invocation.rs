@@ -28,6 +28,8 @@ pub(crate) struct Invocation {
     pub(crate) linger: Duration,
     /// Whether `linger` limits only daemons.
     pub(crate) waits_for_background: bool,
+    /// Whether the run fails if a process outlasts `linger`.
+    pub(crate) fails_on_leftovers: bool,
     pub(crate) ttl: Duration,
 }
 

@@ -208,6 +208,7 @@ impl Supervisor<'_> {
         }
         Ok(match (cause, observed.stopped_as) {
             (Some(Cause::Exit), _) => Ending::Exited(status),
+            (Some(Cause::Linger), _) if self.invocation.fails_on_leftovers => Ending::CutShort(status),
             (Some(Cause::Linger), _) => Ending::Lingered(status),
             (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,
