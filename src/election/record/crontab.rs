@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use super::entries::{encode_time, parse_time};
-use crate::election::store::record::RawRecord;
+use crate::election::key::Group;
+use crate::election::store::record::{RawRecord, RecordSession};
 
 /// A machine renews its entry three times as often.
 const ENTRY_LASTS: Duration = Duration::from_secs(30);
@@ -100,5 +101,30 @@ impl CrontabRecord {
             [("edition", self.edition.clone()), ("machines", self.machines.iter().map(line).collect())];
         let fields = fields.into_iter().chain(self.catalog.clone().map(|catalog| ("catalog", catalog)));
         fields.map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+}
+
+/// What a crontab's catalog says about the names of one job.
+pub(super) struct JobNames {
+    pub(super) others: Vec<String>,
+    /// Whether all of them have left the file.
+    pub(super) is_removed: bool,
+}
+
+impl JobNames {
+    /// `None` if the catalog lacks this name, or cannot be read.
+    pub(super) fn read(session: &mut dyn RecordSession, crontab: &Group, name: &str) -> Option<Self> {
+        let record: RawRecord =
+            session.read_one(&Group::crontab_of(crontab.lease()), &["catalog".to_owned()], false).ok()?;
+        let entries = record.field("catalog")?.lines().filter_map(|line| {
+            let [name, job, _, _, _, removed, ..] = Vec::from_iter(line.split(' '))[..] else { return None };
+            Some((name, job, removed != "-"))
+        });
+        let (_, own_job, _) = entries.clone().find(|(other, ..)| *other == name)?;
+        let mut entries = entries.filter(|(_, job, _)| *job == own_job);
+        Some(Self {
+            others: entries.clone().map(|(other, ..)| other.to_owned()).filter(|it| it != name).collect(),
+            is_removed: entries.all(|(.., is_removed)| is_removed),
+        })
     }
 }

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use super::crontab::JobNames;
 use super::entries::RunOutcome;
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
 use crate::election::error::Error;
 use crate::election::key::Group;
-use crate::election::store::record::{LeaseScan, RawRecord};
+use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
 use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records};
 use crate::log;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
-/// most three requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`.
+/// most five requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
+/// former name.
 ///
 /// # Errors
 ///
@@ -25,7 +27,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
     Ok(record.status(&lease, Some(group.name())))
 }
 
-/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most three
+/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most five
 /// requests times out after 2 s.
 ///
 /// [The guide](crate::guide::scheduled_commands#history) has an example.
@@ -173,11 +175,33 @@ pub(super) fn read(
     }
     if !record.exists()
         && let Some((crontab, name)) = group.name().rsplit_once('/')
-        && let Ok(job) = Group::new(crontab).map(|crontab| crontab.shard(name))
-        && let Ok(found) = session.read_one(job.lease(), fields, false)
-        && found.field("schedule").is_some()
+        && let Ok(crontab) = Group::new(crontab)
+        && let Some(found) = read_job(&mut *session, &crontab, name, fields)
     {
-        return Ok((job.lease().to_owned(), found));
+        return Ok(found);
     }
     Ok((group.lease().to_owned(), record))
+}
+
+/// A renamed job has its record under one of its names, and moves it only between runs.
+fn read_job(
+    session: &mut dyn RecordSession,
+    crontab: &Group,
+    name: &str,
+    fields: &[String],
+) -> Option<(String, RawRecord)> {
+    let lease = |name: &str| crontab.shard(name).lease().to_owned();
+    let has_job = |record: &RawRecord| record.field("schedule").is_some_and(|it| !it.is_empty());
+    let own: RawRecord = session.read_one(&lease(name), fields, false).ok().filter(RawRecord::exists)?;
+    if !has_job(&own)
+        && let Some(names) = JobNames::read(session, crontab, name)
+    {
+        let leases: Vec<String> = names.others.iter().map(|name| lease(name)).collect();
+        for (record, lease) in session.read(&leases, fields, false).into_iter().zip(leases) {
+            if let Some(record) = record.ok().filter(has_job) {
+                return Some((lease, record));
+            }
+        }
+    }
+    own.field("schedule").is_some().then(|| (lease(name), own))
 }

@@ -1,5 +1,6 @@
 //! Passes an operator's requests to a scheduled command.
 
+use super::crontab::JobNames;
 use super::entries::{RunOutcome, encode_time};
 use super::groups::read;
 use super::snapshot::status_fields;
@@ -27,7 +28,7 @@ pub enum JobControl {
 /// # Errors
 ///
 /// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance of this version
-/// has followed a schedule in this group.
+/// has followed a schedule in this group, or if the job to run was removed from its crontab.
 pub fn control_job(
     store: &(impl IntoLeaseStore + ?Sized),
     group: &str,
@@ -36,9 +37,6 @@ pub fn control_job(
     let (store, named) = (&*store.as_store()?, Group::new(group)?);
     let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
     let status = record.status(&lease, Some(group));
-    if lease != named.lease() && record.field("schedule") == Some("") {
-        return Err(Error::options(format!("job {group:?} was renamed; use its new name")));
-    }
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.
     if is_unscheduled && !(control == JobControl::Resume && status.paused_since.is_some()) {
@@ -56,13 +54,19 @@ pub fn control_job(
         _ => return Ok(false),
     };
     let mut session = lend_records(store).map_err(Error::session)?;
+    let crontab: Option<(&str, &str)> = group.rsplit_once('/').filter(|_| lease != named.lease());
+    if let (JobControl::RunNow, None, Some((crontab, name))) = (control, &status.lease.leader, crontab)
+        && JobNames::read(&mut *session, &Group::new(crontab)?, name).is_some_and(|it| it.is_removed)
+    {
+        return Err(Error::options(format!("job {group:?} was removed from its crontab; restore it first")));
+    }
     let mut set = |lease: &str, fields: Vec<(&str, String)>| {
         let fields = Vec::from_iter(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
         session.set(lease, &fields).map_err(|error| Error::reading("send a request to", group, error))
     };
     set(&lease, fields)?;
     // The instances of a crontab poll only its own record.
-    if let Some((crontab, _)) = group.rsplit_once('/').filter(|_| lease != named.lease()) {
+    if let Some((crontab, _)) = crontab {
         set(&Group::crontab_of(Group::new(crontab)?.lease()), vec![("requested", now)])?;
     }
     Ok(true)

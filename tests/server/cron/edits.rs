@@ -1,6 +1,6 @@
 //! Edits and rollbacks of a crontab.
 
-use taskrunner::election::RunOutcome::{Running, Skipped, Succeeded};
+use taskrunner::election::RunOutcome::{Failed, Running, Skipped, Succeeded};
 
 use super::*;
 
@@ -8,6 +8,13 @@ use super::*;
 fn unnamed(fleet: &Fleet) -> String {
     let listing = fleet.exits(&["cron", "--check", "crontab"], 0);
     format!("shop/{}", listing.split_whitespace().find(|word| word.starts_with("sh-")).expect(&listing))
+}
+
+/// Waits until the job's record has left this name.
+fn wait_for_move(fleet: &Fleet, group: &str) -> GroupStatus {
+    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    let log = log.of_job(group.trim_start_matches("shop/"));
+    eventually(CAP, || log.status().ok().filter(|it| it.schedule.is_none()).ok_or("it has not moved"))
 }
 
 fn reload(fleet: &Fleet, machine: &Process, text: &str) {
@@ -70,16 +77,15 @@ fn a_job_that_gets_a_name_and_loses_it_again_keeps_its_run_history_and_pause() {
     machine.prints("backup: waiting until no machine has this job");
     assert_eq!(fleet.runs(&old)[0].outcome, Running);
     fleet.write("go", "");
-    fleet.wait_for_leader(job.group, "first");
+    wait_for_move(fleet, &old);
     let runs = fleet.runs(job.group);
     assert!(runs[0].outcome == Succeeded && job.status().paused_since.is_some(), "{runs:?}");
-    assert_eq!((vec![runs[0].due.expect("it was due")], fleet.status(&old).schedule), (job.logged(), None));
+    assert_eq!(job.logged(), [runs[0].due.expect("it was due")]);
 
-    assert_has(&fleet.exits(&["job", "resume", "--group", &old], 2), &["was renamed"]);
-    job.control("resume");
+    fleet.exits(&["job", "resume", "--group", &old], 0);
     fleet.wait_for_lines("out", 2);
     reload(fleet, &machine, plain);
-    wait_until(|| job.status().schedule.is_none());
+    wait_for_move(fleet, job.group);
     fleet.wait_for_lines("out", job.logged().len() + 1);
     assert!(job.logged().is_sorted_by(|a, b| a < b), "{:?}", job.logged());
 }
@@ -138,7 +144,10 @@ fn a_requested_run_moves_with_a_renamed_job() {
     machine.prints("dump: waiting until no machine has this job");
     job.fleet.write("go", "");
     job.fleet.wait_for_lines("out", 2);
-    assert!(!job.status().job.is_run_requested, "an older release would repeat it under the old name");
+    assert!(
+        !wait_for_move(&job.fleet, job.group).job.is_run_requested,
+        "an older release would repeat it under the old name"
+    );
 }
 
 #[test]
@@ -149,6 +158,33 @@ fn a_rename_after_an_edit_keeps_the_pause_even_if_commands_may_differ() {
     for (old, new) in [("job.sh", "job.sh --fast"), ("backup", "dump")] {
         reload(&job.fleet, &machine, &job.fleet.read("crontab").replace(old, new));
     }
-    job.fleet.wait_for_leader("shop/dump", "first");
+    wait_for_move(&job.fleet, job.group);
     assert!(job.fleet.status("shop/dump").paused_since.is_some());
+}
+
+#[test]
+fn a_run_that_began_before_a_rename_is_shown_and_aborted_under_the_new_name() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 600");
+    let machine = job.lead(&[]);
+    job.control("run");
+    job.wait_for_runs(&[Running]);
+    reload(&job.fleet, &machine, &job.fleet.read("crontab").replace("backup", "dump"));
+    machine.prints("dump: waiting until no machine has this job");
+    assert_has(&job.fleet.exits(&["history", "--group", "shop/dump"], 0), &["running"]);
+    job.fleet.exits(&["job", "abort", "--group", "shop/dump"], 0);
+    job.wait_for_runs(&[Failed]);
+}
+
+#[test]
+fn a_removed_job_neither_keeps_nor_takes_a_request_to_run() {
+    let job = JobFixture::new(Mode::Cron, "", WAIT_FOR_GO);
+    let machine = job.lead(&[]);
+    job.control("run");
+    job.wait_for_runs(&[Running]);
+    job.control("run");
+    reload(&job.fleet, &machine, "");
+    job.fleet.write("go", "");
+    wait_until(|| !job.status().job.is_run_requested);
+    assert_has(&job.fleet.exits(&["job", "run", "--group", job.group], 2), &["was removed"]);
+    job.wait_for_runs(&[Succeeded]);
 }

@@ -11,7 +11,7 @@ fn sighup_adds_changes_and_removes_jobs() {
     let machine = fleet.cron("first", &[]);
     fleet.wait_for_leader("shop/changed", "first");
     machine.prints("removed: runs");
-    fleet.write("crontab", &(job("changed", "300ms", "new") + &job("added", "300ms", "runs")));
+    fleet.write("crontab", &(job("changed", "300ms", "new") + &job("added", "300ms", "runs too")));
     machine.signal(Signal::HUP);
     for text in ["reloaded; scheduling 2 jobs", "changed: new", "added: runs"] {
         machine.prints(text);

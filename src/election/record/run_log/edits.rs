@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::{Fields, RunLog, time_field};
+use super::{Fields, RunLog};
 use crate::election::error::{Error, Operation};
 use crate::election::key::Group;
 use crate::election::record::crontab::CrontabRecord;
@@ -14,6 +14,7 @@ use crate::election::store::record::RawRecord;
 /// What a renamed job takes along, besides its runs.
 const MOVED: &str = "runs last_run last_output last_success run run_by run_seen \
     schedule last_due next_due announced paused resumed run_request";
+const PROGRESS: [&str; 3] = ["last_due", "next_due", "announced"];
 
 #[doc(hidden)]
 #[allow(clippy::missing_errors_doc, reason = "they are hidden")]
@@ -53,10 +54,7 @@ impl RunLog {
             fields.push(("name".to_owned(), self.group.name().to_owned()));
             Ok(())
         })?;
-        other.clear_progress(
-            &source,
-            ["schedule", "run_request"].map(|name| (name.to_owned(), String::new())).into(),
-        )
+        other.clear(&source, PROGRESS.into_iter().chain(["schedule", "run_request"]))
     }
 
     /// Makes a job start from scratch if it returns to the file, even under a release that knows no catalog. One that left
@@ -64,14 +62,19 @@ impl RunLog {
     pub fn retire(&self, removed_at: SystemTime) -> Result<bool, Error> {
         let record = self.read(self.group.lease(), &status_fields())?;
         let has_open_run = record.last_run().is_some_and(|run| run.due > record.time_in("last_due"));
-        if record.holder.is_none() && record.job_state().announced > Some(removed_at) && !has_open_run {
-            self.clear_progress(&record, Vec::new())?;
+        if record.holder.is_some() {
+            return Ok(false);
         }
-        Ok(record.holder.is_none())
+        if record.job_state().announced > Some(removed_at) && !has_open_run {
+            self.clear(&record, PROGRESS.into_iter().chain(["run_request"]))?;
+        } else if record.job_state().is_run_requested {
+            self.clear(&record, ["run_request"])?;
+        }
+        Ok(true)
     }
 
-    fn clear_progress(&self, record: &RawRecord, mut fields: Fields) -> Result<(), Error> {
-        fields.extend(["last_due", "next_due", "announced"].map(|name| time_field(name, None)));
+    fn clear(&self, record: &RawRecord, names: impl IntoIterator<Item = &'static str>) -> Result<(), Error> {
+        let fields: Fields = names.into_iter().map(|name| (name.to_owned(), String::new())).collect();
         self.write_once(
             self.group.lease(),
             record.count("token"),
