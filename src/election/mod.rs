@@ -64,11 +64,10 @@ pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
 pub use periodic::{PastRun, PeriodicRun, once_per};
 #[doc(hidden)]
-pub use record::{CrontabMachine, CrontabRecord, EndedRun, JobChange, JobState};
+pub use record::{CrontabMachine, CrontabRecord, EndedRun, JobChange, JobState, MachineState};
 #[cfg(feature = "runner")]
 pub(crate) use record::{
-    FailedTerms, GroupKeyList, Roster, different_files, failed_shards, forget_records, has_shards,
-    read_roster,
+    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_crontab, read_roster,
 };
 pub use record::{
     GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermFailure,

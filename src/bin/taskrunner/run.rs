@@ -89,7 +89,7 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
             } else {
                 command_digest(&options.command)
             };
-            let line = Line { timetable, digest, listing: Listing::default() };
+            let line = Line { timetable, digest, listing: Listing::default(), is_stopping: false };
             schedule::run(
                 &candidate,
                 &job,

@@ -28,7 +28,7 @@ pub struct CrontabRecord {
     pub(super) revision: String,
 }
 
-/// Stored as a line `SEEN LOADED FILE ID`.
+/// Stored as a line `SEEN LOADED FILE STATE ID`.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct CrontabMachine {
@@ -37,15 +37,41 @@ pub struct CrontabMachine {
     pub file: String,
     pub loaded_at: SystemTime,
     pub seen_at: SystemTime,
+    pub state: MachineState,
+}
+
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MachineState {
+    Running,
+    /// Its runs fail, and the same jobs succeed on other machines.
+    Failing,
+    /// It gets no reload, so its file may be out of date.
+    Stopping,
+}
+
+impl MachineState {
+    fn parse(word: &str) -> Self {
+        [Self::Failing, Self::Stopping].into_iter().find(|it| it.as_str() == word).unwrap_or(Self::Running)
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Failing => "failing",
+            Self::Stopping => "stopping",
+        }
+    }
 }
 
 impl CrontabRecord {
     /// Since when the machines have had different files, and which, if that has outlasted a deploy.
     #[must_use]
     pub fn disagreement(&self) -> Option<(SystemTime, String)> {
-        let latest = &self.machines.iter().max_by_key(|machine| machine.loaded_at)?.file;
+        let staying = self.machines.iter().filter(|machine| machine.state != MachineState::Stopping);
+        let latest = &staying.clone().max_by_key(|machine| machine.loaded_at)?.file;
         let [old, new] =
-            [false, true].map(|is_new| self.machines.iter().filter(move |it| (it.file == *latest) == is_new));
+            [false, true].map(|is_new| staying.clone().filter(move |it| (it.file == *latest) == is_new));
         let since = old.clone().map(|it| it.loaded_at).min()?.max(new.clone().map(|it| it.loaded_at).min()?);
         // The entry of a stopped machine stays for a while.
         let [old, new] = [old, new].map(|side| {
@@ -67,7 +93,9 @@ impl CrontabRecord {
     pub(super) fn parse(record: &RawRecord) -> Self {
         let (now, text) = (record.now(), |name| record.field(name).unwrap_or_default());
         let machine = |line: &str| {
-            let [seen, loaded, file, id] = Vec::from_iter(line.splitn(4, ' '))[..] else { return None };
+            let [seen, loaded, file, state, id] = Vec::from_iter(line.splitn(5, ' '))[..] else {
+                return None;
+            };
             let seen_at =
                 parse_time(seen).filter(|at| now.duration_since(*at).is_ok_and(|age| age < ENTRY_LASTS))?;
             Some(CrontabMachine {
@@ -75,6 +103,7 @@ impl CrontabRecord {
                 file: file.to_owned(),
                 loaded_at: parse_time(loaded)?,
                 seen_at,
+                state: MachineState::parse(state),
             })
         };
         Self {
@@ -90,10 +119,11 @@ impl CrontabRecord {
     pub(super) fn encode(&self) -> Vec<(String, String)> {
         let line = |it: &CrontabMachine| {
             format!(
-                "{} {} {} {}\n",
+                "{} {} {} {} {}\n",
                 encode_time(Some(it.seen_at)),
                 encode_time(Some(it.loaded_at)),
                 it.file,
+                it.state.as_str(),
                 it.id
             )
         };

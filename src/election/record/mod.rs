@@ -15,7 +15,7 @@ mod snapshot;
 mod standby;
 mod streak;
 
-pub use crontab::{CrontabMachine, CrontabRecord};
+pub use crontab::{CrontabMachine, CrontabRecord, MachineState};
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub use groups::{group_status, groups, history};
 pub use job_state::JobState;
@@ -26,7 +26,7 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{different_files, failed_shards, forget_records, has_shards, read_roster},
+    monitoring::{failed_shards, forget_records, has_shards, read_crontab, read_roster},
     roster::Roster,
     streak::FailedTerms,
 };

@@ -1,7 +1,5 @@
 //! What only a monitor does with records.
 
-use std::time::SystemTime;
-
 use super::crontab::CrontabRecord;
 use super::entries::parse_time;
 use super::roster::Roster;
@@ -25,14 +23,14 @@ pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster
     Roster::read(&mut *lend_records(store).ok()?, lease).ok()?
 }
 
-/// Since when the machines of a crontab have had different files, and which. `None` also if that cannot be read.
-pub(crate) fn different_files(store: &impl LeaseStore, lease: &str) -> Option<(SystemTime, String)> {
+/// `None` if this sharded group is not a crontab, or if that cannot be read.
+pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<CrontabRecord> {
     let record = lend_records(store).ok()?.read_one(
         &Group::crontab_of(lease),
         &CrontabRecord::field_names(false),
         false,
     );
-    CrontabRecord::parse(&record.ok()?).disagreement()
+    record.ok().filter(|record| record.exists()).as_ref().map(CrontabRecord::parse)
 }
 
 /// Deletes the records of the group or job with this lease key, and those of its shards. Returns how many shards it had, or

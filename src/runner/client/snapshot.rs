@@ -103,8 +103,10 @@ impl Monitor {
             if found.members.is_empty() {
                 group.roster = election::read_roster(self.store(), &group.status.lease.key);
             }
+            group.crontab = election::read_crontab(self.store(), &group.status.lease.key);
             if found.members.len() > 1 {
-                group.status.disagreement = election::different_files(self.store(), &group.status.lease.key);
+                group.status.disagreement =
+                    group.crontab.as_ref().and_then(election::CrontabRecord::disagreement);
             }
             group.shards = Some(found);
             return Ok(());
@@ -156,6 +158,7 @@ impl GroupSnapshot {
             unheld_since: None,
             failed_shards: Vec::new(),
             roster: None,
+            crontab: None,
         }
     }
 

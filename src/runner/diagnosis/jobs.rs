@@ -119,8 +119,12 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
     let (since, text) = group.status.lasting_disagreement()?;
     let problem =
         Problem::warning(ProblemKind::Disagreement, format!("The machines of job {} disagree", group.name()));
-    let advice =
-        "Give every machine the same schedule, time zone and command, and each job a group of its own.";
+    let advice = match group.crontab_name() {
+        Some(_) => "Give every machine the same crontab and time zone.",
+        None => {
+            "Give every machine the same schedule, time zone and command, and each job a group of its own."
+        }
+    };
     Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
 }
 

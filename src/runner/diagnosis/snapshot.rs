@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use crate::election::{
-    self, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
+    self, CrontabRecord, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
 };
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -63,6 +63,7 @@ pub struct GroupSnapshot {
     pub(crate) failed_shards: Vec<(String, FailedTerms)>,
     /// Read only if a sharded group has no members.
     pub(crate) roster: Option<Roster>,
+    pub(crate) crontab: Option<CrontabRecord>,
 }
 
 /// One queue of a [`GroupSnapshot`].
@@ -153,6 +154,11 @@ impl QueueSnapshot {
 }
 
 impl GroupSnapshot {
+    /// The group of the crontab that has this job.
+    pub(super) fn crontab_name(&self) -> Option<&str> {
+        Some(self.name().rsplit_once('/').filter(|_| self.status.lease.key.contains(":shard:"))?.0)
+    }
+
     pub(crate) fn name(&self) -> &str {
         self.status.name.as_ref().unwrap_or(&self.status.lease.key)
     }

@@ -18,8 +18,7 @@ impl Snapshot {
     /// Adds the advice to forget a group to one of its own problems, if that would clear it.
     pub(super) fn suggest_forgetting(&self, group: &GroupSnapshot, mut problem: Problem) -> Problem {
         // A job that is checked on its own says nothing about the rest of its crontab.
-        let is_in_crontab = group.status.lease.key.contains(":shard:") && self.groups.len() > 1;
-        let name = group.name().rsplit_once('/').filter(|_| is_in_crontab).map_or(group.name(), |it| it.0);
+        let name: &str = group.crontab_name().filter(|_| self.groups.len() > 1).unwrap_or(group.name());
         // Instances that pause after a failed term are not listed, and a pause has its own remedy.
         let is_leftover = !matches!(problem.kind, ProblemKind::Failing | ProblemKind::Paused);
         if !(is_leftover && group.status.exists && uses(group).is_empty() && self.uses_of(name).is_empty()) {

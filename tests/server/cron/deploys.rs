@@ -103,3 +103,26 @@ fn a_second_signal_interrupts_a_finishing_run() {
 fn sigint_does_not_let_a_run_finish() {
     assert_repeated("1h", Signal::INT, None);
 }
+
+#[test]
+fn a_machine_that_is_finishing_a_run_may_have_an_old_file() {
+    let (job, first) = busy(Mode::Cron, &[], "true");
+    let file = job.fleet.read("crontab") + "# taskrunner: name=ticks\n@every 200ms echo old >> ticks\n";
+    job.fleet.write("crontab", &file);
+    first.signal(Signal::HUP);
+    job.fleet.wait_for_lines("ticks", 1);
+    first.signal(Signal::TERM);
+    first.prints("letting the run finish");
+    job.fleet.write("crontab", &file.replace("job.sh", "job.sh --fast").replace("old >> ticks", ">> new"));
+    let _second = job.start("second", &[]);
+    // By then, each machine has looked at the other's job.
+    job.fleet.wait_for_lines("new", 8);
+    assert_eq!(job.status().disagreement, None);
+    assert!(!first.printed().contains("another command"), "{}", first.printed());
+    let log = taskrunner::election::RunLog::open(&job.fleet.store(), "shop").expect("a valid name");
+    wait_until(|| {
+        let mut record = log.read_crontab(false).expect("the server answers");
+        record.machines.iter_mut().for_each(|machine| machine.loaded_at -= Duration::from_secs(120));
+        record.machines.len() == 2 && record.disagreement().is_none()
+    });
+}

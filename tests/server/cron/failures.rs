@@ -169,7 +169,7 @@ fn a_restarted_command_goes_on_in_its_input() {
 }
 
 #[test]
-fn rebalancing_does_not_bring_a_retry_back_to_a_broken_machine() {
+fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
     let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
     // The delay outlasts the ttl, after which a machine is owed its share.
     let line =
@@ -188,6 +188,11 @@ fn rebalancing_does_not_bring_a_retry_back_to_a_broken_machine() {
         Some(Vec::from_iter(retries)).filter(|it| it.len() >= 2).ok_or("too few retries")
     });
     assert!(retry.iter().all(|run| run.instance.starts_with("healthy")), "{retry:?}");
+    let monitor = taskrunner::runner::Monitor::new(fleet.store());
+    wait_until(|| {
+        let problems = monitor.snapshot_of("shop").expect("the server answers").problems();
+        problems.iter().any(|problem| problem.summary == "Jobs keep failing on broken in group shop")
+    });
 }
 
 #[test]

@@ -17,4 +17,6 @@ mod tests;
 pub(super) use self::catalog::{Catalog, Listed, Listing};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
-pub(super) use self::state::{Decision, Line, POLL_INTERVAL, Planner, RunResult};
+pub(super) use self::state::{
+    Decision, Evidence, Line, POLL_INTERVAL, Planner, RunResult, is_machine_failing,
+};

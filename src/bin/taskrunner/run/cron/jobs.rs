@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Sender;
 use signal_hook::consts::SIGTERM;
-use taskrunner::election::{Leadership, RunLog, Shards};
+use taskrunner::election::{Leadership, MachineState, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use super::open_files::make_room;
@@ -18,7 +18,7 @@ use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
 use crate::run::job::Job;
-use crate::run::planner::{Line, Listing, NextStep, POLL_INTERVAL, Work};
+use crate::run::planner::{Evidence, Line, Listing, NextStep, POLL_INTERVAL, Work, is_machine_failing};
 use crate::run::protocol::now;
 use crate::run::scheduler::Scheduler;
 use crate::run::signals::Signals;
@@ -50,7 +50,7 @@ pub(super) struct Jobs<'a> {
     register: Register<'a>,
     /// A file that Redis does not know yet. Its jobs must be in the catalog before this machine takes their leases.
     pending: Option<Crontab>,
-    is_stopping: bool,
+    state: MachineState,
     failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
@@ -66,6 +66,7 @@ struct Slot {
     listing: Listing,
     /// What the shards were last told.
     is_last_resort: Option<bool>,
+    evidence: Option<Evidence>,
     state: SlotState,
     leadership: Option<Leadership>,
     wake_at: Duration,
@@ -88,7 +89,7 @@ impl<'a> Jobs<'a> {
         keepers: Keepers,
         events: Sender<JobEvent>,
     ) -> Self {
-        let (slots, pending, is_stopping, failed_polls, max_running, poll_at, polled) = Default::default();
+        let (slots, pending, failed_polls, max_running, poll_at, polled) = Default::default();
         let (register, keepers) = (Register::new(log.clone(), shards), Arc::new(keepers));
         Self {
             options,
@@ -99,7 +100,7 @@ impl<'a> Jobs<'a> {
             slots,
             register,
             pending,
-            is_stopping,
+            state: MachineState::Running,
             failed_polls,
             max_running,
             poll_at,
@@ -139,6 +140,7 @@ impl<'a> Jobs<'a> {
                     is_changed: false,
                     listing,
                     is_last_resort: None,
+                    evidence: None,
                     state,
                     leadership: None,
                     wake_at,
@@ -186,8 +188,11 @@ impl<'a> Jobs<'a> {
 
     /// Leaves each job to another machine as soon as there is one.
     pub(super) fn offer_all(&mut self) {
-        self.is_stopping = true;
-        self.slots.keys().for_each(|name| self.shards.set_last_resort(name, true));
+        (self.state, self.poll_at) = (MachineState::Stopping, Duration::ZERO);
+        for (name, slot) in &mut self.slots {
+            self.shards.set_last_resort(name, true);
+            slot.is_changed = true;
+        }
         self.drop_outdated();
     }
 
@@ -246,13 +251,17 @@ impl<'a> Jobs<'a> {
             let slot = self.visit(&name, slot);
             self.slots.insert(name, slot);
         }
+        if !self.is_stopping() {
+            let is_failing: bool = is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence));
+            self.state = if is_failing { MachineState::Failing } else { MachineState::Running };
+        }
         let next = idle(&self.slots, self.poll_at).into_iter().map(|(at, _)| at).min();
         next.unwrap_or(self.poll_at).saturating_sub(now())
     }
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
-        let record = self.register.poll();
+        let record = self.register.poll(self.state);
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
             Ok(_) => self.follow_catalog(),
@@ -296,7 +305,7 @@ impl<'a> Jobs<'a> {
                 (slot.listing, slot.is_changed) = (listing, true);
             }
         }
-        if self.is_stopping {
+        if self.is_stopping() {
             self.drop_outdated();
         }
     }
@@ -306,7 +315,7 @@ impl<'a> Jobs<'a> {
         if std::mem::take(&mut slot.is_changed) {
             scheduler.planner.redefine(self.line(job, &slot.listing));
         }
-        let is_last_resort = self.is_stopping || scheduler.planner.avoids_job();
+        let is_last_resort = self.is_stopping() || scheduler.planner.avoids_job();
         if slot.is_last_resort.replace(is_last_resort) != Some(is_last_resort) {
             self.shards.set_last_resort(name, is_last_resort);
         }
@@ -324,6 +333,7 @@ impl<'a> Jobs<'a> {
                 }
             },
         };
+        slot.evidence = scheduler.planner.evidence();
         Slot { wake_at: now().saturating_add(pause), ..slot }
     }
 
@@ -367,6 +377,7 @@ impl<'a> Jobs<'a> {
             timetable: job.timetable.clone(),
             digest: digest.unwrap_or_default(),
             listing: listing.clone(),
+            is_stopping: self.is_stopping(),
         }
     }
 
@@ -388,6 +399,10 @@ impl<'a> Jobs<'a> {
             ttl: lease.ttl,
         };
         invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.shards.group(), job.name))
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.state == MachineState::Stopping
     }
 
     fn forget_removed(&mut self) {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use taskrunner::election::{CrontabMachine, CrontabRecord, Error, RunLog, Shards};
+use taskrunner::election::{CrontabMachine, CrontabRecord, Error, MachineState, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use crate::output::report;
@@ -54,7 +54,7 @@ impl<'a> Register<'a> {
     }
 
     /// One read, unless the catalog has changed or a heartbeat is due.
-    pub(super) fn poll(&mut self) -> Result<CrontabRecord, Error> {
+    pub(super) fn poll(&mut self, state: MachineState) -> Result<CrontabRecord, Error> {
         let mut record = self.log.read_crontab(false)?;
         if self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition) {
             record = self.log.read_crontab(true)?;
@@ -63,7 +63,7 @@ impl<'a> Register<'a> {
                 self.note(&record.edition, Catalog::parse(&text));
             }
         }
-        let is_heartbeat_due = self.renew_entry(&mut record);
+        let is_heartbeat_due = self.renew_entry(&mut record, state);
         let all_agree = record.machines.iter().all(|machine| machine.file == self.digest);
         // The file that was loaded last counts, for as long as any machine has it.
         let is_orphaned = !record.machines.iter().any(|machine| record.edition.starts_with(&machine.file));
@@ -111,12 +111,12 @@ impl<'a> Register<'a> {
     }
 
     /// Returns whether the stored entry is out of date.
-    fn renew_entry(&self, record: &mut CrontabRecord) -> bool {
+    fn renew_entry(&self, record: &mut CrontabRecord, state: MachineState) -> bool {
         let (id, file, now) = (self.shards.id().to_owned(), self.digest.clone(), record.now);
         let stored = record.machines.extract_if(.., |it| it.id == id).last().filter(|it| it.file == file);
         let loaded_at = stored.as_ref().map(|it| it.loaded_at).or(self.loaded_at).unwrap_or(now);
-        record.machines.push(CrontabMachine { id, file, loaded_at, seen_at: now });
-        stored.is_none_or(|it| now >= it.seen_at + HEARTBEAT)
+        record.machines.push(CrontabMachine { id, file, loaded_at, seen_at: now, state });
+        stored.is_none_or(|it| it.state != state || now >= it.seen_at + HEARTBEAT)
     }
 
     fn retire_removed(&mut self) {

@@ -101,8 +101,10 @@ impl Planner {
         let (RunWatch { planned, started_at, .. }, memory) =
             (std::mem::take(&mut self.term.run), &mut self.memory);
         (self.term.idle_since, self.term.has_failed) = (None, ending.may_succeed_elsewhere());
-        if self.term.has_failed || result.outcome == RunOutcome::Succeeded {
-            memory.failed_at = started_at.filter(|_| self.term.has_failed);
+        if self.term.has_failed {
+            memory.failed_at = started_at;
+        } else if result.outcome == RunOutcome::Succeeded {
+            (memory.failed_at, memory.succeeded_at) = (None, started_at);
         }
         memory.killed_keepers =
             if ending == Ending::KeeperKilled { memory.killed_keepers.saturating_add(1) } else { 0 };

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use taskrunner::election::RunOutcome;
+
 use super::record::{Record, Write};
 use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
 use crate::text::instance_name;
@@ -38,6 +40,13 @@ impl Planner {
     }
 
     fn difference(&self, record: &Record, own_name: &str) -> Option<String> {
+        // A crontab's leader follows a reload or a stop only after its run.
+        let may_follow: bool = self.line.listing.is_in_crontab
+            && self.memory.disagrees_since.is_none()
+            && record.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
+        if may_follow || self.line.is_stopping {
+            return None;
+        }
         let (digest, leader) =
             record.declared.as_ref().filter(|(_, id)| record.leader.as_ref() == Some(id))?;
         let (ours, theirs) = (self.line.timetable.schedule.timing(), record.schedule.as_deref()?);

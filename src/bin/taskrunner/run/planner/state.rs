@@ -21,6 +21,8 @@ pub(crate) struct Line {
     /// Of the command. Empty if the machines' commands differ on purpose.
     pub(crate) digest: String,
     pub(crate) listing: Listing,
+    /// A stopping machine gets no reload, so its line may be out of date.
+    pub(crate) is_stopping: bool,
 }
 
 /// How a run or a due time has ended.
@@ -63,6 +65,9 @@ pub(super) struct Memory {
     pub(super) unrecorded: Option<FinishedRun>,
     pub(super) killed_keepers: u32,
     pub(super) failed_at: Option<SystemTime>,
+    /// When the last successful run began here, and when the last one ended on any machine.
+    pub(super) succeeded_at: Option<SystemTime>,
+    pub(super) last_success: Option<SystemTime>,
     pub(super) disagrees_since: Option<SystemTime>,
 }
 
@@ -106,6 +111,22 @@ pub(super) struct RunWatch {
     pub(super) reported_at: Option<SystemTime>,
 }
 
+/// What a job says about the health of this machine, with the start of its run here.
+#[derive(Clone, Copy)]
+pub(crate) enum Evidence {
+    Succeeded(SystemTime),
+    /// It has succeeded on another machine since.
+    FailedOnlyHere(SystemTime),
+}
+
+/// Whether several jobs have failed only on this machine since its last success. One may just be flaky.
+pub(crate) fn is_machine_failing(jobs: impl Iterator<Item = Evidence> + Clone) -> bool {
+    let successes =
+        jobs.clone().filter_map(|it| if let Evidence::Succeeded(at) = it { Some(at) } else { None });
+    let since: Option<SystemTime> = successes.max();
+    jobs.filter(|it| matches!(it, Evidence::FailedOnlyHere(at) if Some(*at) > since)).count() > 1
+}
+
 impl Planner {
     pub(crate) fn new(line: Line) -> Self {
         Self { line, memory: Memory::default(), term: TermState::default() }
@@ -124,6 +145,12 @@ impl Planner {
         self.memory.failed_at.is_some()
     }
 
+    pub(crate) fn evidence(&self) -> Option<Evidence> {
+        let Memory { failed_at, succeeded_at, last_success, .. } = self.memory;
+        let failure = failed_at.filter(|at| last_success > Some(*at));
+        failure.map(Evidence::FailedOnlyHere).or(succeeded_at.map(Evidence::Succeeded))
+    }
+
     /// Takes note of the record, and restores a pause or its end that Redis has lost.
     pub(super) fn remember(&mut self, record: &Record, effects: &mut Effects) {
         let memory = &mut self.memory;
@@ -133,6 +160,7 @@ impl Planner {
             let read = Progress::from(record);
             memory.progress = Some(Progress { unfinished: read.unfinished.or(unfinished), ..read });
         }
+        memory.last_success = record.last_success;
         memory.failed_at.take_if(|at| record.last_success > Some(*at + AVOID_FOR));
         // A time in the future means that the clock was set back.
         if memory.pause.decided_at().filter(|at| *at <= record.now) <= record.pause.decided_at() {

@@ -114,3 +114,15 @@ fn a_new_name_continues_a_job_only_if_the_old_name_leaves_the_file() {
         assert_eq!(Vec::from_iter(aliases), expected, "{files:?}");
     }
 }
+
+#[test]
+fn a_machine_is_failing_once_two_jobs_have_failed_only_there_since_its_last_success() {
+    let mut world = running();
+    world.apply([Event::End { succeeds: false }, Event::Visit(0)]);
+    assert!(world.planner(0).evidence().is_none(), "it may fail everywhere");
+    world.apply([Event::Minutes(45), Event::Visit(1), Event::End { succeeds: true }, Event::Visit(0)]);
+    let [failure, later] = [0, 1].map(|machine| world.planner(machine).evidence().expect("it has run"));
+    let earlier = Evidence::Succeeded(std::time::UNIX_EPOCH);
+    let cases = [&[failure][..], &[failure, failure, earlier], &[failure, failure, later]];
+    assert_eq!(cases.map(|jobs| is_machine_failing(jobs.iter().copied())), [false, true, false]);
+}

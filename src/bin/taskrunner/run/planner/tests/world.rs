@@ -235,7 +235,7 @@ impl World {
             retry_delay: Duration::from_secs(40 * 60),
         };
         let (_, listing) = self.catalog.listings().find(|(it, _)| *it == name).expect("it was loaded");
-        Line { timetable, digest: String::new(), listing }
+        Line { timetable, digest: String::new(), listing, is_stopping: false }
     }
 
     fn visit(&mut self, slot @ (machine, name): Slot) {
