@@ -41,7 +41,8 @@ impl Monitor {
             self.client(name)?.with_store(|store, connection| store.forget_group(connection))?;
         }
         let schedules = group.queues.values().flatten().map(|queue| queue.details.schedules.len()).sum();
-        let counts = [(shards, "shard"), (group.queues.len(), "empty queue"), (schedules, "schedule")];
+        let counts =
+            [(shards, group.shard_noun()), (group.queues.len(), "empty queue"), (schedules, "schedule")];
         let parts =
             counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
         Ok(group.status.exists.then(|| "its history".to_owned()).into_iter().chain(parts).collect())

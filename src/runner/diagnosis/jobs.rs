@@ -14,6 +14,13 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
+/// The problems of a job whose crontab is reported for having no machines, except those that follow from that.
+pub(super) fn without_machines(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
+    let is_abandoned: bool =
+        group.status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Abandoned);
+    failed(group, check).filter(|_| !is_abandoned).into_iter().chain(paused(group)).collect()
+}
+
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, last) = (&group.status, group.status.last_run.as_ref()?);
@@ -92,7 +99,7 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
             .command(command("resign", group)),
         None => problem
             .cause(format!("It has no leader to start it. {success}"))
-            .advice("Start its taskrunner run or cron on at least one machine."),
+            .advice("Start its taskrunner run or taskrunner cron on at least one machine."),
     })
 }
 

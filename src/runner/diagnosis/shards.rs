@@ -28,6 +28,11 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         .collect()
 }
 
+/// Whether the group is reported for having no instances.
+pub(super) fn is_deserted(group: &GroupSnapshot, check: Check) -> bool {
+    group.shards.as_ref().is_some_and(|found| found.members.is_empty()) && deserted(group, check).is_some()
+}
+
 fn failing_machines(group: &GroupSnapshot, found: &ShardsInspection) -> impl Iterator<Item = Problem> {
     let machines = group.crontab.iter().flat_map(|crontab| &crontab.machines);
     // The entry of a dead machine stays for a while.
@@ -79,11 +84,11 @@ fn deserted(group: &GroupSnapshot, check: Check) -> Option<Problem> {
                 roster.seen,
                 format!(
                     "The last one {end}, and nobody is working on its {}.",
-                    counted(roster.shards.len(), "shard")
+                    counted(roster.shards.len(), group.shard_noun())
                 ),
             )
         }
-        None => (group.unheld_since?, "Nobody is working on its shards.".to_owned()),
+        None => (group.unheld_since?, format!("Nobody is working on its {}s.", group.shard_noun())),
     };
     let problem =
         Problem::critical(ProblemKind::UnheldShards, format!("Group {} has no instances", group.name()));
@@ -104,7 +109,7 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
             format!(
                 "Group {name} has no holder for {} of {}",
                 free.len(),
-                counted(found.shards.len(), "shard")
+                counted(found.shards.len(), group.shard_noun())
             ),
             format!(
                 "It has {}, and nobody is working on {}.",
@@ -113,6 +118,9 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
             ),
         ),
     };
-    let advice = "Start another instance that knows these shards, or raise max_per_instance.";
+    let advice = match group.crontab {
+        Some(_) => "Read the logs of its machines, or start another one.",
+        None => "Start another instance that knows these shards, or raise max_per_instance.",
+    };
     Some(Problem::critical(ProblemKind::UnheldShards, summary).since(since).cause(cause).advice(advice))
 }

@@ -154,6 +154,11 @@ impl QueueSnapshot {
 }
 
 impl GroupSnapshot {
+    /// What its users call one of its shards.
+    pub(crate) fn shard_noun(&self) -> &'static str {
+        if self.crontab.is_some() { "job" } else { "shard" }
+    }
+
     /// The group of the crontab that has this job.
     pub(super) fn crontab_name(&self) -> Option<&str> {
         Some(self.name().rsplit_once('/').filter(|_| self.status.lease.key.contains(":shard:"))?.0)

@@ -93,21 +93,21 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
 }
 
 #[test]
-fn a_crontab_without_machines_is_reported_without_its_removed_jobs() {
+fn a_crontab_without_machines_is_reported_once_and_without_its_removed_jobs() {
     let shop = Shop::new();
     for (jobs, signal) in [(&["kept", "removed"][..], Signal::TERM), (&["kept"], Signal::KILL)] {
         let mut machine = shop.cron(jobs, "2s");
         machine.signal(signal);
         machine.wait();
     }
-    shop.reports("unheld_shards", &["Group cron has no instances"]);
-    let problem = shop.reports("no_leader", &["cron/kept", "forget --group cron\""]);
+    wait_until(|| group_status(&shop.server.url(), "cron/kept").is_ok_and(|it| it.lease.leader.is_none()));
+    let problem = shop
+        .reports("unheld_shards", &["Group cron has no instances", "its 1 job.", "forget --group cron\""]);
     for options in ["--stuck-after 1s", "--stuck-after 1s --group cron"] {
-        assert_eq!(
-            Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])),
-            ["cron", "cron/kept"]
-        );
+        assert_eq!(Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])), ["cron"]);
     }
+    let listed = groups(&shop.server.url()).expect("a list");
+    assert_eq!(Vec::from_iter(listed.iter().flat_map(|it| &it.name)), ["cron", "cron/kept"]);
     shop.forget("cron/removed", 0, "its history");
     shop.follow(&problem, "");
     assert_eq!(groups(&shop.server.url()).expect("a list"), []);
