@@ -5,6 +5,7 @@ use croner::parser::{CronParser, FixedTimeRule};
 
 /// The highest second, minute, hour, day and month. Schedulers disagree on the last day of the week.
 const HIGHEST: [u8; 5] = [59, 59, 23, 31, 12];
+const NAMES: [&str; 7] = ["second", "minute", "hour", "day", "month", "day of the week", "year"];
 
 /// Rewrites an expression in croner's dialect. That form is stored, so that a leader of any release can read it.
 pub(super) fn normalize(expression: &str, zone: &str) -> Result<String, String> {
@@ -47,17 +48,48 @@ fn close_range(item: &str, highest: u8) -> String {
 pub(super) fn parse(expression: &str) -> Result<Cron, String> {
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     parser.parse(expression).map_err(|error| {
+        let invalid = fields(expression).find(|&(index, field)| {
+            let mut alone: [&str; 7] = ["*"; 7];
+            alone[index] = field;
+            parser.parse(&alone.join(" ")).is_err()
+        });
+        let place: String = invalid.map(|(index, _)| format!("invalid {}: ", NAMES[index])).unwrap_or_default();
         format!(
-            "{expression:?} is not a cron expression ({}); write minute, hour, day, month and day of the week, like \
+            "{expression:?} is not a cron expression ({place}{}); write minute, hour, day, month and day of the week, like \
              \"0 3 * * *\"",
-            error.to_string().trim_end_matches('.').replace(char::is_control, "?")
+            error.to_string().trim_start_matches("Component error: ").trim_end_matches('.').replace(char::is_control, "?")
         )
+    })
+}
+
+/// A warning if this valid expression may not mean what it seems to.
+pub(super) fn warning(expression: &str, cron: &Cron) -> Option<String> {
+    step_warning(expression).or_else(|| day_warning(expression, cron))
+}
+
+/// Each field with its index in [`NAMES`]. Empty if there are too few or too many.
+fn fields(expression: &str) -> impl Iterator<Item = (usize, &str)> {
+    let count: usize = expression.split(' ').count();
+    (usize::from(count == 5)..).zip(expression.split(' ')).filter(move |_| (5..=7).contains(&count))
+}
+
+/// `*/90` in the minutes is due every hour.
+fn step_warning(expression: &str) -> Option<String> {
+    fields(expression).find_map(|(index, field)| {
+        let step: u8 = field.split(',').filter_map(|item| item.split_once('/')?.1.parse().ok()).max()?;
+        (step > HIGHEST.get(index)? + 1).then(|| {
+            format!(
+                "{expression:?} does not run every {step} {}s, because a step starts again at the end of its field; for \
+                 a fixed interval, use @every",
+                NAMES[index]
+            )
+        })
     })
 }
 
 /// A warning if Debian's cron would run this valid expression on other days. It requires both day fields to match
 /// whenever one starts with `*`, while croner treats `*/n` like any other restriction.
-pub(super) fn warning(expression: &str, cron: &Cron) -> Option<String> {
+fn day_warning(expression: &str, cron: &Cron) -> Option<String> {
     let fields: Vec<_> = expression.split(' ').collect();
     let &[day, _, weekday, ..] = fields.get(if fields.len() == 5 { 2 } else { 3 }..)? else { return None };
     let pattern = &cron.pattern;

@@ -266,7 +266,10 @@ impl Parser<'_> {
         let zone = self.env.get("CRON_TZ").filter(|zone| !zone.is_empty());
         let zone = zone.map_or(self.setting.zone, String::as_str).to_owned();
         let (schedule, rest) = split_schedule(line, &zone)?;
-        self.crontab.warnings.extend(zone_warning(&schedule, &zone).map(|warning| (number, warning)));
+        let warning: Option<String> = schedule.validate(SystemTime::now()).ok().flatten();
+        self.crontab
+            .warnings
+            .extend(warning.or_else(|| zone_warning(&schedule, &zone)).map(|warning| (number, warning)));
         // In cronie, -n sends mail only after a failure, as --notify does anyway.
         let rest =
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
