@@ -5,9 +5,10 @@ mod world;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 use taskrunner::runner::Missed;
 
-use self::world::{Event, File, MACHINES, World};
+use self::world::{Bug, Event, File, MACHINES, World};
 use super::*;
 
 const FILE: File = File { name: Some("a"), is_frequent: false };
@@ -27,18 +28,15 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-proptest! {
-    #![proptest_config(crate::cases::cases(8))]
-
-    /// The world checks each start: no overlap, no due time that has succeeded, and none outside the file.
-    #[test]
-    fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice(
-        events in proptest::collection::vec(event(), 50..200),
-        missed in proptest::sample::select(&[Missed::Once, Missed::Skip, Missed::All]),
-        // Two hours before the clocks of Berlin change.
-        start in proptest::sample::select(&["2027-03-27T23:00:00Z", "2027-10-30T23:00:00Z"]),
-    ) {
+/// The world checks each start: no overlap, no due time that has succeeded, and none outside the file.
+fn search(config: Config, bug: Bug) -> Result<(), String> {
+    let events = proptest::collection::vec(event(), 50..200);
+    let missed = proptest::sample::select(&[Missed::Once, Missed::Skip, Missed::All]);
+    // Two hours before the clocks of Berlin change.
+    let start = proptest::sample::select(&["2027-03-27T23:00:00Z", "2027-10-30T23:00:00Z"]);
+    let result = TestRunner::new(config).run(&(events, missed, start), |(events, missed, start)| {
         let mut world = World::new(start, missed, FILE);
+        world.bug = bug;
         world.apply(events);
         world.apply((0..MACHINES).map(Event::Restart));
         world.apply([Event::Deploy { file: FILE, missed_by: MACHINES }, Event::Minutes(45)]);
@@ -48,7 +46,30 @@ proptest! {
                 break;
             }
         }
-        prop_assert_eq!(world.unrecorded, []);
+        prop_assert_eq!(world.unrecorded, [], "a due time is not recorded");
+        Ok(())
+    });
+    result.map_err(|error| error.to_string())
+}
+
+#[test]
+fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice() -> Result<(), String> {
+    search(crate::cases::cases(8), |_, _| {})
+}
+
+#[test]
+fn the_search_notices_planted_bugs() {
+    let bugs: [Bug; 4] = [
+        |_, record| record.term = None,
+        |planner, _| planner.line.listing.aliases.clear(),
+        |planner, _| planner.line.listing.since = None,
+        |_, record| record.last_due = Some(record.now),
+    ];
+    let verdicts = ["overlaps itself", "runs again", "not in the file", "lost its pause", "not recorded"];
+    for bug in bugs {
+        let config = Config { rng_seed: RngSeed::Fixed(1), max_shrink_iters: 0, ..crate::cases::cases(8) };
+        let error = search(config, bug).expect_err("the bug is noticed");
+        assert!(verdicts.iter().any(|verdict| error.contains(verdict)), "{error}");
     }
 }
 

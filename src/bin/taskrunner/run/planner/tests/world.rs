@@ -43,6 +43,8 @@ pub(super) enum Event {
     Retire,
 }
 
+pub(super) type Bug = fn(&mut Planner, &mut Record);
+
 /// A machine, and a name of the job.
 type Slot = (usize, &'static str);
 
@@ -64,6 +66,8 @@ pub(super) struct World {
     /// The past due times that both schedules have, and that are not in the history yet.
     pub(super) unrecorded: Vec<SystemTime>,
     pub(super) is_hang_notified: bool,
+    /// Tampers with what a planner knows before each decision.
+    pub(super) bug: Bug,
 }
 
 impl File {
@@ -111,6 +115,7 @@ impl World {
             succeeded: Vec::new(),
             unrecorded: Vec::new(),
             is_hang_notified: false,
+            bug: |_, _| {},
         }
     }
 
@@ -254,6 +259,7 @@ impl World {
         if !planner.needs_history(&record) {
             record.history.clear();
         }
+        (self.bug)(&mut planner, &mut record);
         if self.running == Some(slot) {
             self.is_hang_notified |= self.write(slot, planner.watch(&record)).is_some();
         } else if record.leader.as_ref() != Some(&id) {
