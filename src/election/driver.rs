@@ -306,7 +306,8 @@ struct Loop {
     listener: ListenerThread,
     is_listening: bool,
     watcher: Option<Box<Watcher>>,
-    elections: BTreeMap<ElectionId, Election>,
+    /// Boxed, because ascending numbers leave the nodes half empty.
+    elections: BTreeMap<ElectionId, Box<Election>>,
     /// When each election wants to be called, in the order of time.
     alarms: BTreeSet<(Instant, ElectionId)>,
     /// The elections with a subscriber that is behind.
@@ -373,7 +374,7 @@ impl Loop {
                     self.listener.add(election.group(), election.wait());
                 }
                 self.io.extend(io.map(|io| (number, io)));
-                self.elections.insert(number, election);
+                self.elections.insert(number, Box::new(election));
                 self.alarms.insert((Instant::now(), number));
             }
             Message::Close => self.is_closed = true,
@@ -472,7 +473,7 @@ impl Loop {
 
     fn call_group(&mut self, lease: &str, input: &Input) {
         let elections = self.elections.values().filter(|election| election.group().lease() == lease);
-        let numbers: Vec<_> = elections.map(Election::number).collect();
+        let numbers: Vec<_> = elections.map(|election| election.number()).collect();
         numbers.into_iter().for_each(|number| self.call(number, input.clone()));
     }
 
@@ -484,7 +485,7 @@ impl Loop {
             self.call(number, Input::Tick);
         }
         let elections = &mut self.elections;
-        self.lagging.retain(|number| elections.get_mut(number).is_some_and(Election::catch_up));
+        self.lagging.retain(|number| elections.get_mut(number).is_some_and(|it| it.catch_up()));
     }
 
     /// Gives an election an input, and does what it orders.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use super::entries::{RunOutcome, RunRecord, encode_time};
-use super::snapshot::{GroupStatus, history_fields, status_fields};
+use super::snapshot::{GroupStatus, fields_without_standbys, history_fields, status_fields};
 use crate::clock::Instant;
 use crate::election::error::{Error, Operation};
 use crate::election::key::Group;
@@ -90,7 +90,9 @@ impl RunLog {
     /// Why the store did not answer. A replica is an error too, because it may not have the last run yet.
     pub fn status(&self) -> Result<GroupStatus, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        Ok(self.read(lease, &status_fields())?.status(lease, Some(name)))
+        let fields: Vec<String> =
+            if self.group.is_shard() { fields_without_standbys() } else { status_fields() };
+        Ok(self.read(lease, &fields)?.status(lease, Some(name)))
     }
 
     /// Announces a schedule's next due time. With `last_due`, also marks all times up to that one as done.
@@ -218,7 +220,7 @@ impl RunLog {
         let lease = self.group.lease();
         let until = Instant::now() + RETRY_LIMIT;
         loop {
-            let record = self.call(|it| it.read_one(lease, &status_fields(), true));
+            let record = self.call(|it| it.read_one(lease, &fields_without_standbys(), true));
             let error = match record {
                 Ok(record) if record.latest_token() != Some(token) => return Err(Error::not_leading(token)),
                 Ok(record) => {

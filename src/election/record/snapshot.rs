@@ -122,12 +122,17 @@ pub struct History {
     pub runs: Vec<RunRecord>,
 }
 
-/// The fields that [`RawRecord::status`] and updates need.
+/// The fields that [`RawRecord::status`] needs.
 pub(super) fn status_fields() -> Vec<String> {
+    fields_without_standbys().into_iter().chain(slot_fields().flatten()).collect()
+}
+
+/// Enough for an update, and for the status of a crontab's job.
+pub(super) fn fields_without_standbys() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by failure streak \
         run run_by run_seen runs last_run last_success last_due next_due revision \
         last_output schedule command declared_by announced paused resumed run_request abort hung disagreement";
-    names.split(' ').map(str::to_owned).chain(slot_fields().flatten()).collect()
+    names.split(' ').map(str::to_owned).collect()
 }
 
 /// The fields that [`RawRecord::history`] needs.

@@ -4,6 +4,7 @@ mod cron;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use croner::Cron;
@@ -215,7 +216,7 @@ pub(crate) struct ScheduleTiming {
 
 #[derive(Clone, Debug)]
 enum Rule {
-    Cron(Box<Cron>, TimeZone),
+    Cron(Arc<Cron>, TimeZone),
     /// Milliseconds.
     Every(u64),
 }
@@ -236,7 +237,7 @@ impl ScheduleTiming {
         let warning = cron::warning(&expression, &cron);
         Ok(Self {
             text: format!("{expression} {zone}"),
-            rule: Rule::Cron(Box::new(cron), time_zone),
+            rule: Rule::Cron(Arc::new(cron), time_zone),
             warning,
         })
     }

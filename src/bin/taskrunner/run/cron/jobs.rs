@@ -60,7 +60,7 @@ pub(super) struct Jobs<'a> {
 
 struct Slot {
     /// `None` once it has been removed from the file.
-    job: Option<CronJob>,
+    job: Option<Box<CronJob>>,
     /// Its definition has changed since its scheduler last saw it.
     is_changed: bool,
     listing: Listing,
@@ -149,7 +149,7 @@ impl<'a> Jobs<'a> {
             self.slots.insert(
                 job.name.clone(),
                 Slot {
-                    job: Some(job),
+                    job: Some(Box::new(job)),
                     is_changed: true,
                     is_last_resort: None,
                     wake_at: Duration::ZERO,
@@ -230,23 +230,21 @@ impl<'a> Jobs<'a> {
         if now() >= self.poll_at {
             self.poll();
         }
-        let idle = |slots: &BTreeMap<String, Slot>, by: Duration| {
-            let is_due = |slot: &Slot| matches!(slot.state, SlotState::Idle(_)) && slot.wake_at <= by;
-            Vec::from_iter(
-                slots
-                    .iter()
-                    .filter(|(_, slot)| is_due(slot))
-                    .map(|(name, slot)| (slot.wake_at, name.clone())),
-            )
-        };
+        let next: Duration = self.idle().map(|(at, _)| at).fold(self.poll_at, Duration::min);
+        if let Some(pause) = next.checked_sub(now()) {
+            return pause;
+        }
         let room = self.max_running.saturating_sub(self.running().count());
         // While Redis does not answer, each job would wait for it in turn.
         if self.polled.is_none() || room == 0 {
             return self.poll_at.saturating_sub(now());
         }
-        let (mut due, end) = (idle(&self.slots, now()), now() + ROUND);
+        let start: Duration = now();
+        let mut due = Vec::from_iter(
+            self.idle().filter(|(at, _)| *at <= start).map(|(at, name)| (at, name.to_owned())),
+        );
         due.sort();
-        for (_, name) in due.into_iter().take(room).take_while(|_| now() < end) {
+        for (_, name) in due.into_iter().take(room).take_while(|_| now() < start + ROUND) {
             let slot = self.slots.remove(&name).expect("it was just listed");
             let slot = self.visit(&name, slot);
             self.slots.insert(name, slot);
@@ -255,8 +253,13 @@ impl<'a> Jobs<'a> {
             let is_failing: bool = is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence));
             self.state = if is_failing { MachineState::Failing } else { MachineState::Running };
         }
-        let next = idle(&self.slots, self.poll_at).into_iter().map(|(at, _)| at).min();
-        next.unwrap_or(self.poll_at).saturating_sub(now())
+        Duration::ZERO
+    }
+
+    /// The jobs without a thread, and when each needs attention.
+    fn idle(&self) -> impl Iterator<Item = (Duration, &str)> {
+        let idle = self.slots.iter().filter(|(_, slot)| matches!(slot.state, SlotState::Idle(_)));
+        idle.map(|(name, slot)| (slot.wake_at, name.as_str()))
     }
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
