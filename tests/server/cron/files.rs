@@ -65,6 +65,7 @@ fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
     assert!(!listing.contains("hunter2"));
     let saved = format!("\u{feff}{}", clean.trim_end().replace('\n', "\r\n").replace("* ", "*\t"));
     assert_eq!(check(&saved), listing);
+    assert_has(&check("0 3 */2 * fri true"), &["+fri UTC (both days must match)"]);
 }
 
 #[test]

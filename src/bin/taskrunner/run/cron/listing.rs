@@ -18,10 +18,11 @@ pub(super) fn print(crontab: &Crontab, out: &mut impl Write) -> Result<(), CliEr
         let local = times.filter_map(|time| {
             Some(Timestamp::try_from(time).ok()?.in_tz(&job.zone).ok()?.strftime("%a %F %T").to_string())
         });
+        let note: &str = if schedule.timing().contains(" +") { " (both days must match)" } else { "" };
         [
             job.line.to_string(),
             job.name.clone(),
-            schedule.timing().to_owned(),
+            schedule.timing().to_owned() + note,
             Vec::from_iter(local).join(", "),
         ]
     };
