@@ -101,6 +101,8 @@ pub(crate) struct Connection {
     any_node: Option<Address>,
     /// How the last request reached its server, if that connection is kept.
     last_route: Option<Route>,
+    /// Whether a cluster redirected only a part of the last call.
+    was_split: bool,
     last_server: Option<Address>,
     waker: Waker,
     pub(crate) guard: ChangeGuard,
@@ -168,6 +170,7 @@ impl Connection {
             connected: HashMap::new(),
             any_node: None,
             last_route: None,
+            was_split: false,
             last_server: None,
             waker: Waker::new()?,
             guard: ChangeGuard::default(),
@@ -240,6 +243,7 @@ impl Connection {
         let mut pending: Vec<usize> = (0..request.len()).collect();
         let (mut redirects, mut was_elsewhere) = (0, false);
         loop {
+            self.was_split = pending.len() < request.len();
             let attempt = self.exchange(&route, request, &pending, wait, deadline);
             let redirect =
                 if self.guard.has_refused { None } else { self.learn(&map, &route, request.slot, &attempt) };
@@ -320,6 +324,17 @@ impl Connection {
         let route = self.last_route.take()?;
         let attempt = self.exchange_all(&route, request, None, deadline);
         Some(self.replies(attempt))
+    }
+
+    /// Sends another WAIT for the last call, which was about `key`. `None` unless one connection has carried all of that
+    /// call and is kept.
+    pub(crate) fn wait_again(&mut self, key: &str, wait: &Cmd, deadline: &Deadline) -> Option<Reply> {
+        if self.was_split {
+            return None;
+        }
+        let mut request: Request = Request::about(key);
+        request.add(wait);
+        self.call_again(&request, deadline)?.pop()
     }
 
     /// The error for a reply that does not fit its command. It names the server that was called last.

@@ -12,7 +12,7 @@ use super::server::{Ask, Server};
 use super::world::run;
 use crate::election::key::InstanceId;
 use crate::election::machine::{Effect, Input, Moment};
-use crate::election::store::strict::{ScriptCall, ScriptReply};
+use crate::election::store::strict::{CountedReplicas, ScriptCall, ScriptReply};
 use crate::election::store::{Action, Answer, CallError, Lease};
 
 /// A mistake that the code could make.
@@ -97,6 +97,10 @@ pub(super) enum Bug {
     FirstRenewalMakesDataSetKnown,
     /// A renewal does not record how long the lease lasts now.
     RenewalRecordsNoEnd,
+    /// The quorum is that of the replicas attached now, or of the configured ones if those are more.
+    OnlyAttachedReplicasCount,
+    /// A missing replica is forgotten although too few of the others have acknowledged that.
+    ReplicaForgottenWithoutQuorum,
 }
 
 impl Bug {
@@ -186,6 +190,17 @@ impl Bug {
         }
     }
 
+    /// The follow-up call that an instance sends after this reply, whatever the replicas have acknowledged.
+    pub(super) fn follow_up(
+        self,
+        said: &Result<ScriptReply, CallError>,
+        configured: u32,
+    ) -> Option<ScriptCall> {
+        let missing_since: Duration = said.as_ref().ok()?.counted?.missing_since?;
+        (self == Self::ReplicaForgottenWithoutQuorum)
+            .then_some(ScriptCall::ForgetReplica { missing_since, configured })
+    }
+
     /// Executes a request on the server.
     pub(super) fn execute(
         self,
@@ -210,6 +225,10 @@ impl Bug {
                 answer @ (Answer::Held(_) | Answer::Vacant),
             ) => {
                 *answer = Answer::Renewed { left: ttl, resign: false };
+            }
+            (Self::OnlyAttachedReplicasCount, ..) => {
+                said.counted =
+                    Some(CountedReplicas { replicas: server.replicas.attached, missing_since: None });
             }
             (Self::LeaseExpiresEarly, _, Answer::Won { .. } | Answer::Renewed { .. }) => {
                 let ends = lease.as_mut().and_then(|lease| lease.expires.as_mut());
@@ -365,6 +384,7 @@ fn every_planted_bug_of_strict_mode_lets_two_lead() {
         Bug::UnknownDataSetTrusted,
         Bug::HoldLastsForOwnTtl,
         Bug::HoldMakesDataSetKnown,
+        Bug::OnlyAttachedReplicasCount,
     ] {
         find(bug, Conditions::Failover, "is promoted while");
     }

@@ -41,6 +41,10 @@ pub(super) struct Figures {
     pub(super) broken_jobs: u64,
     /// How often a primary was replaced.
     pub(super) failovers: u64,
+    /// How many replicas were added.
+    pub(super) replacements: u64,
+    /// How many failovers happened while the configured quorum was no majority.
+    pub(super) counted_failovers: u64,
     /// How often a lease was parked.
     pub(super) holds: u64,
     /// The longest time for which two led at once, in thousandths of ttl.
@@ -192,6 +196,8 @@ impl Figures {
         self.faults += other.faults;
         self.broken_jobs += other.broken_jobs;
         self.failovers += other.failovers;
+        self.replacements += other.replacements;
+        self.counted_failovers += other.counted_failovers;
         self.holds += other.holds;
         self.worst_overlap = self.worst_overlap.max(other.worst_overlap);
         self.worst_leftover = self.worst_leftover.max(other.worst_leftover);
@@ -213,6 +219,13 @@ impl fmt::Display for Figures {
         }
         if self.failovers > 0 {
             write!(f, "; {} failovers, {} holds", self.failovers, self.holds)?;
+        }
+        if self.replacements > 0 {
+            write!(
+                f,
+                "; {} replicas added, {} failovers relied on their count",
+                self.replacements, self.counted_failovers
+            )?;
         }
         if self.worst_takeover > 0 {
             write!(f, "; latest takeover {:.1} ms late", millis(self.worst_takeover))?;

@@ -9,12 +9,13 @@ use super::{number, seed};
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
 use crate::election::store::sealed::Open;
-use crate::election::store::strict::{DataSetId, StrictState, Strictness, after_follow_up};
+use crate::election::store::strict::{CountedReplicas, DataSetId, StrictState, Strictness, after_follow_up};
 use crate::election::store::{
-    Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, RedisStore, Session,
-    StoredTerm,
+    Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, ListedReplicas,
+    RedisStore, Session, StoredTerm,
 };
 use crate::election::succession::Rank;
+use crate::server::wait::wait_until;
 use crate::server::{Admin, Reply, Server};
 
 /// By how much the server's clock is set back.
@@ -99,10 +100,10 @@ impl<'a> Pair<'a> {
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let real = self.session.execute(std::slice::from_ref(&operation), &budget).remove(0);
         let (now, time) = (self.set_clock(), Instant::now());
+        let synced: u32 = self.model.replicas.synced;
         let mut ask = |call| self.model.execute(now, id, ttl, &Ask::Ours(call));
         let said = ask(self.strict_state.script_call(&operation, time));
-        // The server has no replicas.
-        let concluded = self.strict_state.evaluate(&operation, said, &Ok(0), time);
+        let concluded = self.strict_state.evaluate(&operation, said, &Ok(synced), time);
         let model = match concluded.follow_up {
             Some(call) => after_follow_up(concluded.result, ask(call)),
             None => concluded.result,
@@ -149,8 +150,10 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 9] =
-            ["token", "holder", "attempt", "ttl", "lineage", "until", "replicas", "longest", "resign"];
+        const FIELDS: [&str; 11] = [
+            "token", "holder", "attempt", "ttl", "lineage", "until", "replicas", "longest", "resign",
+            "counted", "missing",
+        ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
             .admin
@@ -174,6 +177,8 @@ impl<'a> Pair<'a> {
             strict: number(6)
                 .zip(millis(7))
                 .map(|(replicas, longest)| Strictness { replicas: replicas as u32, longest }),
+            counted: number(9)
+                .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
         // Succession depends on time. `tests/server/succession.rs` runs the same cases on both stores.
         GroupKeys { lease, term, run: None, resign: number(8), standbys: self.model.keys.standbys.clone() }
@@ -191,6 +196,12 @@ impl<'a> Pair<'a> {
             && near(model.until, real.until)
         {
             model.until = real.until;
+        }
+        if let Some(model) = model.term.as_mut().and_then(|term| term.counted.as_mut())
+            && let Some(real) = real.term.as_ref().and_then(|term| term.counted)
+            && near(model.missing_since, real.missing_since)
+        {
+            model.missing_since = real.missing_since;
         }
         assert_eq!(real, model, "the server's keys, and the model's");
     }
@@ -341,4 +352,48 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     let kinds = ["won", "renewed", "released", "parked", "no", "ghosts", "taken back", "refused"];
     println!("{:?}", kinds.iter().zip(answers).collect::<Vec<_>>());
     assert!(answers.iter().all(|count| *count > 0), "some answer has never come");
+}
+
+/// The same on a server with two replicas, for each state of the count.
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn the_model_counts_replicas_as_the_scripts_do() {
+    let server: Server = Server::with(&["--repl-diskless-sync-delay", "0"]);
+    let _replicas: [Server; 2] =
+        [(); 2].map(|()| Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]));
+    let mut admin: Admin = server.admin();
+    wait_until(|| {
+        admin.command(&["INCR", "writes"]).int() > 0 && admin.command(&["WAIT", "2", "100"]).int() == 2
+    });
+    let mut pair: Pair<'_> = Pair::new(&server, &mut admin, "counted");
+    pair.model.replicas = ListedReplicas { attached: 2, synced: 2 };
+    let id: InstanceId = InstanceId::from("a");
+    let manner =
+        |replicas: u32| Manner { id: &id, ttl: TTL, strict: Some(Strictness { replicas, longest: TTL }) };
+    let mut attempt: u64 = 0;
+    let mut acquire = || {
+        attempt += 1;
+        Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }
+    };
+    pair.act(manner(1), acquire()).expect("it parks the lease");
+    pair.check_keys();
+    pair.meddle(2);
+
+    let now: Duration = pair.model.time(pair.now());
+    for (configured, replicas) in [(1, 1), (1, 2), (1, 3), (2, 3), (2, 4), (3, 3), (0, 2)] {
+        for since in [now.saturating_sub(2 * TTL), now.saturating_sub(TTL / 2), now + TTL] {
+            for renews in [false, true] {
+                let (counted, missing): (String, String) =
+                    (replicas.to_string(), since.as_millis().to_string());
+                pair.admin.command(&["HSET", pair.group.term(), "counted", &counted, "missing", &missing]);
+                let term: &mut StoredTerm = pair.model.keys.term.as_mut().expect("the lease was parked");
+                term.counted = Some(CountedReplicas { replicas, missing_since: Some(since) });
+                let renew: Action = Action::Renew { token: term.token };
+                for _ in 0..2 {
+                    _ = pair.act(manner(configured), if renews { renew } else { acquire() });
+                    pair.check_keys();
+                }
+            }
+        }
+    }
 }

@@ -130,6 +130,8 @@ pub(super) enum FaultKind {
     Slow(usize, Nanos),
     /// A replica is emptied, and copies its primary again at the end.
     Empty(usize),
+    /// A replica is added, and takes this long to sync. At the end one of the replicas is removed.
+    Replace { syncs_in: Nanos, removes: usize },
     /// The primary is emptied.
     Flush,
     /// The primary is gone, and comes back with its data from this number of changes ago.
@@ -231,7 +233,41 @@ impl Plan {
             let (kind, lasts) = fault;
             faults.push(Fault { at, lasts, kind });
         }
-        Self { seed, conditions, instances, go, replicas, quiet_at: 0, faults, bug: None }.settled()
+        let mut plan: Self =
+            Self { seed, conditions, instances, go, replicas, quiet_at: 0, faults, bug: None };
+        if is_strict && replicas > 0 && dice.below(2) == 0 {
+            plan.add_maintenance(dice, span);
+        }
+        plan.settled()
+    }
+
+    /// Replaces replicas during the other faults, and gives instances the differing settings of a rolling deploy.
+    fn add_maintenance(&mut self, dice: &mut Seed, span: Nanos) {
+        for strict in self.instances.iter_mut().filter_map(|it| it.timing.strict.as_mut()) {
+            strict.replicas += *dice.pick(&[0, 0, 0, 1]);
+            strict.longest *= *dice.pick(&[1, 1, 1, 2]);
+        }
+        for fault in &mut self.faults {
+            if let FaultKind::Split(sides) | FaultKind::Failover { cut: Some(sides), .. } = &mut fault.kind {
+                sides.nodes |= (dice.below(2) as u8) << (self.replicas + 1);
+                // Some outlast the time after which a missing replica is forgotten.
+                fault.lasts *= *dice.pick(&[1, 1, 4]);
+            }
+        }
+        let (mut at, end): (Nanos, Nanos) = (0, self.faults.last().map_or(0, |fault| fault.at));
+        while at < end {
+            let kind: FaultKind =
+                FaultKind::Replace { syncs_in: dice.below(span), removes: dice.below(12) as usize };
+            let lasts: Nanos = dice.below(12 * span);
+            self.faults.push(Fault { at, lasts, kind });
+            at += lasts + dice.below(3 * span);
+        }
+        self.faults.sort_by_key(|fault| fault.at);
+    }
+
+    /// How many replicas can be added at a time.
+    pub(super) fn spares(&self) -> usize {
+        usize::from(self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Replace { .. })))
     }
 
     /// The same without this fault.

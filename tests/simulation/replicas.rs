@@ -2,8 +2,8 @@
 
 use super::plan::{Nanos, Sides};
 use super::server::Server;
-use crate::election::store::GroupKeys;
 use crate::election::store::strict::DataSetId;
+use crate::election::store::{GroupKeys, ListedReplicas};
 
 /// The primary and its replicas.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub(super) struct Node {
     pub(super) lag: Nanos,
     /// It was emptied and does not copy the primary's data yet.
     pub(super) is_idle: bool,
+    /// It is shut down, or has not been added yet.
+    pub(super) is_absent: bool,
     /// The number of its changes as a primary.
     pub(super) offset: u64,
     /// For each node, how many of these changes it has acknowledged.
@@ -48,8 +50,8 @@ pub(super) struct Node {
 }
 
 impl Servers {
-    /// A primary with this number of replicas.
-    pub(super) fn new(replicas: usize, memory: usize) -> Self {
+    /// A primary with this number of replicas, and `spares` servers that can be added.
+    pub(super) fn new(replicas: usize, spares: usize, memory: usize) -> Self {
         let node = |number| Node {
             server: Server::new(),
             follows: (number > 0).then_some(0),
@@ -58,14 +60,15 @@ impl Servers {
             busy_until: 0,
             lag: 0,
             is_idle: false,
+            is_absent: number > replicas,
             offset: 0,
-            acknowledged: vec![0; replicas + 1],
+            acknowledged: vec![0; replicas + spares + 1],
             history: Vec::new(),
         };
-        let nodes = (0..=replicas).map(node).collect();
+        let nodes = (0..=replicas + spares).map(node).collect();
         let mut servers =
             Self { nodes, primary: 0, lineages: 0, epoch: 0, cuts: Vec::new(), untold: Vec::new(), memory };
-        for number in 0..=replicas {
+        for number in 0..=replicas + spares {
             servers.renew_lineage(number);
             servers.nodes[number].server.is_replica = number > 0;
         }
@@ -110,6 +113,39 @@ impl Servers {
         true
     }
 
+    /// Adds an empty replica that does not sync yet, if a server is spare.
+    pub(super) fn add_replica(&mut self) -> Option<usize> {
+        let node: usize = self.nodes.iter().position(|it| it.is_absent)?;
+        let it: &mut Node = &mut self.nodes[node];
+        (it.follows, it.epoch, it.is_idle, it.is_absent) = (Some(self.primary), self.epoch, true, false);
+        it.server.keys = GroupKeys::default();
+        it.history.clear();
+        Some(node)
+    }
+
+    /// Shuts a replica down for good.
+    pub(super) fn remove_replica(&mut self, node: usize) {
+        self.nodes[node].is_absent = true;
+        self.nodes[node].link += 1;
+    }
+
+    /// The servers that exist.
+    pub(super) fn present(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_absent)
+    }
+
+    /// The replicas that a primary lists. In the worst case, it drops those that it cannot reach at once.
+    pub(super) fn listed_by(&self, primary: usize) -> ListedReplicas {
+        let mut attached: Vec<usize> = self.replicas_of(primary);
+        attached.retain(|node| self.nodes[*node].server.outages == 0 && !self.is_cut(primary, *node));
+        let has_synced =
+            |node: &&usize| !self.nodes[**node].is_idle && self.nodes[primary].acknowledged[**node] > 0;
+        ListedReplicas {
+            attached: attached.len() as u32,
+            synced: attached.iter().filter(has_synced).count() as u32,
+        }
+    }
+
     /// Keeps the node from learning of its replacement until the end of the fault.
     pub(super) fn keep_untold(&mut self, fault: usize, node: usize) {
         self.untold.push((fault, node));
@@ -145,11 +181,11 @@ impl Servers {
     pub(super) fn candidates(&self) -> Vec<usize> {
         let is_able =
             |node: &usize| self.nodes[*node].follows.is_some() && self.nodes[*node].server.outages == 0;
-        (0..self.nodes.len()).filter(is_able).collect()
+        self.present().filter(is_able).collect()
     }
 
     pub(super) fn replicas_of(&self, primary: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|node| self.nodes[*node].follows == Some(primary)).collect()
+        self.present().filter(|node| self.nodes[*node].follows == Some(primary)).collect()
     }
 
     /// Notes a change on a primary, and its keys before that.

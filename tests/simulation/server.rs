@@ -7,7 +7,7 @@ use super::plan::{MS, Nanos};
 use crate::election::key::InstanceId;
 use crate::election::store::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply};
 use crate::election::store::{
-    Answer, CallError, ErrorClass, GroupKeys, Lease, Outcome, ServerState, StoredTerm,
+    Answer, CallError, ErrorClass, GroupKeys, Lease, ListedReplicas, Outcome, ServerState, StoredTerm,
 };
 
 /// The server's wall clock at the beginning of a world, some time in 2026.
@@ -26,6 +26,8 @@ pub(super) struct Server {
     wall: Nanos,
     /// Which data set it has.
     pub(super) lineage: DataSetId,
+    /// The replicas that it lists.
+    pub(super) replicas: ListedReplicas,
     /// A replica refuses all writes.
     pub(super) is_replica: bool,
     /// The successors that the last request has named, each with a token.
@@ -64,6 +66,7 @@ impl Server {
             refuses: None,
             wall: BEGIN,
             lineage: DataSetId::default(),
+            replicas: ListedReplicas::default(),
             is_replica: false,
             named: RefCell::default(),
         }
@@ -130,7 +133,13 @@ impl Server {
                     self.named.borrow_mut().push((id.clone(), token));
                     true
                 };
-                let state = ServerState { now: time, time_us, data_set: &self.lineage, wake: Some(&wake) };
+                let state = ServerState {
+                    now: time,
+                    time_us,
+                    data_set: &self.lineage,
+                    replicas: self.replicas,
+                    wake: Some(&wake),
+                };
                 self.keys.execute(id, ttl, call, state)
             }
             Ask::Go(ask) => {

@@ -81,7 +81,7 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
             Settings { timing, ppm: 0, origin: 1 << 40, works: true, is_guarded: false, priority: Some(0) };
             3
         ];
-    let quiet_at = 8 * TTL;
+    let quiet_at: Nanos = faults.iter().map(|fault| fault.at + fault.lasts).fold(8 * TTL, Nanos::max);
     Plan {
         seed: 0,
         conditions: Conditions::Failover,
@@ -152,4 +152,17 @@ fn the_promised_time_is_kept_if_the_leader_does_not_learn_of_its_loss() {
         fault(2520, 10, FaultKind::Deaf(1)),
     ];
     two_lead_only_with(Bug::RenewalRecordsNoEnd, faults, Vec::new(), 1);
+}
+
+/// A third replica is added. Then a long partition leaves two primaries with one replica each, which is the configured quorum.
+#[test]
+fn neither_half_of_four_servers_has_a_leader() {
+    for bug in [Bug::OnlyAttachedReplicasCount, Bug::ReplicaForgottenWithoutQuorum] {
+        let cut: Option<Sides> = Some(Sides { nodes: 0b11, instances: 1 });
+        let faults: Vec<Fault> = vec![
+            fault(1100, 12_000, FaultKind::Replace { syncs_in: 100 * MS, removes: 0 }),
+            fault(2100, 10_000, FaultKind::Failover { to: 1, old: OldPrimary::Alive, cut }),
+        ];
+        two_lead_only_with(bug, faults, vec![(1, PROMOTION, 100), (1, 3, 10), (1, INSTANCES + 1, 20)], 1);
+    }
 }

@@ -29,8 +29,8 @@ use super::kept::IdleSessions;
 use super::membership::MembershipSession;
 use super::record::RecordSession;
 use super::strict::{
-    DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply, StrictRenewal, StrictState,
-    Strictness, after_follow_up,
+    CountedReplicas, DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply,
+    StrictRenewal, StrictState, Strictness, after_follow_up,
 };
 use super::{Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, Session, sealed};
 use crate::clock::Instant;
@@ -366,21 +366,33 @@ impl Session for RedisSession {
             self.connection.call_and_wait(&request, wait_command.as_ref(), deadline);
         self.eviction.read(first.group.name(), &mut replies);
 
-        let acknowledged = wait_reply.map_or(Ok(0), |reply| reply.map(|reply| replica_count(&reply)));
-        let now = Instant::now();
-        let mut evaluations = Vec::with_capacity(batch.len());
+        let mut parsed: Vec<Result<ScriptReply, CallError>> = Vec::with_capacity(batch.len());
         let mut is_mixed_up = false;
         for ((operation, call), reply) in batch.iter().zip(&calls).zip(replies) {
             // After an unexpected reply nobody knows what the next ones are about.
             let reply =
                 Some(reply).filter(|_| !is_mixed_up).and_then(|reply| read_reply(operation, call, reply));
             is_mixed_up |= reply.is_none();
-            let reply = reply.unwrap_or_else(|| Err(self.connection.unexpected_reply()));
-            evaluations.push(self.strict_state.evaluate(operation, reply, &acknowledged, now));
+            parsed.push(reply.unwrap_or_else(|| Err(self.connection.unexpected_reply())));
         }
         if is_mixed_up {
             self.connection.disconnect();
         }
+
+        let mut acknowledged = wait_reply.map_or(Ok(0), |reply| reply.map(|reply| replica_count(&reply)));
+        // The first WAIT was for the configured quorum. Only the replies tell whether the group counts more replicas.
+        let awaited: u32 = wait.map_or(0, |wait| wait.replicas);
+        let wait: Option<ReplicaWait> =
+            wait.map(|wait| parsed.iter().flatten().fold(wait, ReplicaWait::raised_by));
+        if let (Some(wait), Ok(count)) = (wait, &acknowledged)
+            && (awaited..wait.replicas).contains(count)
+            && let Some(reply) = self.connection.wait_again(first.group.lease(), &wait.command(), deadline)
+        {
+            acknowledged = reply.map(|reply| replica_count(&reply));
+        }
+        let now = Instant::now();
+        let evaluate = |(operation, reply)| self.strict_state.evaluate(operation, reply, &acknowledged, now);
+        let mut evaluations: Vec<Evaluation> = batch.iter().zip(parsed).map(evaluate).collect();
         self.follow_up(batch, &mut evaluations, deadline);
         // A primary that was replaced may answer that a lease is lost, or have too few replicas. A new connection
         // checks whether the server is still the primary.
@@ -417,6 +429,7 @@ const LAST_RUN: &str = script!("last_run.lua");
 const RECORD_RUN: &str = script!("record_run.lua");
 const RECORD_FAILURE: &str = script!("record_failure.lua");
 const CONFIRM_PARKED: &str = script!("confirm_parked.lua");
+const FORGET_REPLICA: &str = script!("forget_replica.lua");
 const CHECK: &str = script!("check.lua");
 
 #[cfg(test)]
@@ -443,6 +456,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::RecordRun { .. } => RECORD_RUN,
         ScriptCall::RecordFailure { .. } => RECORD_FAILURE,
         ScriptCall::ConfirmParked { .. } => CONFIRM_PARKED,
+        ScriptCall::ForgetReplica { .. } => FORGET_REPLICA,
     };
     #[cfg(test)]
     let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
@@ -479,6 +493,9 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::Look | ScriptCall::LastRun => {}
         ScriptCall::RecordRun { token, requested } => {
             command.arg(token).arg(requested);
+        }
+        ScriptCall::ForgetReplica { missing_since, configured } => {
+            command.arg(millis(*missing_since)).arg(configured);
         }
         ScriptCall::ConfirmParked { data_set, strict } => {
             command.arg(id).arg(data_set.as_str()).arg(millis(strict.longest)).arg(strict.replicas);
@@ -529,24 +546,23 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             // Even if the server has lost its data, the script returns a larger token than this instance has seen.
             (token > *floor).then_some(())?;
             let ahead = Duration::from_micros(token.saturating_sub(time));
-            let data_set = parse_data_set(data_set, strict.is_some())?;
-            Some(ScriptReply { answer: Answer::Won { token, ahead }, data_set })
+            with_data_set(Answer::Won { token, ahead }, data_set, strict.is_some())
         }
         (ScriptCall::Acquire { strict: Some(_), .. }, "parked", [holder, left, data_set @ ..]) => {
             let held = parse_lease(operation, holder, left)?;
             let is_own = held.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
             is_own.then_some(())?;
-            let data_set = parse_data_set(data_set, !data_set.is_empty())?;
-            Some(ScriptReply { answer: Answer::Held(held), data_set })
+            with_data_set(Answer::Held(held), data_set, !data_set.is_empty())
         }
-        (ScriptCall::Acquire { .. } | ScriptCall::RecordFailure { .. }, "ghost", []) => {
-            Some(Answer::Outdated.into())
-        }
+        (
+            ScriptCall::Acquire { .. } | ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. },
+            "ghost",
+            [],
+        ) => Some(Answer::Outdated.into()),
         (ScriptCall::Renew { strict, .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
             // If somebody removed the expiry, the lease has got one again.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
-            let data_set = parse_data_set(data_set, strict.is_some())?;
-            Some(ScriptReply { answer: Answer::Renewed { left, resign: word == "resign" }, data_set })
+            with_data_set(Answer::Renewed { left, resign: word == "resign" }, data_set, strict.is_some())
         }
         (ScriptCall::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
         (ScriptCall::Release { .. } | ScriptCall::Announce { .. }, "released", []) => {
@@ -567,9 +583,13 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             };
             Some(Answer::LastRun { time: parse_token(text(time)?)?, run }.into())
         }
-        (ScriptCall::RecordRun { .. } | ScriptCall::RecordFailure { .. }, "recorded", []) => {
-            Some(Answer::Recorded.into())
-        }
+        (
+            ScriptCall::RecordRun { .. }
+            | ScriptCall::RecordFailure { .. }
+            | ScriptCall::ForgetReplica { .. },
+            "recorded",
+            [],
+        ) => Some(Answer::Recorded.into()),
         (ScriptCall::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
         (_, "held", [holder, left, token, rest @ ..]) => {
@@ -611,13 +631,25 @@ fn parse_strictness(replicas: &Value, longest: &Value) -> Option<Strictness> {
     Some(Strictness { replicas: text(replicas)?.parse().ok()?, longest })
 }
 
-/// Parses the data set at the end of a reply. The outer `None` means that the reply is invalid.
-fn parse_data_set(rest: &[Value], is_expected: bool) -> Option<Option<DataSetId>> {
-    match rest {
-        [] if !is_expected => Some(None),
-        [id] if is_expected => Some(Some(DataSetId::from(text(id)?))),
-        _ => None,
-    }
+/// Adds the data set at the end of a reply to its answer, with the replicas counted there. `None` if the reply is invalid.
+fn with_data_set(answer: Answer, rest: &[Value], is_expected: bool) -> Option<ScriptReply> {
+    let (id, counted): (&Value, Option<CountedReplicas>) = match rest {
+        [] if !is_expected => return Some(answer.into()),
+        [Value::Array(items)] if is_expected => (items.first()?, Some(parse_counted(&items[1..])?)),
+        [id] if is_expected => (id, None),
+        _ => return None,
+    };
+    Some(ScriptReply { answer, data_set: Some(DataSetId::from(text(id)?)), counted })
+}
+
+fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
+    let [Value::Int(replicas), rest @ ..] = items else { return None };
+    let missing_since: Option<Duration> = match rest {
+        [] => None,
+        [Value::Int(millis)] => Some(Duration::from_millis(u64::try_from(*millis).ok()?)),
+        _ => return None,
+    };
+    Some(CountedReplicas { replicas: u32::try_from(*replicas).ok()?, missing_since })
 }
 
 fn text(value: &Value) -> Option<&str> {

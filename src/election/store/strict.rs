@@ -6,6 +6,12 @@
 //! **Quorum.** A win or a renewal counts only if half of the replicas, rounded up, acknowledge it. With the primary
 //! they are more than half of all servers, so no other primary can have as many.
 //!
+//! If more replicas have synced than are configured, the term key records their number, and the quorum is half of that.
+//! The record is replicated, so it holds on both sides of a later partition, where each primary sees fewer. As in Raft,
+//! the count shrinks by one server at a time, and only with a quorum of the count before. `WAIT` does not say which
+//! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest
+//! ttl is taken for removed. The guide's page on guarantees says what that assumes.
+//!
 //! **Parked leases.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted, and the
 //! term key records the id with which the group's last lease was acknowledged. An instance that finds another id does
 //! not win the lease but *parks* it: its value is `hold/` and the instance's id, and nobody leads. Once enough replicas
@@ -26,6 +32,7 @@ use redis::Cmd;
 
 use super::{Action, Answer, CallError, ErrorClass, LeaseOperation, Outcome};
 use crate::clock::Instant;
+use crate::election::key::Group;
 use crate::election::succession::Rank;
 
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.
@@ -39,7 +46,7 @@ const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
 /// The checked settings of strict mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Strictness {
-    /// How many replicas the primary has.
+    /// How many replicas the primary is meant to have. The quorum is never based on fewer.
     pub(crate) replicas: u32,
     /// The longest ttl of any instance of the group, in whole milliseconds.
     pub(crate) longest: Duration,
@@ -51,6 +58,25 @@ impl Strictness {
     pub(crate) fn quorum(&self) -> u32 {
         self.replicas.div_ceil(2)
     }
+
+    /// These settings with the replicas that the group has counted, if those are more.
+    pub(crate) fn with_counted(self, counted: Option<CountedReplicas>) -> Self {
+        Self { replicas: self.replicas.max(counted.map_or(0, |counted| counted.replicas)), ..self }
+    }
+
+    /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
+    /// ttls. Majorities overlap if their counts differ by at most one.
+    pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
+        self.replicas.abs_diff(other.replicas) <= 1 && ttl <= self.longest.min(other.longest)
+    }
+}
+
+/// What the term key records while a group counts more replicas than are configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CountedReplicas {
+    pub(crate) replicas: u32,
+    /// Since when fewer are attached, by the server's clock. A reply has it only once that is the longest ttl ago.
+    pub(crate) missing_since: Option<Duration>,
 }
 
 /// The id of a server's data set: Redis' `master_replid`.
@@ -98,12 +124,14 @@ pub(crate) enum ScriptCall {
     RecordFailure { token: u64 },
     /// Record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
     ConfirmParked { data_set: DataSetId, strict: Strictness },
+    /// Count one replica fewer, if one has been missing since this time.
+    ForgetReplica { missing_since: Duration, configured: u32 },
 }
 
 /// What strict mode adds to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StrictRenewal {
-    /// How many replicas the primary may have.
+    /// How many replicas are configured.
     pub(crate) replicas: u32,
     /// The data set in which this term's renewals have been acknowledged for the longest ttl, if there is one.
     pub(crate) data_set: Option<DataSetId>,
@@ -116,11 +144,13 @@ pub(crate) struct ScriptReply {
     /// In strict mode, the data set in which the lease was won or renewed. For a parked lease, the data set to
     /// confirm, if it is not recorded yet.
     pub(crate) data_set: Option<DataSetId>,
+    /// With a data set, the replicas that the group counts there, if it has recorded any.
+    pub(crate) counted: Option<CountedReplicas>,
 }
 
 impl From<Answer> for ScriptReply {
     fn from(answer: Answer) -> Self {
-        Self { answer, data_set: None }
+        Self { answer, data_set: None, counted: None }
     }
 }
 
@@ -137,6 +167,12 @@ impl ReplicaWait {
     pub(crate) fn command(&self) -> Cmd {
         let limit = u64::try_from(self.limit.as_millis()).unwrap_or(u64::MAX);
         redis::cmd("WAIT").arg(self.replicas).arg(limit).take()
+    }
+
+    /// This wait, for at least the quorum of the replicas that a script has counted.
+    pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
+        let quorum: u32 = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
+        Self { replicas: self.replicas.max(quorum), ..self }
     }
 
     /// The wait after this batch. `None` if no replica has to acknowledge it.
@@ -219,7 +255,7 @@ impl StrictState {
     ) -> Evaluation {
         let done = |result| Evaluation { result, follow_up: None };
         let renewals = self.renewals.remove(operation.group.lease());
-        let ScriptReply { answer, data_set } = match reply {
+        let ScriptReply { answer, data_set, counted } = match reply {
             Ok(reply) => reply,
             Err(error) => return done(Err(error)),
         };
@@ -230,7 +266,11 @@ impl StrictState {
             };
         }
         let Some(strict) = operation.strict else { return done(Ok(answer)) };
-        match (&answer, too_few_replicas(operation, strict, acknowledged)) {
+        let forget: Option<ScriptCall> = counted
+            .and_then(|counted| counted.missing_since)
+            .map(|missing_since| ScriptCall::ForgetReplica { missing_since, configured: strict.replicas });
+        match (&answer, too_few_replicas(operation, strict.with_counted(counted), acknowledged)) {
+            (Answer::Won { .. }, None) => Evaluation { result: Ok(answer), follow_up: forget },
             (Answer::Won { token, .. }, Some(error)) => {
                 // Nobody leads with this lease, so it must not keep others out. The followers are not notified,
                 // because they would not get more acknowledgements.
@@ -245,7 +285,7 @@ impl StrictState {
                     let renewals = AcknowledgedRenewals { token, data_set, since };
                     self.renewals.insert(operation.group.lease().to_owned(), renewals);
                 }
-                done(Ok(answer))
+                Evaluation { result: Ok(answer), follow_up: forget }
             }
             // The lease will be parked again and again until enough replicas acknowledge it. The user must know why
             // nobody leads.
@@ -275,6 +315,8 @@ pub(crate) fn after_follow_up(
     match (result, reply) {
         // Without the announcement, the followers learn of the successor with their next attempt.
         (Ok(Answer::Released), _) => Ok(Answer::Released),
+        // If the missing replica is still counted, the next renewal tries again.
+        (Ok(answer @ (Answer::Won { .. } | Answer::Renewed { .. })), _) => Ok(answer),
         // The lease was parked once more, and lasts longer now.
         (Ok(_), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
         (Ok(answer), Ok(_)) => Ok(answer),
@@ -284,6 +326,11 @@ pub(crate) fn after_follow_up(
         (Err(error), Ok(_)) => Err(error.with_outcome(Outcome::Refused)),
         (Err(error), Err(_)) => Err(error),
     }
+}
+
+/// What to do if a group has lost the quorum of the replicas that it has counted.
+pub(crate) fn recount_advice(group: &Group) -> String {
+    format!("if the missing replicas are gone for good, run HDEL {} counted", group.term())
 }
 
 /// The error if too few replicas have acknowledged an operation.
@@ -300,16 +347,19 @@ fn too_few_replicas(
         Err(_) => return None,
     };
     let (replicas, lease) = (strict.replicas, operation.group.lease());
-    let message = format!(
+    let mut message: String = format!(
         "strict mode needs {quorum} of the {replicas} replicas to acknowledge the lease {lease}: {cause}"
     );
+    if operation.strict.is_some_and(|configured| configured.quorum() < quorum) {
+        message = format!("{message}; {}", recount_advice(&operation.group));
+    }
     Some(CallError::new(Outcome::Unknown, class, message))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::key::{Group, InstanceId};
+    use crate::election::key::InstanceId;
     use crate::election::store::HeldLease;
 
     const MS: Duration = Duration::from_millis(1);
@@ -343,7 +393,7 @@ mod tests {
     /// A reply that names this data set, or none if the name is empty.
     fn reply(answer: Answer, data_set: &str) -> Result<ScriptReply, CallError> {
         let data_set = Some(data_set).filter(|name| !name.is_empty()).map(DataSetId::from);
-        Ok(ScriptReply { answer, data_set })
+        Ok(ScriptReply { answer, data_set, counted: None })
     }
 
     fn error() -> CallError {
@@ -441,6 +491,13 @@ mod tests {
         assert_eq!(expired.expect("it was parked"), parked(5 * MS));
         let failed = after_follow_up(Ok(parked(5 * MS)), Err(error())).expect_err("it is not confirmed");
         assert_eq!(failed.outcome(), Outcome::Refused);
+    }
+
+    #[test]
+    fn a_failure_to_forget_a_replica_costs_no_term() {
+        for answer in [Answer::Won { token: 7, ahead: MS }, Answer::Renewed { left: MS, resign: false }] {
+            assert_eq!(after_follow_up(Ok(answer.clone()), Err(error())).expect("it had its quorum"), answer);
+        }
     }
 
     #[test]

@@ -78,6 +78,8 @@ impl<C: Chance> World<'_, C> {
             }
             FaultKind::GoCrash => self.go_dies(),
             FaultKind::GoStop => self.go_stops(),
+            FaultKind::LoseData | FaultKind::Rewind(_) | FaultKind::Flush | FaultKind::DeleteTerm
+                if !self.may_lose_count() => {}
             FaultKind::LoseData => {
                 self.struck[fault] = Some(primary);
                 self.go_down(primary);
@@ -124,6 +126,7 @@ impl<C: Chance> World<'_, C> {
                     it.server.keys = GroupKeys::default();
                 }
             }
+            FaultKind::Replace { syncs_in, .. } => self.add_replica(fault, syncs_in),
             FaultKind::Stray(who, node) => self.instances[who].view = node,
         }
     }
@@ -168,10 +171,8 @@ impl<C: Chance> World<'_, C> {
                 self.rejoin();
             }
             FaultKind::Slow(node, _) => self.servers.nodes[node].lag = 0,
-            FaultKind::Empty(node) => {
-                self.servers.nodes[node].is_idle = false;
-                self.replicate(node);
-            }
+            FaultKind::Empty(node) => self.synced(node),
+            FaultKind::Replace { removes, .. } => self.remove_replica(fault, removes),
             FaultKind::Stray(who, _) => self.learn(who),
             FaultKind::GoCrash | FaultKind::GoStop => self.go_comes(),
             _ => {}

@@ -4,6 +4,7 @@ mod faults;
 mod go;
 mod jobs;
 mod lease;
+mod maintenance;
 mod network;
 mod replication;
 mod threads;
@@ -89,6 +90,10 @@ enum Event {
     },
     /// A server learns which primary to replicate.
     Attach {
+        node: usize,
+    },
+    /// A new replica has copied its primary.
+    Synced {
         node: usize,
     },
     /// An instance learns which server is the primary.
@@ -208,7 +213,7 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         now: 0,
         queue: BinaryHeap::new(),
         pushed: 0,
-        servers: Servers::new(plan.replicas, if plan.looks_back() { 8 } else { 0 }),
+        servers: Servers::new(plan.replicas, plan.spares(), if plan.looks_back() { 8 } else { 0 }),
         waiting: Vec::new(),
         struck: vec![None; plan.faults.len()],
         instances,
@@ -359,6 +364,7 @@ impl<C: Chance> World<'_, C> {
             Event::WaitEnds { number } => self.wait_ends(number),
             Event::Promote { fault } => self.promote(fault),
             Event::Attach { node } => self.attach(node),
+            Event::Synced { node } => self.synced(node),
             Event::Learn { who } => self.learn(who),
             Event::ComeBack { fault } => self.come_back(fault),
             Event::Timeout { who, life, op } => self.timeout(who, life, op),

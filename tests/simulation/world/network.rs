@@ -96,6 +96,7 @@ impl<C: Chance> World<'_, C> {
             return self.push_at(thaw, Event::Arrive { packet, boot });
         }
         self.checker.figures.commands += 1;
+        self.servers.nodes[node].server.replicas = self.servers.listed_by(node);
         let cause = match packet.ask {
             Ask::Ours(ScriptCall::Release { .. }) | Ask::Go(GoAsk::Release) => Cause::Released,
             _ => Cause::Renewed,
@@ -185,8 +186,13 @@ impl<C: Chance> World<'_, C> {
         }
         let acknowledged = self.plan.bug.map_or(acknowledged, |bug| bug.acknowledged(&result, acknowledged));
         let operation = it.operation(request.action);
+        let forget: Option<ScriptCall> =
+            self.plan.bug.and_then(|bug| bug.follow_up(&result, self.plan.replicas as u32));
         let mut concluded =
             it.strict_state.evaluate(&operation, result, &Ok(acknowledged), it.local(self.now));
+        if forget.is_some() {
+            concluded.follow_up = forget;
+        }
         match concluded.follow_up.take() {
             None => self.answered(who, op, concluded.result),
             Some(call) => {

@@ -4,7 +4,7 @@ use super::super::chance::Chance;
 use super::super::plan::{FaultKind, MS, Nanos, OldPrimary};
 use super::{Event, Packet, World};
 use crate::election::machine::Input;
-use crate::election::store::strict::ScriptReply;
+use crate::election::store::strict::{ReplicaWait, ScriptReply};
 use crate::election::store::{CallError, GroupKeys};
 
 /// An executed request whose reply waits until replicas acknowledge it.
@@ -27,7 +27,7 @@ impl<C: Chance> World<'_, C> {
         let it = &self.servers.nodes[to];
         let Some(from) = it.follows else { return };
         let primary = &self.servers.nodes[from];
-        if it.is_idle || primary.server.outages > 0 || self.servers.is_cut(from, to) {
+        if it.is_idle || it.is_absent || primary.server.outages > 0 || self.servers.is_cut(from, to) {
             return;
         }
         let (offset, reign, keys) = (primary.offset, primary.link, primary.server.keys.clone());
@@ -92,6 +92,8 @@ impl<C: Chance> World<'_, C> {
         let Some(wait) = packet.wait.filter(|_| result.is_ok() && packet.reply.is_some()) else {
             return self.send_reply(packet, result, 0);
         };
+        // A session sends a second WAIT for this.
+        let wait: ReplicaWait = result.iter().fold(wait, ReplicaWait::raised_by);
         let waiting = Waiting { number, replicas: wait.replicas, offset, boot, link, packet, result };
         if node.count(offset, waiting.packet.node) >= wait.replicas {
             return self.waited(waiting);
@@ -183,11 +185,13 @@ impl<C: Chance> World<'_, C> {
 
     pub(super) fn promote(&mut self, fault: usize) {
         let FaultKind::Failover { to, old, .. } = self.plan.faults[fault].kind else { return };
-        let candidates = self.servers.candidates();
+        let mut candidates: Vec<usize> = self.servers.candidates();
+        candidates.retain(|node| self.may_promote(*node));
         // Another fault may have replaced it already.
         let is_due = self.struck[fault] == Some(self.servers.primary);
         let Some(&chosen) = candidates.get(to % candidates.len().max(1)).filter(|_| is_due) else { return };
         self.checker.figures.failovers += 1;
+        self.checker.figures.counted_failovers += u64::from(self.relies_on_count());
         self.note(|| format!("server {chosen} becomes the primary"));
         self.servers.promote(chosen);
         self.serve(chosen, super::Cause::Expired, |server, now| server.expire(now));
@@ -211,8 +215,9 @@ impl<C: Chance> World<'_, C> {
         else {
             return;
         };
-        let past = self.servers.nodes[node].past(*steps);
-        self.servers.nodes[node].server.keys = past;
+        if node != self.servers.primary || self.may_lose_count() {
+            self.servers.nodes[node].server.keys = self.servers.nodes[node].past(*steps);
+        }
         self.note(|| format!("server {node} comes back"));
         self.come_up(node);
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::super::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness};
+use super::super::strict::{CountedReplicas, DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness};
 use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome};
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::key::InstanceId;
@@ -47,6 +47,16 @@ pub(crate) struct StoredTerm {
     pub(crate) until: Option<Duration>,
     /// The holder's strict settings, if it has any. For a parked lease, with the longest ttl that any instance knew of.
     pub(crate) strict: Option<Strictness>,
+    /// The fields `counted` and `missing`.
+    pub(crate) counted: Option<CountedReplicas>,
+}
+
+/// The replicas that a server lists.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ListedReplicas {
+    pub(crate) attached: u32,
+    /// Those of them that acknowledge writes.
+    pub(crate) synced: u32,
 }
 
 /// What the scripts read from the server, apart from the keys.
@@ -57,6 +67,7 @@ pub(crate) struct ServerState<'a> {
     /// Redis' `TIME`, in microseconds.
     pub(crate) time_us: u64,
     pub(crate) data_set: &'a DataSetId,
+    pub(crate) replicas: ListedReplicas,
     /// `None` for a shard, which has no standbys.
     pub(crate) wake: Option<WakeFunction<'a>>,
 }
@@ -87,6 +98,7 @@ impl GroupKeys {
                 return Ok(reply);
             }
             ScriptCall::Renew { token, strict } if self.is_held(id, *token) => {
+                strict.iter().try_for_each(|strict| server.replicas.check(strict.replicas))?;
                 let resign = self.resign == Some(*token);
                 let (lease, term) = self.lease_and_term();
                 // If somebody removed the expiry, the lease gets one again.
@@ -99,7 +111,10 @@ impl GroupKeys {
                     term.data_set = renewal.data_set.clone();
                 }
                 let data_set = Some(server.data_set.clone());
-                return Ok(ScriptReply { answer: Answer::Renewed { left, resign }, data_set });
+                let longest: Duration = term.strict.map_or(ttl, |strict| strict.longest);
+                let counted: Option<CountedReplicas> =
+                    term.count_replicas(Strictness { replicas: renewal.replicas, longest }, server);
+                return Ok(ScriptReply { answer: Answer::Renewed { left, resign }, data_set, counted });
             }
             ScriptCall::Release { token, notify } => {
                 let is_held = self.is_held(id, *token);
@@ -123,9 +138,22 @@ impl GroupKeys {
             ScriptCall::ConfirmParked { data_set, strict }
                 if self.is_parked_by(id) && data_set == server.data_set =>
             {
+                server.replicas.check(strict.replicas)?;
                 let (lease, term) = self.lease_and_term();
                 let expires = Some(server.now.saturating_add(term.longest_ttl(*strict)));
                 (lease.expires, term.until, term.data_set) = (expires, expires, Some(data_set.clone()));
+            }
+            ScriptCall::ForgetReplica { missing_since, configured } => {
+                let is_missing = |it: &mut CountedReplicas| it.missing_since == Some(*missing_since);
+                if let Some(term) = &mut self.term
+                    && let Some(counted) = term.counted.take_if(is_missing)
+                {
+                    let replicas: u32 = counted.replicas - 1;
+                    term.counted =
+                        (replicas > *configured).then_some(CountedReplicas { replicas, missing_since: None });
+                    return Ok(Answer::Recorded.into());
+                }
+                return Ok(Answer::Outdated.into());
             }
             ScriptCall::Resign => {
                 let answer = self.look(server.now);
@@ -173,7 +201,7 @@ impl GroupKeys {
             return Ok(self.look(server.now).into());
         }
         let parked_id = InstanceId::from(&*format!("{PARKED_PREFIX}{id}"));
-        let term = self.term.clone().unwrap_or_default();
+        let mut term = self.term.clone().unwrap_or_default();
         if (term.holder == *id || term.holder == parked_id) && attempt <= term.attempt {
             return Ok(Answer::Outdated.into());
         }
@@ -185,13 +213,17 @@ impl GroupKeys {
                 format!("no token is left above {last} and {floor}; tokens end at {LONGEST_TOKEN}"),
             )
         })?;
+        let mut counted: Option<CountedReplicas> = None;
         if let Some(strict) = strict {
+            server.replicas.check(strict.replicas)?;
             let is_known = term.data_set.as_ref() == Some(server.data_set);
             if is_parked_by_us && is_known {
                 return Ok(self.look(server.now).into());
             }
             // The last holder may have known of a longer ttl than this instance does.
             let longest = term.longest_ttl(strict);
+            counted = term.count_replicas(Strictness { longest, ..strict }, server);
+            self.term.get_or_insert_default().counted = term.counted;
             let parked_for = if is_parked_by_us {
                 // Too few replicas acknowledged the parked lease in time. It is written again for the rest of its time.
                 let left = self.lease.as_ref().and_then(|lease| remaining(lease, server.now));
@@ -210,7 +242,11 @@ impl GroupKeys {
                 let strict = Some(Strictness { longest, ..strict });
                 self.term = Some(StoredTerm { holder: parked_id, attempt, until: expires, strict, ..term });
                 let data_set = Some(server.data_set.clone()).filter(|_| !is_known);
-                return Ok(ScriptReply { answer: self.look(server.now), data_set });
+                return Ok(ScriptReply {
+                    answer: self.look(server.now),
+                    data_set,
+                    counted: counted.filter(|_| !is_known),
+                });
             }
         }
         if self.lease.is_none()
@@ -231,10 +267,11 @@ impl GroupKeys {
             data_set: strict.and(term.data_set),
             until: strict.and(expires),
             strict,
+            counted: term.counted,
         });
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         let data_set = strict.map(|_| server.data_set.clone());
-        Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set })
+        Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set, counted })
     }
 
     /// Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked.
@@ -285,7 +322,35 @@ impl GroupKeys {
     }
 }
 
+impl ListedReplicas {
+    /// Refuses a replica if none is configured.
+    fn check(self, configured: u32) -> Result<(), CallError> {
+        if configured == 0 && self.synced > 0 {
+            return Err(CallError::new(
+                Outcome::Refused,
+                ErrorClass::Permanent,
+                "strict mode is configured for no replicas",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl StoredTerm {
+    /// Raises the count to the server's replicas, and records since when one is missing. Returns what the reply has.
+    fn count_replicas(&mut self, strict: Strictness, server: ServerState<'_>) -> Option<CountedReplicas> {
+        let ListedReplicas { attached, synced } = server.replicas;
+        if synced > strict.with_counted(self.counted).replicas {
+            self.counted = Some(CountedReplicas { replicas: synced, missing_since: None });
+        }
+        let counted: &mut CountedReplicas = self.counted.as_mut()?;
+        let since: Option<Duration> = counted.missing_since.filter(|since| *since <= server.now);
+        let is_missing: bool = attached < counted.replicas;
+        counted.missing_since = is_missing.then(|| since.unwrap_or(server.now));
+        let is_overdue = |since: &Duration| is_missing && server.now.saturating_sub(*since) >= strict.longest;
+        Some(CountedReplicas { missing_since: since.filter(is_overdue), ..*counted })
+    }
+
     /// The longest ttl that this term or these settings know of.
     fn longest_ttl(&self, strict: Strictness) -> Duration {
         self.strict.map_or(strict.longest, |known| known.longest.max(strict.longest))

@@ -12,6 +12,7 @@ use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, look};
 use crate::election::store::kept::LentSession;
+use crate::election::store::strict::recount_advice;
 use crate::election::store::{Answer, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 
@@ -124,7 +125,7 @@ impl RedisStore {
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        findings.extend(judge(&info, session.is_strict(&group, &deadline)));
+        findings.extend(session.judge_for(&group, &info, &deadline));
         Ok(findings)
     }
 
@@ -141,7 +142,7 @@ impl RedisStore {
         let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
         let info = session.info(group.lease(), &deadline);
         let info = info.map_err(|error| Error::reading("check the server of", group.name(), error))?;
-        Ok([write_problems(&info), judge(&info, session.is_strict(&group, &deadline))].concat())
+        Ok([write_problems(&info), session.judge_for(&group, &info, &deadline)].concat())
     }
 
     /// Like [`check_settings`](Self::check_settings), for every primary of a cluster. Only the node of `group` has to
@@ -191,8 +192,20 @@ impl RedisSession {
         from_redis_value(info).map_err(|_| self.connection.unexpected_reply())
     }
 
-    fn is_strict(&mut self, group: &Group, deadline: &Deadline) -> bool {
-        self.uses_strict_mode(group.lease(), deadline) == Some(true)
+    /// What the text of INFO means for this group, given the settings of its last leader.
+    fn judge_for(&mut self, group: &Group, info: &str, deadline: &Deadline) -> Vec<Finding> {
+        let reply: Reply =
+            self.call(group.lease(), cmd("HMGET").arg(group.term()).arg("replicas").arg("counted"), deadline);
+        let (configured, counted): (Option<u32>, Option<u32>) =
+            reply.ok().and_then(|reply| from_redis_value(reply).ok()).unwrap_or_default();
+        let mut findings: Vec<Finding> = judge(info, configured.is_some());
+        if let Some(problem) =
+            configured.and_then(|configured| quorum_problem(group, info, configured, counted))
+        {
+            findings.retain(|finding| finding.subject != problem.subject);
+            findings.push(problem);
+        }
+        findings
     }
 
     /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
@@ -268,6 +281,25 @@ fn write_problems(info: &str) -> Vec<Finding> {
         }
     }
     problems
+}
+
+/// The finding if strict mode lets nobody lead with the replicas in INFO.
+fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
+    let attached: u32 = info.lines().find_map(|line| line.strip_prefix("connected_slaves:"))?.parse().ok()?;
+    if configured == 0 && attached > 0 {
+        let text: &str = "strict mode is configured for none, so nobody can lead once one has synced";
+        return Some(Finding::problem("replicas", text, format!("detach them, or use --strict {attached}")));
+    }
+    let replicas: u32 = configured.max(counted.unwrap_or(0));
+    let quorum: u32 = replicas.div_ceil(2);
+    (attached < quorum).then(|| {
+        let text: String =
+            format!("nobody can lead: strict mode needs {quorum} of {replicas}, and finds {attached}");
+        match attached < configured.div_ceil(2) {
+            true => Finding::problem("replicas", text, "restore the missing replicas"),
+            false => Finding::problem("replicas", text, recount_advice(group)),
+        }
+    })
 }
 
 /// What the text of INFO means for a lease.

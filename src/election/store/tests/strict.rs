@@ -1,6 +1,7 @@
 //! Strict mode: when a win or a renewal counts, and when a lease is parked.
 
 use super::*;
+use crate::election::store::Finding;
 use crate::election::store::redis::command;
 use crate::election::store::strict::ScriptCall;
 use crate::server::wait::wait_until;
@@ -43,6 +44,17 @@ impl TestInstance {
         self.park();
         self.end(server);
         self.win()
+    }
+
+    #[track_caller]
+    fn keeps_term(&mut self, token: u64) {
+        let result: Result = self.renew(token);
+        assert!(matches!(result, Ok(Answer::Renewed { .. })), "{result:?}");
+    }
+
+    /// Lets the longest ttl pass for a replica that is missing.
+    fn backdate_missing_replica(&self, server: &Server) {
+        server.command(&["HINCRBY", self.group.term(), "missing", &format!("-{}", TTL.as_millis())]);
     }
 
     /// Lets the lease expire now, whether it is parked or not.
@@ -122,6 +134,38 @@ fn replica_of(server: &Server) -> Server {
     // The primary counts a replica only after its first acknowledgement.
     wait_until(|| server.command(&["WAIT", "1", "100"]).int() >= 1);
     replica
+}
+
+/// Waits until the server lists exactly this number of replicas, and each has acknowledged a write.
+fn wait_for_synced(server: &Server, count: usize) {
+    wait_until(|| {
+        let mut admin = server.admin();
+        admin.command(&["INCR", "writes"]);
+        let acknowledged: i64 = admin.command(&["WAIT", &count.to_string(), "100"]).int();
+        acknowledged == count as i64 && lists_replicas(server, count)
+    });
+}
+
+fn lists_replicas(server: &Server, count: usize) -> bool {
+    server.command(&["INFO", "replication"]).text().contains(&format!("connected_slaves:{count}\r"))
+}
+
+/// A primary and its replicas, which are up to date.
+fn primary_with<const REPLICAS: usize>() -> (Server, [Server; REPLICAS]) {
+    let server: Server = Server::with(&["--repl-diskless-sync-delay", "0"]);
+    let port: String = server.port().to_string();
+    let replicas: [Server; REPLICAS] = std::array::from_fn(|_| {
+        Server::with(&["--repl-diskless-sync-delay", "0", "--replicaof", "127.0.0.1", &port])
+    });
+    wait_for_synced(&server, REPLICAS);
+    (server, replicas)
+}
+
+/// What `check` says if the group has a problem with its replicas.
+fn replica_problem(server: &Server, group: &Group) -> Option<String> {
+    let findings: Vec<Finding> =
+        store(&server.url()).check_settings(group.name()).expect("the server answers");
+    findings.iter().find(|it| it.subject == "replicas" && it.advice.is_some()).map(Finding::to_string)
 }
 
 fn data_set(server: &Server) -> String {
@@ -314,18 +358,93 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-pub(super) fn more_replicas_than_configured_are_an_error() {
-    let server = Server::start();
-    let mut a = instance(&server.url(), "a").strict(1);
-    let (_one, _two) = (replica_of(&server), replica_of(&server));
-    let message = expect_refused(a.acquire_above(0), ErrorClass::Permanent);
-    assert!(message.contains("2 replicas") && message.contains("counts on 1"), "{message}");
-    assert_absent(&server, a.group.lease());
-    a.strict = Some(Strictness { replicas: 2, longest: TTL });
-    let token = a.win_at_once(&server);
-    // The same if a replica is added while somebody leads.
-    a.strict = Some(Strictness { replicas: 1, longest: TTL });
+pub(super) fn a_replica_is_refused_once_it_has_synced_if_none_is_configured() {
+    let server: Server = Server::with(&["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "3600"]);
+    let mut a: TestInstance = instance(&server.url(), "a").strict(0);
+    let token: u64 = a.win_at_once(&server);
+    let _replica: Server = Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
+    wait_until(|| lists_replicas(&server, 1));
+    a.keeps_term(token);
+
+    server.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+    wait_for_synced(&server, 1);
     expect_refused(a.renew(token), ErrorClass::Permanent);
+    a.end(&server);
+    let message: String = expect_refused(a.acquire_above(0), ErrorClass::Permanent);
+    assert!(message.contains("no replicas, but this server has 1"), "{message}");
+    assert_absent(&server, a.group.lease());
+    assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains("--strict 1")));
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_term_outlasts_the_replacement_of_a_replica_and_then_the_loss_of_another() {
+    let (server, [old, other]) = primary_with();
+    let mut a: TestInstance = instance(&server.url(), "a").strict(2);
+    let token: u64 = a.win_at_once(&server);
+    let _new: Server = replica_of(&server);
+    wait_for_synced(&server, 3);
+    a.keeps_term(token);
+
+    drop(old);
+    wait_for_synced(&server, 2);
+    a.keeps_term(token);
+    a.keeps_term(token);
+    assert_eq!(server.command(&["HGET", a.group.term(), "counted"]).text(), "3", "it may return");
+    a.backdate_missing_replica(&server);
+    a.keeps_term(token);
+
+    drop(other);
+    wait_for_synced(&server, 1);
+    a.keeps_term(token);
+    assert_eq!(replica_problem(&server, &a.group), None);
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_renewal_waits_for_the_quorum_of_the_counted_replicas() {
+    let (server, [_prompt, slow, hung]) = primary_with();
+    let mut a: TestInstance = instance(&server.url(), "a").strict(2);
+    let token: u64 = a.win_at_once(&server);
+    slow.freeze();
+    hung.freeze();
+    server.command(&["CONFIG", "RESETSTAT"]);
+    thread::scope(|scope| {
+        let renewal = scope.spawn(|| a.keeps_term(token));
+        let waits_again =
+            || server.command(&["INFO", "commandstats"]).text().contains("cmdstat_wait:calls=2");
+        wait_until(|| renewal.is_finished() || waits_again());
+        slow.thaw();
+    });
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
+    let (server, [_stays, promoted, moved]) = primary_with();
+    let mut a: TestInstance = instance(&server.url(), "a").strict(2);
+    let mut b: TestInstance = instance(&promoted.url(), "b").strict(2);
+    b.group = a.group.clone();
+    let token: u64 = a.win_at_once(&server);
+    wait_for_synced(&server, 3);
+    promoted.command(&["REPLICAOF", "NO", "ONE"]);
+    moved.command(&["REPLICAOF", "127.0.0.1", &promoted.port().to_string()]);
+    wait_for_synced(&server, 1);
+    wait_for_synced(&promoted, 1);
+
+    b.end(&promoted);
+    let message: String = expect_refused(b.acquire_above(0), ErrorClass::Transient);
+    assert!(message.contains("2 of the 3 replicas"), "{message}");
+    a.renew(token).expect_err("two of four servers are no majority");
+    a.backdate_missing_replica(&server);
+    let error: CallError = a.renew(token).expect_err("however long the partition lasts");
+
+    // Only an operator can know that the other half is gone for good.
+    let advice: String = format!("HDEL {} counted", a.group.term());
+    assert!(error.to_string().contains(&advice), "{error}");
+    assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains(&advice)));
+    server.command(&advice.split(' ').collect::<Vec<_>>());
+    a.keeps_term(token);
 }
 
 #[test]

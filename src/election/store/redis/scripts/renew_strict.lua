@@ -1,4 +1,4 @@
--- Does what renew.lua does in strict mode, and records the expiry and the data set.
+-- Does what renew.lua does in strict mode, and records the expiry, the data set and further replicas.
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms), the number of replicas, and the data set that has acknowledged this term's renewals for
 -- the longest ttl, or an empty string.
@@ -6,6 +6,7 @@
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 --#include "includes/data_set.lua"
+--#include "includes/count_replicas.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, ttl, replicas, acknowledged = unpack(ARGV)
@@ -15,10 +16,10 @@ if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'lineage', 'resign')
+local term = redis.call('HMGET', term_key, 'token', 'lineage', 'resign', 'longest')
 if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
 
-local data_set = read_data_set(replicas)
+local data_set, found = read_data_set(replicas)
 if type(data_set) == 'table' then return data_set end
 local left = redis.call('PTTL', lease)
 
@@ -26,5 +27,6 @@ redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
 -- The lease has survived a restart or a failover, so the new data set counts as known from now on.
 if acknowledged == data_set and term[2] ~= data_set then redis.call('HSET', term_key, 'lineage', data_set) end
+data_set = count_replicas(term_key, data_set, found, replicas, tonumber(term[4]) or tonumber(ttl))
 -- Somebody has asked this term's leader to step down.
 return {term[3] == token and 'resign' or 'renewed', left, data_set}

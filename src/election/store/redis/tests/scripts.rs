@@ -179,7 +179,11 @@ fn in_strict_mode_a_reply_names_the_data_set() {
         let operation = strict(action);
         let parsed =
             read_call(&operation, &StrictState::default().script_call(&operation, Instant::now()), reply);
-        let expected = expected.map(|(answer, data_set)| ScriptReply { answer, data_set: data_set.clone() });
+        let expected = expected.map(|(answer, data_set)| ScriptReply {
+            answer,
+            data_set: data_set.clone(),
+            counted: None,
+        });
         assert_eq!(parsed, expected, "{action:?} {reply:?}");
     }
     // Without strict mode, a reply that names a data set is invalid.
