@@ -112,7 +112,7 @@ pub(crate) enum Effect {
     Failed { operation: Operation, error: CallError },
     /// The lease has no expiry, so it never ends. No instance of ours writes such a lease.
     LeaseWithoutExpiry { operation: Operation, holder: InstanceId },
-    /// The leader's strict settings differ from this instance's.
+    /// The leader's strict settings are not safe beside this instance's.
     StrictMismatch { operation: Operation, holder: InstanceId, strict: Option<Strictness> },
     /// A token is this far ahead of the store's time.
     TokenFarAhead { token: u64, by: Duration },
@@ -1038,11 +1038,21 @@ impl Machine {
         }
         let leader = holding.leader();
         let is_new = self.leader.as_ref() != Some(&leader);
-        if is_new && self.is_candidate && holding.token.is_some() && holding.strict != self.timing.strict {
+        if is_new && self.is_candidate && holding.token.is_some() && !self.is_compatible(&holding) {
             let (holder, strict) = (holding.holder, holding.strict);
             out.push(Effect::StrictMismatch { operation, holder, strict });
         }
         self.set_leader(Some(leader), out);
+    }
+
+    /// Whether the holder's strict settings are safe beside this instance's.
+    fn is_compatible(&self, holding: &HeldLease) -> bool {
+        // The reply lacks the holder's ttl, which is at least what remains of its lease.
+        let ttl: Duration = self.timing.ttl.max(holding.remaining.unwrap_or_default());
+        match (self.timing.strict, holding.strict) {
+            (Some(own), Some(other)) => own == other || own.is_compatible(other, ttl),
+            (own, other) => own == other,
+        }
     }
 
     fn set_leader(&mut self, leader: Option<Leader>, out: &mut Vec<Effect>) {

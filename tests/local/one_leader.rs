@@ -153,13 +153,12 @@ fn instances_of_a_group_that_are_not_alike_say_so() {
 }
 
 #[test]
-fn instances_that_know_of_different_longest_ttls_say_so() {
+fn a_ttl_above_the_longest_ttl_of_another_instance_is_reported() {
     let store = MemoryStore::new();
-    let long =
-        strict_builder(store.clone(), Strict::replicas(0)).ttl(600 * MS).start().expect("good options");
-    long.wait_for_leadership(CAP).expect("leads");
-    let short = strict_builder(store, Strict::replicas(0)).start().expect("good options");
-    // This instance would wait 200 ms for a lease that may be lost with 600 ms left.
+    let short = strict_builder(store.clone(), Strict::replicas(0)).start().expect("good options");
+    short.wait_for_leadership(CAP).expect("leads");
+    let long = strict_builder(store, Strict::replicas(0)).ttl(600 * MS).start().expect("good options");
+    // The first instance would wait 200 ms for a lease that may be lost with 600 ms left.
     // The follower reports it, and after a stall that may be either of them.
     let error = eventually(CAP, || short.on_error().try_recv().or_else(|_| long.on_error().try_recv()));
     assert_eq!(error.kind(), ErrorKind::Permanent);

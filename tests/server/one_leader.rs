@@ -10,11 +10,14 @@ use taskrunner::election::{
 
 use crate::support::candidates::wait_until_following;
 use crate::support::electors::{
-    LONG, MS, attempts, builder, expire_soon, expiring, hold_winning_attempt, key_of, leads, lease_end_us,
-    long_lease, next, prompt_renewal, renews_now, side_by_side, strict_builder, term_field, term_of,
+    LONG, MS, attempts, builder, expire_soon, expiring, follows, hold_winning_attempt, key_of, leads,
+    lease_end_us, long_lease, next, prompt_renewal, renews_now, side_by_side, strict_builder, term_field,
+    term_of,
 };
 use crate::support::go::GoInstance;
-use crate::support::{Admin, CAP, Campaign, Proxy, Reply, Server, eventually, unique_group, wait_until};
+use crate::support::{
+    Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, unique_group, wait_until,
+};
 
 #[track_caller]
 fn next_leader(events: &Receiver<Event>, id: &str) -> Option<u64> {
@@ -413,4 +416,43 @@ fn the_first_leader_of_a_group_comes_after_one_hold_and_the_next_at_once() {
     let server = Server::start();
     first_start(RedisStore::open(&server.url()).expect("a good URL"));
     first_start(MemoryStore::new());
+}
+
+#[test]
+fn strict_settings_change_in_a_rolling_deploy_without_an_error() {
+    let servers: Replicas = Replicas::start(2);
+    let start = |replicas: u32, longest: Duration, ttl: Duration| -> Elector {
+        let strict: Strict = Strict::replicas(replicas).longest_ttl(longest);
+        builder(&servers.master.url(), "rolling")
+            .ttl(ttl)
+            .wait(50 * MS)
+            .strict(strict)
+            .start()
+            .expect("good options")
+    };
+    // The first lease of a group is parked, so a short one makes the data set known.
+    let first: Elector = start(1, 800 * MS, 800 * MS);
+    leads(&first);
+    drop(first);
+
+    let (short, long): (Duration, Duration) = (2 * CAP, 4 * CAP);
+    let mut old: Elector = start(1, short, short);
+    leads(&old);
+    for (replicas, longest, ttl) in [(2, long, short), (3, long, long), (2, long, short), (1, short, short)] {
+        let new: Elector = start(replicas, longest, ttl);
+        let errors = new.on_error();
+        assert_eq!(follows(&new), old.id());
+        drop(old);
+        leads(&new);
+        let error = errors.try_iter().find(|error| error.kind() == ErrorKind::Permanent);
+        assert!(error.is_none(), "{error:?}");
+        old = new;
+    }
+    for (replicas, longest) in [(3, short), (1, 800 * MS)] {
+        let unsafe_step: Elector = start(replicas, longest, longest);
+        eventually(CAP, || match unsafe_step.on_error().try_recv() {
+            Ok(error) if error.to_string().contains("must be alike") => Ok(()),
+            other => Err(other),
+        });
+    }
 }

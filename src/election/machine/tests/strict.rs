@@ -76,14 +76,16 @@ fn a_stop_releases_a_vanished_lease() {
 }
 
 #[test]
-fn a_leader_with_other_strict_settings_is_reported_once() {
+fn a_leader_with_incompatible_strict_settings_is_reported_once() {
     let strict = |replicas, longest| Some(Strictness { replicas, longest });
     for (timing, theirs, told) in [
         (STRICT, strict(2, LONGEST), None),
-        (STRICT, strict(1, LONGEST), Some("strict mismatch: other with Some(1) replicas seen by acquire")),
+        (STRICT, strict(1, LONGEST * 2), None),
+        (STRICT, strict(3, STRICT.ttl), None),
+        (STRICT, strict(4, LONGEST), Some("strict mismatch: other with Some(4) replicas seen by acquire")),
         (
             STRICT,
-            strict(2, LONGEST * 2),
+            strict(2, STRICT.ttl / 2),
             Some("strict mismatch: other with Some(2) replicas seen by acquire"),
         ),
         (STRICT, None, Some("strict mismatch: other with None replicas seen by acquire")),
