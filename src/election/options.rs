@@ -40,9 +40,11 @@ pub enum RenewErrorPolicy {
 ///   whose leader ends within a longest ttl after it. If the lease survives the failover, the leader goes on.
 /// - The Redis user needs the rights to `INFO` and `WAIT`.
 ///
-/// All instances of a group must have the same strict settings, so stop the group to change them. An instance reports an
-/// error of kind [`Permanent`](super::ErrorKind::Permanent) if the leader's settings differ from its own, or if the
-/// primary has more replicas than configured.
+/// If the primary has more replicas than configured, the quorum grows with them, so you can add a replica before you remove
+/// an old one. The settings can change in a rolling deploy: `replicas` by one at a time, and the longest ttl as long as it
+/// covers every instance's ttl. An instance reports a [`Permanent`](super::ErrorKind::Permanent) error if it notices another
+/// difference from the leader's settings, or a replica although none is configured.
+/// [The guide](crate::guide::guarantees#adding-and-removing-replicas) has the steps and the assumptions.
 ///
 /// Strict mode does not cover an old primary that was never demoted and gets its replicas back by hand.
 ///
@@ -72,7 +74,7 @@ impl Strict {
         Self { replicas, longest_ttl: None }
     }
 
-    /// The longest ttl of any instance of the group. All instances must set the same value. At least this instance's ttl.
+    /// The longest ttl of any instance of the group. Raise it on all instances before you raise a ttl.
     ///
     /// Defaults to this instance's ttl.
     #[must_use]
