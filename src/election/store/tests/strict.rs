@@ -411,8 +411,11 @@ fn a_renewal_waits_for_the_quorum_of_the_counted_replicas() {
     server.command(&["CONFIG", "RESETSTAT"]);
     thread::scope(|scope| {
         let renewal = scope.spawn(|| a.keeps_term(token));
-        let waits_again =
-            || server.command(&["INFO", "commandstats"]).text().contains("cmdstat_wait:calls=2");
+        // From Redis 7.2 on, a WAIT is in the statistics only once it has returned.
+        let waits_again = || {
+            let info: Reply = server.command(&["INFO", "all"]);
+            info.text().contains("cmdstat_wait:") && info.text().contains("blocked_clients:1")
+        };
         wait_until(|| renewal.is_finished() || waits_again());
         slow.thaw();
     });
