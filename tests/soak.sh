@@ -24,7 +24,8 @@ limits       6  order per key through kills, graceful stops and planned failover
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; needs sqlite3
 endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
-chaos        2  ten candidates, one server, and random faults of all kinds
+chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
+chaos-bugs  20  five planted bugs, each of which the judge of `chaos` must notice
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 problems    13  what `taskrunner problems` says about a busy system with rolling deploys, and about a blocked one
@@ -50,10 +51,8 @@ fail() {
 
 soak() { cargo test --test soak -- --test-threads=1 --show-output "$@"; }
 
-# A short slice takes less time than a build of its own.
 simulate() {
-    cargo test --profile "$( ((short)) && echo test || echo simulation)" --lib -- \
-        --include-ignored --test-threads=$((short ? 2 : 1)) "$@"
+    cargo test --profile "$profile" --lib -- --include-ignored --test-threads=$((short ? 2 : 1)) "$@"
 }
 
 # Takes a release, its data format, the program of its instances, and arguments for the tests.
@@ -78,7 +77,10 @@ run() {
     endings) cargo test --test server tasks::endings:: ;;
     dispatch) soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers) ;;
     fenced) soak fenced_writes:: ;;
-    timing | tasks | limits | chaos | shards | problems) soak "$1::" ;;
+    timing | tasks | limits | shards | problems) soak "$1::" ;;
+    # The three set-ups run side by side.
+    chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: ;;
+    chaos-bugs) tests/soak/chaos/planted.sh ;;
     cron)
         if ((!short)); then
             CRON_RELEASE=$(tests/release.sh "$release" taskrunner)
@@ -152,6 +154,8 @@ while [[ ${1:-} = --* ]]; do
     shift
 done
 export SOAK_FULL=$((!short))
+# A short slice takes less time than an optimized build.
+profile=$( ((short)) && echo test || echo simulation)
 [ "$#" -gt 0 ] || set -- $(awk '{ print $1 }' <<<"$list")
 
 REDIS_SERVER=$(tests/servers.sh)

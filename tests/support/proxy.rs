@@ -3,9 +3,9 @@
 //! One thread moves all bytes. When a method returns, its change is in force: after `hold()` not one more byte is
 //! forwarded, and [`Proxy::traffic`] has counted every byte that was sent before the call.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -182,6 +182,18 @@ impl Proxy {
         self.request(|settings| (settings.to_server, settings.to_client) = (to_server, to_client));
     }
 
+    /// Sets both directions for the clients at this address, whatever is set for the others.
+    pub(crate) fn set_from(&self, client: IpAddr, to_server: Flow, to_client: Flow) {
+        self.request(|settings| {
+            _ = Arc::make_mut(&mut settings.by_client).insert(client, (to_server, to_client))
+        });
+    }
+
+    /// Resets the connections of the clients at this address.
+    pub(crate) fn reset_from(&self, client: IpAddr) {
+        self.request(|settings| settings.reset_from = Some(client));
+    }
+
     /// Resets every connection, on both sides. Held bytes are lost; new connections are accepted.
     pub(crate) fn reset_all(&self) {
         self.request(|settings| settings.end = Some(End::Reset));
@@ -261,10 +273,13 @@ struct State {
     traffic: Traffic,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Settings {
     to_server: Flow,
     to_client: Flow,
+    by_client: Arc<BTreeMap<IpAddr, (Flow, Flow)>>,
+    /// Whose connections to reset; applied once.
+    reset_from: Option<IpAddr>,
     refuse: bool,
     /// Where to connect instead of the address that the proxy was started with.
     target: Option<SocketAddr>,
@@ -279,6 +294,8 @@ impl Default for Settings {
         Self {
             to_server: Flow::Pass,
             to_client: Flow::Pass,
+            by_client: Arc::default(),
+            reset_from: None,
             refuse: false,
             target: None,
             end: None,
@@ -308,6 +325,7 @@ struct Pipe {
 }
 
 struct Connection {
+    source: IpAddr,
     client: TcpStream,
     server: TcpStream,
     connecting: bool,
@@ -334,7 +352,8 @@ impl Pump {
         loop {
             let (number, stop) = {
                 let mut state = self.shared.lock();
-                self.settings = Settings { end: state.settings.end.take(), ..state.settings };
+                self.settings = state.settings.clone();
+                (state.settings.end, state.settings.reset_from) = (None, None);
                 (state.requested, state.stop)
             };
             if stop {
@@ -375,6 +394,8 @@ impl Pump {
             Some(End::Close) => self.connections.drain(..).for_each(Connection::close),
             None => {}
         }
+        let reset_from = self.settings.reset_from;
+        self.connections.extract_if(.., |it| Some(it.source) == reset_from).for_each(Connection::reset);
         self.mangler = match (self.settings.to_client, self.mangler.take()) {
             (Flow::Mangle(seed), Some(mangler)) if mangler.0 == seed => Some(mangler),
             (Flow::Mangle(seed), _) => Some((seed, StdRng::seed_from_u64(seed))),
@@ -398,12 +419,14 @@ impl Pump {
     /// Forwards what is due, and returns when the next bytes are due.
     fn forward(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        let settings = self.settings;
+        let settings = &self.settings;
         let mut next: Option<Instant> = None;
         self.connections.retain_mut(|connection| {
-            let mut due = connection.to_client.forward(&connection.client, settings.to_client, now);
+            let own = settings.by_client.get(&connection.source).copied();
+            let (to_server, to_client) = own.unwrap_or((settings.to_server, settings.to_client));
+            let mut due = connection.to_client.forward(&connection.client, to_client, now);
             if !connection.connecting {
-                let other = connection.to_server.forward(&connection.server, settings.to_server, now);
+                let other = connection.to_server.forward(&connection.server, to_server, now);
                 due = earliest(due, other);
             }
             // A side that no longer receives does not send any more, either.
@@ -472,7 +495,7 @@ impl Pump {
     }
 
     fn accept(&mut self) {
-        while let Some(Ok((client, _))) = self.listener.as_ref().map(TcpListener::accept) {
+        while let Some(Ok((client, source))) = self.listener.as_ref().map(TcpListener::accept) {
             self.traffic.connections += 1;
             client.set_nonblocking(true).expect("a socket can be non-blocking");
             client.set_nodelay(true).ok(); // Reading will show whether the client has disconnected.
@@ -481,6 +504,7 @@ impl Pump {
             let server = stream_socket(target).map(TcpStream::from).expect("a socket can be made");
             server.set_nonblocking(true).expect("a socket can be non-blocking");
             let mut connection = Connection {
+                source: source.ip(),
                 client,
                 server,
                 connecting: true,

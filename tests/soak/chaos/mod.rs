@@ -1,16 +1,24 @@
-//! The chaos run: candidates in processes of their own, one server, and everything that can go wrong, drawn from a
-//! seed.
+//! The chaos run: real instances and servers, random faults from a seed, and a judge that reads what they recorded.
 //!
-//! `tests/soak.sh chaos` runs it. `CHAOS_SEED` draws the faults of an earlier run again. `CHAOS_SECONDS` sets how
-//! long faults happen: two minutes by default, and 20 s in a short run. The lines of the processes and the faults are
-//! kept in `CHAOS_DIR`, or without it only if something is wrong.
+//! A run consists of rounds. In each, overlapping faults strike while the instances elect leaders and work on a queue.
+//! Then the faults stop, everything has to recover, and the round is judged.
+//!
+//! | Variable | Effect |
+//! |---|---|
+//! | `CHAOS_SEED` | Draws the faults of an earlier run again. Their timing, and so the result, can differ. |
+//! | `CHAOS_SECONDS` | For how long there are faults on each set-up |
+//! | `CHAOS_DIR` | Where to keep the history. Without it, only a failing run keeps it. |
 
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
+mod faults;
+mod instance;
 mod judge;
+mod network;
 mod record;
-mod resource;
+mod recovery;
 mod schedule;
+mod servers;
 mod setup;
 
 use std::env;
@@ -20,39 +28,57 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use self::judge::Verdict;
-use self::record::Record;
+use self::judge::Judge;
+use self::record::Reader;
+use self::servers::Topology;
 use self::setup::Setup;
 use crate::support::rounds;
-use crate::support::stalls::now_us;
 
-/// Short, so that there are many terms.
-const TTL: Duration = Duration::from_millis(600);
-const WAIT: Duration = Duration::from_millis(700);
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn two_never_lead_at_once_and_an_old_token_never_writes_whatever_goes_wrong() {
-    let seed: u64 = variable("CHAOS_SEED").unwrap_or_else(rand::random);
-    let seconds: u64 = variable("CHAOS_SECONDS").unwrap_or_else(|| rounds(120, 20));
-    let again = format!("CHAOS_SEED={seed} CHAOS_SECONDS={seconds}");
-    eprintln!("chaos: {again}");
+fn the_promises_hold_on_one_server() {
+    run(Topology::Single);
+}
+
+#[test]
+fn the_promises_hold_on_sentinel() {
+    run(Topology::Sentinel);
+}
+
+#[test]
+fn the_promises_hold_on_a_cluster() {
+    run(Topology::Cluster);
+}
+
+fn run(topology: Topology) {
+    let seed: u64 = variable("CHAOS_SEED").unwrap_or_else(|| rounds(rand::random(), 1));
+    let seconds: u32 = variable("CHAOS_SECONDS").unwrap_or_else(|| rounds(300, 20));
     let kept: Option<PathBuf> = variable("CHAOS_DIR");
-    // Removed only at the end, so that it is still there after a panic.
-    let dir = kept.clone().unwrap_or_else(|| {
-        tempfile::Builder::new().prefix("taskrunner-chaos-").tempdir().expect("one can be made").keep()
-    });
-    eprintln!("the lines are in {}", dir.display());
+    let parent = kept.clone().unwrap_or_else(env::temp_dir);
+    fs::create_dir_all(&parent).expect("CHAOS_DIR can be created");
+    // It is removed only at the end, so that it is still there after a panic.
+    let dir = tempfile::Builder::new().prefix(&format!("chaos-{topology:?}-{seed}-")).tempdir_in(parent);
+    let dir = dir.expect("a directory for the history").keep();
+    let run =
+        format!("{topology:?}, CHAOS_SEED={seed} CHAOS_SECONDS={seconds}, history in {}", dir.display());
+    eprintln!("{run}");
 
-    let faults = schedule::draw(seed, Duration::from_secs(seconds));
-    let mut setup = Setup::new(Record::new(&dir));
-    setup.run(&faults);
-    let verdict = Verdict::of(setup.end());
+    let (setup, mut history, mut judge) =
+        (Setup::start(topology, &dir), Reader::new(&dir), Judge::new(topology));
+    recovery::wait_for_jobs(&setup, &mut history);
+    for (number, round) in schedule::draw(topology, seed, seconds * SECOND).iter().enumerate() {
+        faults::run(&setup, round);
+        recovery::run(&setup, round, &mut history);
+        let wrong = judge.round(&history.take());
+        assert!(wrong.is_empty(), "{run}, round {number}:\n{}", wrong.join("\n"));
+    }
+    drop(setup);
 
-    eprintln!("seed:                  {seed}\nseconds:               {seconds}\n{verdict}");
-    let wrong = &verdict.wrong;
-    assert!(wrong.is_empty(), "{again}, lines in {}:\n{}", dir.display(), wrong.join("\n"));
+    eprintln!("{topology:?}, CHAOS_SEED={seed}: no promise was broken\n{}", judge.figures);
     if kept.is_none() {
-        fs::remove_dir_all(&dir).expect("the own directory can be removed");
+        fs::remove_dir_all(&dir).expect("the history can be removed");
     }
 }
 

@@ -1,90 +1,224 @@
-//! The records of a run: a file of lines for each process and for the faults, and what the checks need of them.
+//! The history of a run: a file of JSON lines for each process. All times are Unix microseconds.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::mem;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 
-use super::schedule::Kind;
-use crate::support::history::Fault;
-use crate::support::{Campaign, History};
+use super::schedule::Act;
+use crate::support::stalls::now_us;
 
-/// The records of a run.
-pub(super) struct Record {
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Line {
+    pub(super) at: u64,
+    pub(super) by: String,
+    pub(super) event: Event,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Event {
+    // Instances record these.
+    /// The term was valid for at least this span.
+    Led {
+        job: String,
+        token: u64,
+        span: Span,
+        is_working: bool,
+    },
+    Demoted {
+        job: String,
+        token: u64,
+        ended: u64,
+        reason: String,
+    },
+    /// The call began at `since`, and has returned `Ok`. For a batch, the task is its final one.
+    Dispatched {
+        task: Payload,
+        id: String,
+        since: u64,
+    },
+    /// The dispatch has failed with an error that says that it added nothing.
+    Refused {
+        task: Payload,
+    },
+    /// What a final task has learned about its batch.
+    Counted {
+        task: Payload,
+        total: u64,
+        succeeded: u64,
+    },
+    Started {
+        task: Payload,
+        id: String,
+    },
+    /// The handler is about to return `Ok`.
+    Succeeded {
+        task: Payload,
+    },
+    Result {
+        task: Payload,
+        value: Result<Payload, String>,
+    },
+    Error {
+        kind: String,
+        message: String,
+    },
+    /// One producer has stopped dispatching until the next round.
+    Paused,
+
+    // The test records what it does, and what servers say about themselves.
+    Fault {
+        act: Act,
+        target: String,
+        since: u64,
+    },
+    /// The faults, which began at `since`, have ended.
+    Healed {
+        since: u64,
+    },
+    /// The servers have recovered, too.
+    Calm,
+    /// A server of this replica set has become a primary after `since`, by a promotion or a restart.
+    Primary {
+        set: usize,
+        server: usize,
+        since: u64,
+    },
+    /// All servers of the set have everything that its primary accepted before this time.
+    Replicated {
+        set: usize,
+        before: u64,
+    },
+    /// The keys of a job or queue are in this replica set at the start.
+    Placed {
+        name: String,
+        set: usize,
+    },
+    Moving {
+        name: String,
+        to: usize,
+    },
+    /// The move is complete. If a failover undoes it, it is completed again.
+    Moved {
+        name: String,
+    },
+    /// The machine has not run the test since this time.
+    Stalled {
+        since: u64,
+    },
+    /// What the queues still had when the test stopped waiting for them.
+    Drained {
+        left: Vec<String>,
+    },
+    /// A critical problem that was still reported when the test stopped waiting.
+    Problem {
+        kind: String,
+        group: Option<String>,
+        text: String,
+    },
+    /// A process has done something that no fault explains.
+    Trouble(String),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct Span {
+    pub(super) from: u64,
+    pub(super) to: u64,
+}
+
+impl Span {
+    pub(super) fn meets(self, other: Self) -> bool {
+        self.from <= other.to && other.from <= self.to
+    }
+
+    pub(super) fn length(self) -> u64 {
+        self.to.saturating_sub(self.from)
+    }
+}
+
+/// The payload of a task, which identifies it.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) struct Payload {
+    /// The ordered or coalescing key, or the batch. Only one producer uses it.
+    pub(super) key: String,
+    pub(super) kind: Kind,
+    pub(super) number: u32,
+    pub(super) is_durable: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) enum Kind {
+    Plain,
+    Delayed,
+    /// Is sent twice with one idempotency key.
+    Idempotent,
+    /// Returns its payload as its result.
+    Echo,
+    Ordered,
+    Coalescing,
+    Member,
+    Final,
+    /// A final task in another queue than its members.
+    DistantFinal,
+}
+
+/// Appends to the file of one process.
+#[derive(Clone)]
+pub(super) struct Recorder {
+    name: String,
+    file: Arc<File>,
+}
+
+impl Recorder {
+    pub(super) fn new(dir: &Path, name: &str) -> Self {
+        let file = File::options().create_new(true).append(true).open(dir.join(format!("{name}.jsonl")));
+        Self { name: name.to_owned(), file: Arc::new(file.expect("the directory is writable")) }
+    }
+
+    pub(super) fn add(&self, event: Event) {
+        let line = Line { at: now_us(), by: self.name.clone(), event };
+        let text = serde_json::to_string(&line).expect("a line is JSON") + "\n";
+        (&*self.file).write_all(text.as_bytes()).expect("the directory is writable");
+    }
+}
+
+/// Follows the files of all processes.
+pub(super) struct Reader {
     dir: PathBuf,
-    pub(super) histories: Vec<History>,
-    pub(super) faults: Vec<PastFault>,
-    /// Problems that no fault explains.
-    pub(super) troubles: Vec<String>,
+    /// How many bytes of each file have been read.
+    read: HashMap<PathBuf, u64>,
+    lines: Vec<Line>,
 }
 
-/// A fault that has ended.
-#[derive(Debug)]
-pub(super) struct PastFault {
-    pub(super) kind: &'static Kind,
-    /// The slot whose process or network it affected; `None` for the server.
-    pub(super) slot: Option<usize>,
-    /// The process that it affected, or `redis`.
-    pub(super) target: String,
-    pub(super) at_us: u64,
-    pub(super) until_us: u64,
-}
-
-impl PastFault {
-    /// Converts it for the checks of histories, which say what periods without a leader it explains.
-    pub(super) fn to_fault(&self) -> Fault {
-        let Self { kind, target, at_us, until_us, .. } = self;
-        Fault { kind: kind.name.to_owned(), target: Some(target.clone()), at_us: *at_us, until_us: *until_us }
-    }
-}
-
-impl Record {
+impl Reader {
     pub(super) fn new(dir: &Path) -> Self {
-        fs::create_dir_all(dir).expect("the directory can be made");
-        // Files of another run would be mistaken for files of this one.
-        let mut there = fs::read_dir(dir).expect("the directory can be read");
-        assert!(there.next().is_none(), "{} is not empty", dir.display());
-        let faults = dir.join("faults.jsonl");
-        File::create(faults).expect("the directory is writable");
-        Self { dir: dir.to_owned(), histories: Vec::new(), faults: Vec::new(), troubles: Vec::new() }
+        Self { dir: dir.to_owned(), read: HashMap::new(), lines: Vec::new() }
     }
 
-    /// Saves what a process has printed, after it has ended.
-    pub(super) fn add_candidate(&mut self, candidate: &Campaign) {
-        let name = candidate.name();
-        let mut text = String::new();
-        for line in candidate.lines() {
-            text.push_str(&line.value.to_string());
-            text.push('\n');
-            // The faults cause only transient errors.
-            if line.is("error") && line.text("kind") != "transient" {
-                self.troubles.push(format!("{name}: {}", line.value));
+    /// The lines since the last [`take`](Self::take), in no order.
+    pub(super) fn lines(&mut self) -> &[Line] {
+        let paths = fs::read_dir(&self.dir).expect("the history is readable").flatten().map(|it| it.path());
+        for path in paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")) {
+            let (mut file, mut bytes) = (File::open(&path).expect("the history is readable"), Vec::new());
+            let read = self.read.entry(path).or_default();
+            file.seek(SeekFrom::Start(*read)).and_then(|_| file.read_to_end(&mut bytes)).expect("a file");
+            // A process may be in the middle of a line, or have been killed there.
+            for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
+                self.lines.push(serde_json::from_slice(line).expect("a line of the history"));
+                *read += line.len() as u64;
             }
         }
-        let file = self.dir.join(format!("{name}.jsonl"));
-        fs::write(file, text).expect("the directory is writable");
-        self.histories.push(candidate.history());
+        &self.lines
     }
 
-    pub(super) fn add_fault(&mut self, fault: PastFault) {
-        let PastFault { kind, target, at_us, until_us, .. } = &fault;
-        let (name, loses_data) = (kind.name, kind.loses_data());
-        let line = json!({
-            "event": "fault", "kind": name, "target": target, "at_us": at_us, "until_us": until_us,
-            "loses_data": loses_data,
-        });
-        let file = File::options().append(true).open(self.dir.join("faults.jsonl"));
-        writeln!(file.expect("the file was created"), "{line}").expect("the directory is writable");
-        self.faults.push(fault);
-    }
-
-    /// Whether a fault of the server or of this slot was in progress at or after this time.
-    pub(super) fn has_met(&self, slot: usize, at_us: u64) -> bool {
-        self.faults.iter().any(|it| it.until_us >= at_us && it.slot.is_none_or(|met| met == slot))
-    }
-
-    pub(super) fn trouble(&mut self, trouble: String) {
-        self.troubles.push(trouble);
+    /// The lines since the last call, by time.
+    pub(super) fn take(&mut self) -> Vec<Line> {
+        self.lines();
+        self.lines.sort_by_key(|line| line.at);
+        mem::take(&mut self.lines)
     }
 }

@@ -1,62 +1,72 @@
-//! The faults of a run: what goes wrong, when, for whom and for how long. They are drawn from a seed before anything
-//! runs.
+//! The faults of a run: what goes wrong, when and for how long. They are drawn from a seed before anything runs.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
 
-/// How many candidates there are.
-pub(super) const CANDIDATES: usize = 10;
+use super::MS;
+use super::servers::Topology::{self, Cluster, Sentinel, Single};
 
-/// The promise holds on a Redis that loses no data. So in each of these periods, data is lost only from `LOSSES_FROM`
-/// on.
-const PERIOD: Duration = Duration::from_secs(20);
-const LOSSES_FROM: Duration = Duration::from_secs(15);
+/// For how long new faults begin in each round.
+const ROUND: Duration = Duration::from_secs(50);
 
-/// A planned fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Faults that erase data excuse much, so only one of this many rounds has them.
+const ERASING_EVERY: usize = 4;
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Round {
+    pub(super) length: Duration,
+    pub(super) faults: Vec<Fault>,
+    /// Chooses the job that breaks after the faults.
+    pub(super) seed: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Fault {
-    /// Counted from the beginning of the run.
+    /// Counted from the beginning of the round.
     pub(super) at: Duration,
     pub(super) lasts: Duration,
-    pub(super) kind: &'static Kind,
-    /// Whether it affects the current leader, if that is known.
-    pub(super) leader: bool,
-    /// The candidate that it affects otherwise. A fault of the server ignores this.
-    pub(super) candidate: usize,
-}
-
-/// A kind of fault.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Kind {
-    pub(super) name: &'static str,
     pub(super) act: Act,
-    /// How often it is drawn, compared with the others.
-    weight: u32,
-    /// How long it lasts, in milliseconds.
-    shortest: u64,
-    longest: u64,
+    /// Chooses whom it affects.
+    pub(super) seed: u64,
 }
 
-/// What is done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum Act {
-    Process(OnProcess),
+    Instance(OnInstance),
+    /// Affects the connections of one instance.
     Network(OnNetwork),
     Server(OnServer),
-    /// The server loses data, which the promise does not cover.
+    Sentinel(OnServer),
+    /// A third party changes the data.
     Data(OnData),
+    /// Splits servers, Sentinels and instances into two sides.
+    Partition,
+    /// Delays or holds replication.
+    Lag,
+    PlannedFailover,
+    MoveSlot,
+    /// Moves some keys of a slot, and the others when the fault ends.
+    HalfMoveSlot,
+    /// Replaces all instances in turn, with other strict settings.
+    Deploy,
+    /// The jobs and tasks of one instance fail.
+    FailWork,
+    HangWork,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnProcess {
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) enum OnInstance {
     Kill,
-    Terminate,
+    Stop,
     Freeze,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum OnNetwork {
     Hole,
     HoldCommands,
@@ -70,16 +80,19 @@ pub(super) enum OnNetwork {
     Refuse,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum OnServer {
     Freeze,
+    CutOff,
+    /// Kills it, and starts it again with its data.
     Restart,
+    RestartEmpty,
     Pause,
     FlushScripts,
     KillClients,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum OnData {
     DeleteLease,
     OverwriteLease,
@@ -87,106 +100,105 @@ pub(super) enum OnData {
     FlushAll,
 }
 
-/// This is also the second half of [`OnNetwork::LateReplies`].
-pub(super) const HOLE: Kind = kind("hole", Act::Network(OnNetwork::Hole), 3, 50, 1500);
-
-/// The ttl of the candidates is 600 ms. A fault that must outlast a lease lasts longer.
-#[rustfmt::skip]
-const WITHIN: &[Kind] = &[
-    kind("kill", Act::Process(OnProcess::Kill), 3, 0, 1000),
-    kind("terminate", Act::Process(OnProcess::Terminate), 3, 0, 0),
-    kind("freeze", Act::Process(OnProcess::Freeze), 6, 30, 1800),
-    HOLE,
-    kind("hold_commands", Act::Network(OnNetwork::HoldCommands), 2, 50, 1500),
-    kind("hold_replies", Act::Network(OnNetwork::HoldReplies), 3, 50, 1500),
-    kind("delay", Act::Network(OnNetwork::Delay), 3, 100, 1500),
-    kind("late_replies", Act::Network(OnNetwork::LateReplies), 3, 350, 900),
-    kind("trickle", Act::Network(OnNetwork::Trickle), 1, 100, 1000),
-    kind("reset", Act::Network(OnNetwork::Reset), 2, 0, 0),
-    kind("close", Act::Network(OnNetwork::Close), 1, 0, 0),
-    kind("refuse", Act::Network(OnNetwork::Refuse), 2, 50, 1500),
-    kind("redis_freeze", Act::Server(OnServer::Freeze), 1, 50, 800),
-    kind("redis_restart", Act::Server(OnServer::Restart), 1, 0, 800),
-    kind("redis_pause", Act::Server(OnServer::Pause), 1, 50, 800),
-    kind("flush_scripts", Act::Server(OnServer::FlushScripts), 1, 0, 0),
-    kind("kill_clients", Act::Server(OnServer::KillClients), 1, 0, 0),
-];
-
-#[rustfmt::skip]
-const OUTSIDE: &[Kind] = &[
-    kind("delete_lease", Act::Data(OnData::DeleteLease), 3, 0, 0),
-    kind("overwrite_lease", Act::Data(OnData::OverwriteLease), 3, 20, 300),
-    kind("delete_term", Act::Data(OnData::DeleteTerm), 1, 0, 0),
-    kind("flush_all", Act::Data(OnData::FlushAll), 2, 0, 0),
-];
-
-const fn kind(name: &'static str, act: Act, weight: u32, shortest: u64, longest: u64) -> Kind {
-    Kind { name, act, weight, shortest, longest }
-}
-
-impl Kind {
-    /// Whether the promise does not cover it.
-    pub(super) fn loses_data(&self) -> bool {
-        matches!(self.act, Act::Data(_))
+impl Act {
+    pub(super) fn erases_data(self) -> bool {
+        matches!(self, Self::Data(_) | Self::Server(OnServer::RestartEmpty))
     }
 }
 
-/// Draws the faults of a run, in order. The same seed gives the same faults.
-pub(super) fn draw(seed: u64, length: Duration) -> Vec<Fault> {
+const ALL: &[Topology] = &[Single, Sentinel, Cluster];
+const REPLICATED: &[Topology] = &[Sentinel, Cluster];
+
+/// Each kind of fault with its weight, its duration in milliseconds and its set-ups. Leases last from 0.6 to 5 s, tasks
+/// are reclaimed after 2 s, and a failover begins after 1.5 s.
+const KINDS: &[(Act, u32, RangeInclusive<u32>, &[Topology])] = &[
+    (Act::Instance(OnInstance::Kill), 4, 0..=2000, ALL),
+    (Act::Instance(OnInstance::Stop), 2, 0..=0, ALL),
+    (Act::Instance(OnInstance::Freeze), 6, 30..=6000, ALL),
+    (Act::Network(OnNetwork::Hole), 3, 50..=6000, ALL),
+    (Act::Network(OnNetwork::HoldCommands), 3, 50..=6000, ALL),
+    (Act::Network(OnNetwork::HoldReplies), 3, 50..=3000, ALL),
+    (Act::Network(OnNetwork::Delay), 3, 100..=2000, ALL),
+    (Act::Network(OnNetwork::LateReplies), 3, 350..=900, ALL),
+    (Act::Network(OnNetwork::Trickle), 1, 100..=1000, ALL),
+    (Act::Network(OnNetwork::Reset), 2, 0..=0, ALL),
+    (Act::Network(OnNetwork::Close), 1, 0..=0, ALL),
+    (Act::Network(OnNetwork::Refuse), 2, 50..=3000, ALL),
+    (Act::Server(OnServer::Freeze), 2, 50..=5000, ALL),
+    (Act::Server(OnServer::CutOff), 2, 50..=5000, REPLICATED),
+    (Act::Server(OnServer::Restart), 3, 0..=5000, ALL),
+    (Act::Server(OnServer::RestartEmpty), 3, 0..=4000, ALL),
+    (Act::Server(OnServer::Pause), 1, 50..=800, ALL),
+    (Act::Server(OnServer::FlushScripts), 1, 0..=0, ALL),
+    (Act::Server(OnServer::KillClients), 1, 0..=0, ALL),
+    (Act::Sentinel(OnServer::Freeze), 1, 50..=5000, &[Sentinel]),
+    (Act::Sentinel(OnServer::CutOff), 1, 50..=5000, &[Sentinel]),
+    (Act::Sentinel(OnServer::Restart), 1, 0..=5000, &[Sentinel]),
+    (Act::Data(OnData::DeleteLease), 6, 0..=0, &[Single]),
+    (Act::Data(OnData::OverwriteLease), 6, 20..=300, &[Single]),
+    (Act::Data(OnData::DeleteTerm), 2, 0..=0, &[Single]),
+    (Act::Data(OnData::FlushAll), 2, 0..=0, &[Single]),
+    (Act::Partition, 3, 500..=9000, REPLICATED),
+    (Act::Lag, 3, 200..=4000, REPLICATED),
+    (Act::PlannedFailover, 2, 0..=0, REPLICATED),
+    (Act::MoveSlot, 2, 0..=0, &[Cluster]),
+    (Act::HalfMoveSlot, 2, 100..=5000, &[Cluster]),
+    (Act::Deploy, 1, 500..=4000, ALL),
+    (Act::FailWork, 2, 100..=4000, ALL),
+    (Act::HangWork, 2, 100..=5000, ALL),
+];
+
+/// Draws the rounds of a run. The same seed gives the same faults.
+pub(super) fn draw(topology: Topology, seed: u64, mut left: Duration) -> Vec<Round> {
+    let (mut dice, mut rounds) = (StdRng::seed_from_u64(seed), Vec::new());
+    while !left.is_zero() {
+        let may_erase = (rounds.len() + 1) % ERASING_EVERY == 0;
+        rounds.push(draw_round(topology, dice.random(), left.min(ROUND), may_erase));
+        left = left.saturating_sub(ROUND);
+    }
+    rounds
+}
+
+fn draw_round(topology: Topology, seed: u64, length: Duration, may_erase: bool) -> Round {
     let mut dice = StdRng::seed_from_u64(seed);
-    let mut faults = Vec::new();
-    let mut at = Duration::ZERO;
-    loop {
-        at += Duration::from_millis(dice.random_range(50..=500));
-        if at >= length {
-            return faults;
-        }
-        let kinds = if may_lose_data(at) && dice.random_bool(0.5) { OUTSIDE } else { WITHIN };
-        let kind = choose(kinds, &mut dice);
+    // Each round leaves some kinds out, so that one fault does not always hide or repair the damage of another.
+    let kinds = Vec::from_iter(KINDS.iter().filter(|(act, .., topologies)| {
+        topologies.contains(&topology) && if act.erases_data() { may_erase } else { dice.random_bool(0.7) }
+    }));
+    let (mut faults, mut at) = (Vec::new(), Duration::ZERO);
+    // Dense faults overlap more, and sparse ones strike a system that is at work.
+    let longest_pause: u32 = dice.random_range(1200..=3000);
+    while at < length {
+        let (act, _, lasts, _) = kinds.choose_weighted(&mut dice, |kind| kind.1).expect("some kind is left");
         faults.push(Fault {
             at,
-            lasts: Duration::from_millis(dice.random_range(kind.shortest..=kind.longest)),
-            kind,
-            leader: dice.random_bool(0.5),
-            candidate: dice.random_range(0..CANDIDATES),
+            lasts: dice.random_range(lasts.clone()) * MS,
+            act: *act,
+            seed: dice.random(),
         });
+        at += dice.random_range(20..=longest_pause) * MS;
     }
-}
-
-fn may_lose_data(at: Duration) -> bool {
-    at.as_millis() % PERIOD.as_millis() >= LOSSES_FROM.as_millis()
-}
-
-fn choose(kinds: &'static [Kind], dice: &mut StdRng) -> &'static Kind {
-    let mut left = dice.random_range(0..kinds.iter().map(|kind| kind.weight).sum());
-    kinds
-        .iter()
-        .find(|kind| {
-            let found = left < kind.weight;
-            left = left.saturating_sub(kind.weight);
-            found
-        })
-        .expect("the number drawn is less than the sum of the weights")
+    Round { length, faults, seed }
 }
 
 #[test]
 fn a_seed_draws_the_same_faults_again_and_another_one_draws_others() {
-    const MINUTE: Duration = Duration::from_secs(60);
-    let faults = draw(7, MINUTE);
-    assert_eq!(faults, draw(7, MINUTE));
-    assert_ne!(faults, draw(8, MINUTE));
-    assert!(draw(7, MINUTE * 2).starts_with(&faults), "a longer run begins like a shorter one");
+    let rounds = draw(Cluster, 7, ROUND);
+    assert_eq!(rounds, draw(Cluster, 7, ROUND));
+    assert_ne!(rounds, draw(Cluster, 8, ROUND));
+    assert!(draw(Cluster, 7, ROUND * 2).starts_with(&rounds), "a longer run begins like a shorter one");
 }
 
 #[test]
-fn every_kind_is_drawn_and_data_is_lost_at_the_end_of_a_period_only() {
-    let faults = draw(1, PERIOD * 30);
-    for kind in WITHIN.iter().chain(OUTSIDE) {
-        assert!(faults.iter().any(|fault| fault.kind == kind), "{} was never drawn", kind.name);
+fn every_kind_is_drawn_and_most_rounds_erase_no_data() {
+    for topology in ALL {
+        let rounds = draw(*topology, 1, ROUND * 20);
+        for (act, .., topologies) in KINDS {
+            let is_drawn = rounds.iter().flat_map(|round| &round.faults).any(|fault| fault.act == *act);
+            assert_eq!(is_drawn, topologies.contains(topology), "{act:?} on {topology:?}");
+        }
+        assert!(
+            rounds.iter().filter(|round| round.faults.iter().any(|it| it.act.erases_data())).count() <= 5
+        );
     }
-    for fault in faults.iter().filter(|fault| fault.kind.loses_data()) {
-        assert!(may_lose_data(fault.at), "{fault:?}");
-    }
-    let losses = faults.iter().filter(|fault| fault.kind.loses_data()).count();
-    assert!(losses * 4 < faults.len(), "{losses} of {} faults lose data", faults.len());
 }

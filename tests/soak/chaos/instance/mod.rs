@@ -1,0 +1,115 @@
+//! The program of an instance. It contends for all jobs, dispatches and runs tasks, and records what it sees.
+//!
+//! It takes orders from its standard input, and stops gracefully when that ends.
+
+mod jobs;
+mod tasks;
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{env, thread};
+
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+use taskrunner::election::RedisStore;
+
+pub(super) use self::jobs::{HEARTBEAT, JOBS, Job, WAIT};
+pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES};
+use super::SECOND;
+use super::record::{Event, Recorder};
+use crate::support::stalls::now_us;
+
+/// Holds the [`Settings`] as JSON.
+pub(super) const VARIABLE: &str = "CHAOS_INSTANCE";
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Settings {
+    pub(super) name: String,
+    pub(super) machine: usize,
+    pub(super) version: u32,
+    pub(super) url: String,
+    /// For each port that a server announces, the one to connect to.
+    pub(super) routes: BTreeMap<u16, u16>,
+    pub(super) replicas: u32,
+    pub(super) history: PathBuf,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(super) enum Order {
+    Dispatch(bool),
+    Be(Health),
+}
+
+/// What the instance's jobs and tasks do.
+#[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
+pub(super) enum Health {
+    Working,
+    Failing,
+    Hanging,
+}
+
+struct Instance {
+    settings: Settings,
+    store: RedisStore,
+    recorder: Recorder,
+    health: Mutex<Health>,
+    dispatches: AtomicBool,
+}
+
+impl Instance {
+    fn health(&self) -> Health {
+        *self.health.lock().expect("nothing panics under this lock")
+    }
+
+    fn record_error(&self, kind: impl Debug, error: impl Display) {
+        self.recorder.add(Event::Error { kind: format!("{kind:?}"), message: error.to_string() });
+    }
+}
+
+pub(super) fn lease_key(group: &str) -> String {
+    let digest = base32::encode(base32::Alphabet::Rfc4648 { padding: true }, &Sha1::digest(group));
+    format!("taskrunner:leader:{digest}")
+}
+
+/// The name of each group and queue, with a key in its cluster slot.
+pub(super) fn keys() -> impl Iterator<Item = (String, String)> {
+    let groups = JOBS.iter().map(|job| job.group).chain([GROUP]).map(|it| (it.to_owned(), lease_key(it)));
+    groups.chain(QUEUES.map(|queue| (queue.to_owned(), format!("{GROUP}:{queue}"))))
+}
+
+#[test]
+#[ignore = "the chaos run starts it"]
+fn main() {
+    let Ok(settings) = env::var(VARIABLE) else { return };
+    let settings: Settings = serde_json::from_str(&settings).expect("valid settings");
+    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("warn"))
+        .format(|out, record| writeln!(out, "{} {}", now_us(), record.args()))
+        .init();
+    let routes = settings.routes.clone();
+    let store = RedisStore::open(&settings.url).expect("a valid URL");
+    let instance: &Instance = Box::leak(Box::new(Instance {
+        store: store.with_resolver(move |_, port| Ok(vec![([127, 0, 0, 1], routes[&port]).into()])),
+        recorder: Recorder::new(&settings.history, &settings.name),
+        health: Mutex::new(Health::Working),
+        dispatches: AtomicBool::new(true),
+        settings,
+    }));
+    let (jobs, runner) = (JOBS.each_ref().map(|job| job.start(instance)), tasks::start(instance));
+
+    for line in io::stdin().lines().map_while(Result::ok) {
+        match serde_json::from_str(&line).expect("an order") {
+            Order::Dispatch(is_on) => instance.dispatches.store(is_on, Ordering::Relaxed),
+            Order::Be(health) => *instance.health.lock().expect("nothing panics under this lock") = health,
+        }
+    }
+    thread::scope(|scope| {
+        jobs.into_iter().for_each(|job| _ = scope.spawn(|| drop(job)));
+        if let Err(error) = runner.stop(SECOND) {
+            instance.record_error(error.kind(), error);
+        }
+    });
+}

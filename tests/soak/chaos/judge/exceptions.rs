@@ -1,0 +1,45 @@
+//! The only exceptions that the judge grants. Each quotes the guide.
+
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Exception {
+    page: &'static str,
+    sentence: &'static str,
+}
+
+impl fmt::Display for Exception {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, \"{}\"", self.page, self.sentence)
+    }
+}
+
+macro_rules! exceptions {
+    ($($name:ident = $page:literal: $sentence:literal;)*) => {
+        $(pub(super) const $name: Exception = Exception { page: $page, sentence: $sentence };)*
+
+        #[test]
+        fn each_exception_is_in_the_guide() {
+            $(assert!(
+                include_str!(concat!("../../../../src/guide/", $page)).replace('\n', " ").replace("   ", " ").contains($sentence),
+                "{}", $name
+            );)*
+        }
+    };
+}
+
+exceptions! {
+    ERASED_LEASE = "guarantees.md": "two leaders, unless in [strict mode]";
+    MISSING_LEASE = "failover.md": "If the new primary lacks the lease, two instances can lead for up to one ttl.";
+    OLD_PRIMARY = "failover.md": "There can be two leaders until that partition heals.";
+    NO_PRIMARY = "failover.md": "Nobody leads, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
+    ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
+    NOT_DURABLE = "failover.md": "If the new primary lacks a task, it never runs there.";
+    LOST_KEY = "failover.md": "The key of a lost task, so that a repeat adds it";
+    REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";
+    REPEATED_FINAL_TASK = "failover.md": "Members and the final task.";
+    BETWEEN_QUEUES = "failover.md": "a final task can then be early or never run";
+    DUE_TASK = "failover.md": "is lost if the receiver crashes before replicating it";
+    INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
+    RECENT_FAILURES = "problems.md": "a term that lasts a minute†, and twice as long as the failed one";
+}

@@ -1,0 +1,123 @@
+//! At most one leader, and increasing tokens.
+
+use std::collections::BTreeMap;
+
+use super::Verdict;
+use super::exceptions::{self, Exception};
+use super::losses::Losses;
+use crate::chaos::instance::{JOBS, Job};
+use crate::chaos::record::{Event, Line, Span};
+use crate::chaos::{MS, SECOND};
+use crate::support::stalls::us;
+
+/// The terms of all rounds, by job and in the order in which they were first recorded.
+#[derive(Default)]
+pub(super) struct Terms(BTreeMap<String, Vec<Term>>);
+
+#[derive(Debug)]
+pub(super) struct Term {
+    by: String,
+    token: u64,
+    /// When its job found it valid.
+    pub(super) valid: Span,
+    /// Its end according to `on_demote`.
+    ended: Option<u64>,
+    pub(super) has_failed: bool,
+    /// Whether it began in this round.
+    is_new: bool,
+}
+
+impl Terms {
+    pub(super) fn read(&mut self, lines: &[Line]) {
+        self.0.values_mut().flatten().for_each(|term| term.is_new = false);
+        for Line { by, event, .. } in lines {
+            let (Event::Led { job, token, .. } | Event::Demoted { job, token, .. }) = event else { continue };
+            let terms = self.0.entry(job.clone()).or_default();
+            match (event, terms.iter_mut().rfind(|term| (&term.by, &term.token) == (by, token))) {
+                (Event::Led { span, .. }, Some(term)) if term.valid.from == span.from => term.valid = *span,
+                (Event::Led { span, .. }, _) => {
+                    let (by, token) = (by.clone(), *token);
+                    terms.push(Term {
+                        by,
+                        token,
+                        valid: *span,
+                        ended: None,
+                        has_failed: false,
+                        is_new: true,
+                    });
+                }
+                (Event::Demoted { ended, reason, .. }, Some(term)) => {
+                    (term.ended, term.has_failed) =
+                        (Some(*ended), reason == "WorkFailed" || reason == "Silent");
+                }
+                // It ended before its job began.
+                _ => {}
+            }
+        }
+        self.0.values_mut().for_each(|terms| terms.sort_by_key(|term| term.valid.from));
+    }
+
+    pub(super) fn of(&self, job: &str) -> &[Term] {
+        self.0.get(job).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
+    }
+}
+
+impl Term {
+    /// The end comes from another clock, so it may be a millisecond off.
+    pub(super) fn span(&self) -> Span {
+        Span { to: self.valid.to.max(self.ended.map_or(0, |ended| ended - us(MS))), ..self.valid }
+    }
+}
+
+pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
+    for (job, name) in JOBS.iter().flat_map(|job| job.names().into_iter().map(move |name| (job, name))) {
+        let terms = all.of(&name);
+        for (index, term) in terms.iter().enumerate() {
+            if term.ended.is_some_and(|ended| term.valid.to > ended + us(MS)) {
+                verdict.broken(None, format!("valid after its end: {name}: {term:?}"));
+            }
+            for earlier in terms[..index].iter().filter(|_| term.is_new) {
+                let what = |wrong: &str| format!("{wrong}: {name}: {earlier:?} and {term:?}");
+                let both = Span { from: term.valid.from, to: term.span().to.min(earlier.span().to) };
+                if term.token == earlier.token {
+                    verdict.broken(None, what("repeated token"));
+                } else if both.from < earlier.span().to {
+                    verdict.broken(two_leases(job, both, losses), what("two leaders"));
+                } else if term.token < earlier.token {
+                    // Of two leases at once, the older can be noticed later, but only within its ttl.
+                    let both = Span { from: earlier.valid.from, to: term.valid.from };
+                    let exception = two_leases(job, both, losses).filter(|_| both.length() < us(job.ttl));
+                    verdict.broken(exception, what("smaller token"));
+                }
+            }
+        }
+    }
+}
+
+/// Why two instances may have held the lease throughout this span.
+fn two_leases(job: &Job, both: Span, losses: &Losses) -> Option<Exception> {
+    if job.is_strict {
+        return None;
+    }
+    let ttl = us(job.ttl);
+    let covers = |cause: Span| cause.from <= both.from && both.to <= cause.to + ttl;
+    if losses.interrupted_moves(job.group).any(covers) {
+        return Some(exceptions::INTERRUPTED_MOVE);
+    }
+    if both.length() <= ttl && losses.erasures(job.group).any(covers) {
+        return Some(exceptions::ERASED_LEASE);
+    }
+    losses.failovers(job.group).find(|it| covers(Span { from: it.promoted, ..it.writes }))?;
+    // Once a partition has healed, the news needs a Sentinel's next hello and an instance's next poll.
+    let is_recent =
+        |partition: &Span| partition.from < both.to && both.to <= partition.to + ttl + us(3 * SECOND);
+    if both.length() <= ttl {
+        Some(exceptions::MISSING_LEASE)
+    } else {
+        losses.partitions.iter().any(is_recent).then_some(exceptions::OLD_PRIMARY)
+    }
+}

@@ -1,0 +1,106 @@
+//! Judges each round by its history alone: what the processes have recorded, and the faults.
+
+mod exceptions;
+mod leaders;
+mod losses;
+mod progress;
+mod queue;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use self::exceptions::Exception;
+use self::leaders::Terms;
+use self::losses::Losses;
+use super::record::{Event, Line};
+use super::schedule::Act;
+use super::servers::Topology;
+
+pub(super) struct Judge {
+    losses: Losses,
+    terms: Terms,
+    pub(super) figures: Figures,
+}
+
+/// What one round has shown.
+#[derive(Default)]
+struct Verdict {
+    wrong: Vec<String>,
+    granted: Vec<Exception>,
+}
+
+impl Verdict {
+    /// Notes a broken promise, which is wrong unless the guide has an exception for it.
+    fn broken(&mut self, exception: Option<Exception>, what: String) {
+        match exception {
+            Some(exception) => self.granted.push(exception),
+            None => self.wrong.push(what),
+        }
+    }
+}
+
+/// How much was tried in all rounds. Times are in microseconds.
+#[derive(Default)]
+pub(super) struct Figures {
+    time_with_faults: u64,
+    faults: BTreeMap<Act, usize>,
+    new_primaries: usize,
+    terms: usize,
+    tasks: usize,
+    durable_tasks: usize,
+    longest_gap: u64,
+    longest_calm_gap: u64,
+    longest_drain: u64,
+    granted: BTreeMap<Exception, usize>,
+}
+
+impl Judge {
+    pub(super) fn new(topology: Topology) -> Self {
+        Self { losses: Losses::new(topology), terms: Terms::default(), figures: Figures::default() }
+    }
+
+    /// Returns everything that is wrong with the next round. Its lines are sorted by time.
+    pub(super) fn round(&mut self, lines: &[Line]) -> Vec<String> {
+        let (Self { losses, terms, figures }, mut verdict) = (self, Verdict::default());
+        losses.read(lines);
+        terms.read(lines);
+        leaders::judge(terms, losses, &mut verdict);
+        queue::judge(lines, losses, &mut verdict);
+        progress::judge(lines, terms, losses, figures, &mut verdict);
+        for Line { at, by, event } in lines {
+            match event {
+                Event::Error { kind, message } if ["Permanent", "System", "Crashed"].contains(&&**kind) => {
+                    verdict.broken(None, format!("lasting error: {by} at {at}: {message}"));
+                }
+                Event::Trouble(what) => verdict.broken(None, format!("trouble: at {at}: {what}")),
+                Event::Fault { act, .. } => *figures.faults.entry(*act).or_default() += 1,
+                Event::Healed { since } => figures.time_with_faults += at - since,
+                Event::Primary { .. } => figures.new_primaries += 1,
+                Event::Dispatched { task, .. } => {
+                    figures.tasks += 1;
+                    figures.durable_tasks += usize::from(task.is_durable);
+                }
+                _ => {}
+            }
+        }
+        figures.terms = terms.count();
+        verdict.granted.iter().for_each(|exception| *figures.granted.entry(*exception).or_default() += 1);
+        verdict.wrong
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = |us: u64| us as f64 / 1e6;
+        writeln!(f, "seconds with faults: {:.0}", seconds(self.time_with_faults))?;
+        writeln!(f, "faults: {} {:?}", self.faults.values().sum::<usize>(), self.faults)?;
+        writeln!(f, "new primaries: {}", self.new_primaries)?;
+        writeln!(f, "terms: {}", self.terms)?;
+        writeln!(f, "tasks and batches: {}", self.tasks)?;
+        writeln!(f, "of them durable: {}", self.durable_tasks)?;
+        writeln!(f, "longest without a working leader: {:.1} s", seconds(self.longest_gap))?;
+        writeln!(f, "longest once Redis had recovered: {:.1} s", seconds(self.longest_calm_gap))?;
+        writeln!(f, "longest drain: {:.1} s", seconds(self.longest_drain))?;
+        self.granted.iter().try_for_each(|(exception, count)| writeln!(f, "allowed by {exception}: {count}"))
+    }
+}

@@ -1,0 +1,90 @@
+//! Once the servers have recovered, every job runs, the queues drain, and no outdated problem is reported.
+
+use std::time::Duration;
+
+use super::leaders::Terms;
+use super::losses::Losses;
+use super::{Figures, Verdict, exceptions};
+use crate::chaos::instance::{HEARTBEAT, JOBS, Job, WAIT};
+use crate::chaos::record::{Event, Line, Span};
+use crate::chaos::recovery::STUCK_AFTER;
+use crate::chaos::{MS, SECOND};
+use crate::support::stalls::us;
+
+/// How long the queues may take to drain. Meanwhile one instance breaks, and the batches that lost a member are cancelled.
+const DRAIN: Duration = Duration::from_secs(45);
+
+/// Guarantee 8: a hung job's lease expires, strict mode may park it, and a healthy candidate takes over.
+fn takeover(job: &Job) -> Duration {
+    let parked = if job.is_strict { job.longest_ttl(1) } else { Duration::ZERO };
+    (HEARTBEAT + job.ttl) + parked + (job.ttl + WAIT + 550 * MS)
+}
+
+pub(super) fn judge(
+    lines: &[Line],
+    terms: &Terms,
+    losses: &Losses,
+    figures: &mut Figures,
+    verdict: &mut Verdict,
+) {
+    let calm = lines.iter().find(|line| line.event == Event::Calm).expect("a round ends calmly").at;
+    let end = lines[lines.len() - 1].at;
+    let mut check = |name: &str, span: Span, bound: Duration, wrong: String| {
+        if span.length() > us(bound) + stalled(lines, span) {
+            // A busy machine can cause a failover at any time.
+            let failover = losses.failovers(name).find(|it| it.promoted > calm && it.writes.meets(span));
+            verdict.broken(failover.map(|_| exceptions::NO_PRIMARY), format!("{wrong} in {span:?}"));
+        }
+    };
+    for (job, name) in JOBS.iter().flat_map(|job| job.names().into_iter().map(move |name| (job, name))) {
+        let (mut worked, mut broken_terms) = (0, 0);
+        let spans = terms.of(&name).iter().map(|term| term.valid);
+        for span in spans.chain([Span { from: end, to: u64::MAX }]) {
+            if span.length() == 0 {
+                broken_terms += u32::from(span.from > calm);
+                continue;
+            }
+            if worked > 0 {
+                figures.longest_gap = figures.longest_gap.max(span.from.saturating_sub(worked));
+            }
+            let gap = Span { from: worked.max(calm), to: span.from };
+            figures.longest_calm_gap = figures.longest_calm_gap.max(gap.length());
+            // "Each term that a broken instance wins first adds its own length", and only one is broken.
+            let bound = takeover(job) + broken_terms.min(1) * (HEARTBEAT + job.ttl);
+            check(job.group, gap, bound, format!("no working leader: {name}"));
+            (worked, broken_terms) = (worked.max(span.to), 0);
+        }
+    }
+    for line in lines {
+        if let Event::Drained { left } = &line.event {
+            let span = Span { from: calm, to: line.at };
+            figures.longest_drain = figures.longest_drain.max(span.length());
+            check("the queues", span, DRAIN, format!("not drained: {left:?}"));
+        }
+    }
+    for line in lines {
+        if let Event::Problem { kind, group, text } = &line.event {
+            let job =
+                JOBS.iter().find(|job| kind.starts_with("Failing") && group.as_deref() == Some(job.group));
+            let holds = job.is_some_and(|job| job.names().iter().any(|name| is_unproven(terms, name)));
+            verdict.broken(holds.then_some(exceptions::RECENT_FAILURES), format!("outdated problem: {text}"));
+        }
+    }
+}
+
+fn stalled(lines: &[Line], within: Span) -> u64 {
+    let stalls = lines.iter().filter_map(|line| match line.event {
+        Event::Stalled { since } => Some(Span { from: since.max(within.from), to: line.at.min(within.to) }),
+        _ => None,
+    });
+    stalls.map(Span::length).sum()
+}
+
+/// Whether the job's term is too young to end its streak of failures. Redis may have missed the latest of those.
+fn is_unproven(terms: &Terms, job: &str) -> bool {
+    let terms = terms.of(job);
+    let longest_failed = terms.iter().filter(|term| term.has_failed).map(|term| term.span().length()).max();
+    longest_failed
+        .zip(terms.last())
+        .is_some_and(|(failed, term)| term.valid.length() < us(STUCK_AFTER).max(2 * failed) + us(2 * SECOND))
+}
