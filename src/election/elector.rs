@@ -358,12 +358,11 @@ impl Elector {
         let limit =
             if has_waited { Duration::ZERO } else { self.grace_period() + self.timing.release_limit() };
         let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
-        let mut running = log::flushing(|| self.join(Instant::now() + limit, is_callback));
+        let running = log::flushing(|| self.join(Instant::now() + limit, is_callback));
         self.common.wakers.flush();
         if !running.is_empty() {
             self.has_waited_in_vain.store(true, Ordering::Relaxed);
         }
-        running.extend(vec!["the look-up of a name"; self.lookups.running()]);
         self.is_outcome_reported.store(true, Ordering::Relaxed);
         match self.shared.outcome() {
             Some(Err(error)) if running.is_empty() || error.kind() == ErrorKind::Crashed => Err(error),
@@ -391,6 +390,7 @@ impl Elector {
         if !is_driver_left && let Some(driver) = self.threads().driver.take() {
             driver.join();
         }
+        let lookups_left: usize = self.lookups.wait(until.min(Instant::now() + self.timing.call_limit));
         // The callbacks' threads end after the driver. They get time for that even if the driver has used up all of it.
         let until = || until.max(Instant::now() + THREAD_END_LIMIT);
         let callbacks: Vec<_> =
@@ -405,8 +405,12 @@ impl Elector {
         let works = self.leader_work.ended();
         let works_left = works.into_iter().filter(|work| !has_ended(work.clone(), until())).count();
         self.leader_work.join_ended();
-        let left =
-            [("the election", driver_left), ("a callback", callbacks_left), ("the leader work", works_left)];
+        let left = [
+            ("the election", driver_left),
+            ("a callback", callbacks_left),
+            ("the leader work", works_left),
+            ("the look-up of a name", lookups_left),
+        ];
         left.into_iter().flat_map(|(what, threads)| vec![what; threads]).collect()
     }
 

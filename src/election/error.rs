@@ -324,10 +324,12 @@ impl Error {
 
     /// Threads still run at the end of a stop. `running` says what each of them does, and `stop_error` what else went wrong.
     pub(crate) fn threads_left(group: &str, running: &[&str], stop_error: Option<Self>) -> Self {
+        let mut kinds: Vec<&str> = running.to_vec();
+        kinds.dedup();
         let message = format!(
             "stopped the elector of group {group:?}, but {} of its threads did not end in time: {} still running",
             running.len(),
-            running.join(", "),
+            kinds.join(", "),
         );
         let error = Self::new(ErrorKind::Overrun, message);
         match stop_error {

@@ -9,12 +9,13 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use super::deadline::Deadline;
 use super::error::CallError;
+use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
 
@@ -27,12 +28,22 @@ const MAX_NAMES: usize = 64;
 
 /// Counts the look-ups that are running. Clones share the count.
 #[derive(Clone, Debug, Default)]
-pub struct Lookups(Arc<AtomicUsize>);
+pub struct Lookups(Arc<(Mutex<usize>, Condvar)>);
 
 impl Lookups {
-    /// How many threads run that nothing can end.
+    /// Waits until this time for all of them to end, and returns how many still run.
+    pub(crate) fn wait(&self, until: Instant) -> usize {
+        let (count, ended) = &*self.0;
+        let limit: Duration = until.saturating_duration_since(Instant::now());
+        *ended
+            .wait_timeout_while(locked(count), limit, |count| *count > 0)
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+    }
+
+    #[cfg(test)]
     pub(crate) fn running(&self) -> usize {
-        self.0.load(Ordering::Acquire)
+        self.wait(Instant::now())
     }
 }
 
@@ -45,14 +56,17 @@ struct RunningGuard {
 
 impl RunningGuard {
     fn new(lookups: &Lookups, ended: UnixStream) -> Self {
-        lookups.0.fetch_add(1, Ordering::AcqRel);
+        let (count, _) = &*lookups.0;
+        *locked(count) += 1;
         Self { lookups: lookups.clone(), _ended: ended }
     }
 }
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
-        self.lookups.0.fetch_sub(1, Ordering::AcqRel);
+        let (count, ended) = &*self.lookups.0;
+        *locked(count) -= 1;
+        ended.notify_all();
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
-use taskrunner::election::{Elector, Fence, Reason, RedisStore};
+use taskrunner::election::{Elector, Fence, Reason, RedisStore, Shards};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
 use crate::fencing::writes::{connect, names_failover};
@@ -351,5 +351,34 @@ fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals
         assert!(hangs || replica.admin().calls("hello") > 0, "the name was not checked");
         assert!(term.is_valid());
         elector.stop().expect("a clean stop");
+    });
+}
+
+#[test]
+fn a_stop_waits_for_a_look_up_that_is_only_slow() {
+    side_by_side([false, true], |is_sharded| {
+        let (server, (began, looking_up)) = (Server::start(), crossbeam_channel::unbounded());
+        let address = server.address();
+        let store = RedisStore::open("redis://redis.test").expect("a good URL").with_resolver(move |_, _| {
+            began.send(()).ok();
+            std::thread::sleep(300 * MS);
+            Ok(vec![address])
+        });
+        let stop: Box<dyn Fn() -> _> = if is_sharded {
+            let shards = Shards::builder(store, "job", ["a"]).start().expect("good options");
+            wait_until(|| shards.leadership("a").is_some());
+            Box::new(move || shards.stop())
+        } else {
+            let elector = Elector::builder(store, "job").start().expect("good options");
+            leads(&elector);
+            Box::new(move || elector.stop())
+        };
+        // Only the subscription connects again, and a stop interrupts that.
+        wait_until(|| {
+            looking_up.try_iter().count();
+            server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]).int() > 0
+        });
+        looking_up.recv_timeout(CAP).expect("it connects again");
+        stop().expect("a clean stop");
     });
 }

@@ -347,6 +347,8 @@ impl Shards {
             }
         };
         wait("the election", &self.coordinator_ended, until + SLACK);
+        let lookups_until: Instant = until.min(Instant::now() + self.timing.call_limit);
+        let lookups_left: usize = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();
         let until = until.max(Instant::now() + THREAD_END_LIMIT);
         if self.owner.role_of_caller() != Some(ThreadRole::Callback) {
             self.callbacks_ended.iter().for_each(|ended| wait("a callback", ended, until));
@@ -358,7 +360,7 @@ impl Shards {
         }
         let mut threads = locked(&self.threads);
         threads.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
-        running.extend(vec!["the look-up of a name"; self.lookups.iter().map(Lookups::running).sum()]);
+        running.extend(vec!["the look-up of a name"; lookups_left]);
         running
     }
 
