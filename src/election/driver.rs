@@ -67,8 +67,6 @@ const INBOX: usize = 1024;
 
 /// The most operations in one pipeline. Each carries its script, so this bounds the memory of a request.
 const LARGEST_BATCH: usize = 512;
-/// After this many attempts to acquire, a pipeline takes only renewals, whose script is an eighth of the size.
-const MOST_ATTEMPTS: usize = 128;
 
 /// How often to look whether a slow subscriber reads again: nothing else says so.
 const LAG_CHECK: Duration = Duration::from_millis(100);
@@ -568,18 +566,15 @@ impl Loop {
         }
         let now = Instant::now();
         let mut late = Vec::new();
-        let mut attempts: usize = 0;
         let mut batches: BTreeMap<ElectionId, Vec<QueuedOperation>> = BTreeMap::new();
         for operation in std::mem::take(&mut self.waiting) {
             let io = if self.io.contains_key(&operation.election) { operation.election } else { 0 };
-            let is_full = batches.get(&io).is_some_and(|batch| batch.len() == LARGEST_BATCH)
-                || attempts == MOST_ATTEMPTS && !matches!(operation.operation.action, Action::Renew { .. });
+            let is_full = batches.get(&io).is_some_and(|batch| batch.len() == LARGEST_BATCH);
             if is_full || self.io[&io].current.is_some() {
                 self.waiting.push(operation);
             } else if operation.until <= now {
                 late.push(operation);
             } else {
-                attempts += usize::from(matches!(operation.operation.action, Action::Acquire { .. }));
                 batches.entry(io).or_default().push(operation);
             }
         }
