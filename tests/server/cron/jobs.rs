@@ -116,23 +116,22 @@ fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
 }
 
 #[test]
-fn a_run_waits_for_its_background_processes_and_fails_if_a_daemon_has_to_be_stopped() {
+fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
     let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
     let _machine = job.lead(&[]);
+    job.control("run");
+    job.wait_for_runs(&[RunOutcome::Succeeded]);
+    assert_eq!(job.fleet.read("out"), "done\n");
+}
+
+#[test]
+fn a_run_fails_if_the_command_that_its_line_detaches_has_to_be_stopped() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 600");
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("sh job.sh", "(setsid -f sh job.sh)"));
+    let _machine = job.lead(&["--linger", "0"]);
     job.control("run");
     assert_eq!(
         job.wait_for_runs(&[RunOutcome::Failed])[0].detail,
         "exit status 0; leftover processes were terminated"
     );
-    assert_eq!(job.fleet.read("out"), "done\n");
-}
-
-#[test]
-fn a_process_that_outlasts_linger_fails_a_run_only_in_a_crontab() {
-    in_both_modes(|mode| {
-        let job = JobFixture::new(mode, "", "sleep 600 &");
-        let _machine = job.lead(&["--linger", "0"]);
-        job.control("run");
-        job.wait_for_runs(&[if mode == Mode::Cron { RunOutcome::Failed } else { RunOutcome::Succeeded }]);
-    });
 }

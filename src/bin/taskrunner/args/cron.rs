@@ -51,7 +51,7 @@ pub(crate) struct CronOptions {
     /// Time for processes that a job leaves behind to finish before they are stopped
     ///
     /// By default, a run lasts until its background processes have ended, and only daemons are stopped, after 3s.
-    /// A run fails if any of its processes has to be stopped.
+    /// That fails the run only if the job's line uses setsid.
     #[arg(long, value_name = "DURATION", value_parser = grace_period)]
     pub(crate) linger: Option<Duration>,
 

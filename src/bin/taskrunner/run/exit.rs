@@ -28,7 +28,7 @@ pub(crate) enum Ending {
     Exited(ExitStatus),
     /// The same, but processes that it left behind outlasted `--linger`. They may be mere helpers, such as `gpg-agent`.
     Lingered(ExitStatus),
-    /// The same for a job of a crontab. Cron would have let them finish, so they may have been doing its work.
+    /// The same, but a crontab's line had detached them to do the job's work.
     CutShort(ExitStatus),
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),

@@ -398,7 +398,7 @@ impl<'a> Jobs<'a> {
             grace: *grace,
             linger: linger.unwrap_or(DAEMON_LINGER),
             waits_for_background: linger.is_none(),
-            fails_on_leftovers: true,
+            fails_on_leftovers: job.detaches(),
             ttl: lease.ttl,
         };
         invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.shards.group(), job.name))
