@@ -189,10 +189,14 @@ fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
     });
     assert!(retry.iter().all(|run| run.instance.starts_with("healthy")), "{retry:?}");
     let monitor = taskrunner::runner::Monitor::new(fleet.store());
-    wait_until(|| {
+    let is_reported = || {
         let problems = monitor.snapshot_of("shop").expect("the server answers").problems();
         problems.iter().any(|problem| problem.summary == "Jobs keep failing on broken in group shop")
-    });
+    };
+    wait_until(is_reported);
+    fleet.write("crontab", "");
+    broken.signal(Signal::HUP);
+    wait_until(|| !is_reported());
 }
 
 #[test]

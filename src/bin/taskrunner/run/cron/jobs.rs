@@ -249,10 +249,6 @@ impl<'a> Jobs<'a> {
             let slot = self.visit(&name, slot);
             self.slots.insert(name, slot);
         }
-        if !self.is_stopping() {
-            let is_failing: bool = is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence));
-            self.state = if is_failing { MachineState::Failing } else { MachineState::Running };
-        }
         Duration::ZERO
     }
 
@@ -264,6 +260,10 @@ impl<'a> Jobs<'a> {
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
+        if !self.is_stopping() {
+            let is_failing: bool = is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence));
+            self.state = if is_failing { MachineState::Failing } else { MachineState::Running };
+        }
         let record = self.register.poll(self.state);
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
