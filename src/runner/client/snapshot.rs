@@ -1,6 +1,6 @@
 //! Taking a snapshot of a server or of one group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{panic, thread};
 
@@ -80,7 +80,9 @@ impl Monitor {
         let jobs = jobs
             .map(|job| Ok(self.read_group(job?, Instant::NEVER)))
             .collect::<Result<Vec<_>, election::Error>>()?;
-        groups.extend(jobs);
+        // During a rename, two names lead to one record.
+        let mut seen: BTreeSet<String> = BTreeSet::new();
+        groups.extend(jobs.into_iter().filter(|job| seen.insert(job.status.lease.key.clone())));
         Ok(with_server(self.store(), groups))
     }
 

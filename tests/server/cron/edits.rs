@@ -176,6 +176,18 @@ fn a_run_that_began_before_a_rename_is_shown_and_aborted_under_the_new_name() {
 }
 
 #[test]
+fn a_job_that_two_machines_know_by_different_names_has_each_problem_once() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let _stale = job.lead(&[]);
+    job.control("pause");
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("backup", "dump"));
+    let second = job.start("second", &[]);
+    second.prints("dump: waiting until no machine has this job");
+    let problems = job.fleet.exits(&["problems", "--group", "shop"], 3);
+    assert_eq!(problems.matches("is paused").count(), 1, "{problems}");
+}
+
+#[test]
 fn a_removed_job_neither_keeps_nor_takes_a_request_to_run() {
     let job = JobFixture::new(Mode::Cron, "", WAIT_FOR_GO);
     let machine = job.lead(&[]);
