@@ -5,6 +5,8 @@ use croner::parser::{CronParser, FixedTimeRule};
 
 /// The highest second, minute, hour, day and month. Schedulers disagree on the last day of the week.
 const HIGHEST: [u8; 5] = [59, 59, 23, 31, 12];
+/// How many values each field has, except the year.
+const SIZES: [u64; 6] = [60, 60, 24, 31, 12, 7];
 const NAMES: [&str; 7] = ["second", "minute", "hour", "day", "month", "day of the week", "year"];
 
 /// Rewrites an expression in croner's dialect. That form is stored, so that a leader of any release can read it.
@@ -76,11 +78,11 @@ fn fields(expression: &str) -> impl Iterator<Item = (usize, &str)> {
 /// `*/90` in the minutes is due every hour.
 fn step_warning(expression: &str) -> Option<String> {
     fields(expression).find_map(|(index, field)| {
-        let step: u8 = field.split(',').filter_map(|item| item.split_once('/')?.1.parse().ok()).max()?;
-        (step > HIGHEST.get(index)? + 1).then(|| {
+        let step: u64 = field.split(',').filter_map(|item| item.split_once('/')?.1.parse().ok()).max()?;
+        (step > *SIZES.get(index)?).then(|| {
             format!(
-                "{expression:?} does not run every {step} {}s, because a step starts again at the end of its field; for \
-                 a fixed interval, use @every",
+                "{expression:?} has a step of {step} for the {}, which exceeds that field, so only its first value \
+                 matches; for a fixed interval, use @every",
                 NAMES[index]
             )
         })
