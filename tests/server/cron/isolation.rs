@@ -115,11 +115,19 @@ fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
 
 #[test]
 fn a_run_that_begins_during_a_stop_gets_the_full_time_to_finish() {
+    // On a busy machine, the first deadline can pass before that run begins.
+    let mut limits = [1, 2, 4].map(Duration::from_secs).into_iter();
+    let (run, finish) = limits.find_map(|it| Some((run_during_stop(it)?, it))).expect("a run begins");
+    assert!(run.ended_at >= Some(run.started_at + finish), "{run:?}");
+}
+
+/// Stops a machine during an endless run, lets another one begin, and returns that one.
+fn run_during_stop(finish: Duration) -> Option<RunRecord> {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; sleep 600"));
     job.miss(1);
     let later = "# taskrunner: name=later\n@every 100ms test ! -e go || sh job.sh\n";
     job.fleet.write("crontab", &(job.fleet.read("crontab") + later));
-    let mut machine = job.start("first", &["--finish", "1s"]);
+    let mut machine = job.start("first", &["--finish", &format!("{finish:?}")]);
     job.fleet.wait_for_leader("shop/later", "first");
     job.fleet.wait_for_lines("out", 1);
     machine.signal(Signal::TERM);
@@ -127,9 +135,5 @@ fn a_run_that_begins_during_a_stop_gets_the_full_time_to_finish() {
     thread::sleep(Duration::from_millis(400));
     job.fleet.write("go", "");
     machine.wait();
-    // On a busy machine, the first deadline can pass before that run begins.
-    if job.logged().len() == 2 {
-        let run = job.fleet.status("shop/later").last_run.expect("it has run");
-        assert!(run.ended_at >= Some(run.started_at + Duration::from_secs(1)), "{run:?}");
-    }
+    job.fleet.status("shop/later").last_run.filter(|_| job.logged().len() == 2)
 }
