@@ -107,12 +107,13 @@ impl Planner {
     /// The progress in the record. If Redis has lost that, what this machine knows takes its place.
     fn recall(&mut self, record: &Record, effects: &mut Effects) -> Progress {
         let mut progress = *self.memory.progress.get_or_insert_with(|| record.into());
-        if let Some(done_until) = progress.done_until.filter(|_| record.is_blank()) {
+        let is_lost: bool = record.is_blank() || progress.is_ahead_of(record);
+        if let Some(done_until) = progress.done_until.filter(|_| is_lost) {
             let change =
                 Change { skipped: None, last_due: Some(done_until), next_due: Some(progress.announced) };
             effects.writes.push(Write::Progress(change));
             effects.messages.push(format!(
-                "Redis has lost the record; going on after {}, as this machine last knew it",
+                "Redis has lost the record or its latest changes; going on after {}, as this machine last knew it",
                 rfc3339(done_until)
             ));
         }

@@ -87,6 +87,13 @@ impl From<&Record> for Progress {
 }
 
 impl Progress {
+    /// Whether Redis has lost this progress, as in a failover or a restart from a snapshot.
+    pub(super) fn is_ahead_of(&self, record: &Record) -> bool {
+        // A time in the future means that the clock was set back.
+        let known: Option<SystemTime> = self.done_until.filter(|at| *at <= record.now);
+        record.last_due.is_some_and(|stored| known >= Some(stored + TICK))
+    }
+
     /// Due times up to `idle_since` count as missed.
     pub(super) fn step(&self, timetable: &Timetable, idle_since: SystemTime) -> Step {
         let schedule = &timetable.schedule.clone().missed(timetable.missed);

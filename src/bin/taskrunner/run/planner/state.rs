@@ -154,7 +154,7 @@ impl Planner {
     /// Takes note of the record, and restores a pause or its end that Redis has lost.
     pub(super) fn remember(&mut self, record: &Record, effects: &mut Effects) {
         let memory = &mut self.memory;
-        if !record.is_blank() {
+        if !record.is_blank() && !memory.progress.is_some_and(|known| known.is_ahead_of(record)) {
             let unfinished =
                 memory.progress.and_then(|known| known.unfinished).filter(|_| record.last_run.is_none());
             let read = Progress::from(record);

@@ -110,6 +110,21 @@ fn a_machine_avoids_a_failed_job_until_that_succeeds_elsewhere_an_hour_later() {
 }
 
 #[test]
+fn no_finished_run_is_repeated_when_redis_returns_with_an_older_record() {
+    for next_leader in [0, 1] {
+        let mut world = World::new("2027-01-01T00:00:00Z", Missed::Once, FILE);
+        world.apply([Event::Visit(0)]);
+        let snapshot = Record { leader: None, term: None, ..world.record("a").clone() };
+        world.apply([Event::Minutes(30), Event::Visit(0), Event::End { succeeds: true }, Event::Visit(1)]);
+        let lost: Record = std::mem::replace(world.record("a"), snapshot);
+        world.apply([Event::Visit(next_leader)]);
+        assert!(world.record("a").last_due >= lost.last_due);
+        world.apply([Event::Minutes(60), Event::Visit(next_leader)]);
+        assert_eq!(world.record("a").last_run.expect("the schedule goes on").due, lost.next_due);
+    }
+}
+
+#[test]
 fn a_new_name_continues_a_job_only_if_the_old_name_leaves_the_file() {
     let file = |text: &str| {
         let line = |it: &str| Listed {

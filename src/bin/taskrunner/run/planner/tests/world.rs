@@ -156,7 +156,7 @@ impl World {
         self.last_loaded.name.is_none() && (0..MACHINES).all(|machine| self.name_on(machine).is_none())
     }
 
-    fn record(&mut self, name: &str) -> &mut Record {
+    pub(super) fn record(&mut self, name: &str) -> &mut Record {
         let record = self.records.get_mut(name).expect("a known name");
         (record.now, record.next_due, record.last_run) =
             (self.now, record.announced, record.history.last().copied());
