@@ -221,7 +221,14 @@ impl Parser<'_> {
         if line.starts_with(b"#") {
             let Some(options) = options_in(line) else { return Ok(()) };
             let (_, known) = self.options.get_or_insert_with(|| (number, JobOptions::default()));
-            return options.split_whitespace().try_for_each(|option| known.set(option));
+            for option in options.split_whitespace() {
+                known.set(option)?;
+                if option.contains('M') && !option.starts_with("name=") {
+                    let warning: String = format!("{option}: M means months; write m for minutes");
+                    self.crontab.warnings.push((number, warning));
+                }
+            }
+            return Ok(());
         }
         match str::from_utf8(line).map_err(|_| "this line is not UTF-8; save the file in that encoding")? {
             "" => Ok(()),

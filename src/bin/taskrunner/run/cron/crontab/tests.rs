@@ -136,6 +136,7 @@ fn a_doubtful_line_gets_the_warning_that_fits() {
         ("\n0 */36 * * * true", "use @every"),
         ("0 0 */31 */12 * true\n0 0 1 */13 * true", "use @every"),
         ("0 0 1 * */7 true\n0 0 * * */14 true", "use @every"),
+        ("# taskrunner: name=5M\n# taskrunner: timeout=5M\n@daily true", "write m for minutes"),
         ("A=$B\nPATH=$PATH:/opt/bin", "write out every directory"),
         ("\nHOME=/nowhere", "the jobs below will fail"),
         ("HOME=/bin\nRANDOM_DELAY=5\n@daily ./sh", "different minutes"),
