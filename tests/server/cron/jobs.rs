@@ -135,3 +135,13 @@ fn a_run_fails_if_the_command_that_its_line_detaches_has_to_be_stopped() {
         "exit status 0; leftover processes were terminated"
     );
 }
+
+#[test]
+fn a_helper_that_outlasts_linger_does_not_fail_the_run() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "sleep 600 &");
+        let _machine = job.lead(&["--linger", "0"]);
+        job.control("run");
+        job.wait_for_runs(&[RunOutcome::Succeeded]);
+    });
+}
