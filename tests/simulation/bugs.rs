@@ -227,8 +227,7 @@ impl Bug {
                 *answer = Answer::Renewed { left: ttl, resign: false };
             }
             (Self::OnlyAttachedReplicasCount, ..) => {
-                said.counted =
-                    Some(CountedReplicas { replicas: server.replicas.attached, missing_since: None });
+                said.counted = Some(CountedReplicas { replicas: server.replicas, missing_since: None });
             }
             (Self::LeaseExpiresEarly, _, Answer::Won { .. } | Answer::Renewed { .. }) => {
                 let ends = lease.as_mut().and_then(|lease| lease.expires.as_mut());

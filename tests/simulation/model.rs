@@ -11,8 +11,8 @@ use crate::election::key::{Group, InstanceId};
 use crate::election::store::sealed::Open;
 use crate::election::store::strict::{CountedReplicas, DataSetId, StrictState, Strictness, after_follow_up};
 use crate::election::store::{
-    Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, ListedReplicas,
-    RedisStore, Session, StoredTerm,
+    Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, RedisStore, Session,
+    StoredTerm,
 };
 use crate::election::succession::Rank;
 use crate::server::wait::wait_until;
@@ -100,10 +100,10 @@ impl<'a> Pair<'a> {
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let real = self.session.execute(std::slice::from_ref(&operation), &budget).remove(0);
         let (now, time) = (self.set_clock(), Instant::now());
-        let synced: u32 = self.model.replicas.synced;
+        let acknowledged: u32 = self.model.replicas;
         let mut ask = |call| self.model.execute(now, id, ttl, &Ask::Ours(call));
         let said = ask(self.strict_state.script_call(&operation, time));
-        let concluded = self.strict_state.evaluate(&operation, said, &Ok(synced), time);
+        let concluded = self.strict_state.evaluate(&operation, said, &Ok(acknowledged), time);
         let model = match concluded.follow_up {
             Some(call) => after_follow_up(concluded.result, ask(call)),
             None => concluded.result,
@@ -366,7 +366,7 @@ fn the_model_counts_replicas_as_the_scripts_do() {
         admin.command(&["INCR", "writes"]).int() > 0 && admin.command(&["WAIT", "2", "100"]).int() == 2
     });
     let mut pair: Pair<'_> = Pair::new(&server, &mut admin, "counted");
-    pair.model.replicas = ListedReplicas { attached: 2, synced: 2 };
+    pair.model.replicas = 2;
     let id: InstanceId = InstanceId::from("a");
     let manner =
         |replicas: u32| Manner { id: &id, ttl: TTL, strict: Some(Strictness { replicas, longest: TTL }) };

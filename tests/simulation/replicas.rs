@@ -2,8 +2,8 @@
 
 use super::plan::{Nanos, Sides};
 use super::server::Server;
+use crate::election::store::GroupKeys;
 use crate::election::store::strict::DataSetId;
-use crate::election::store::{GroupKeys, ListedReplicas};
 
 /// The primary and its replicas.
 #[derive(Debug)]
@@ -134,16 +134,11 @@ impl Servers {
         (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_absent)
     }
 
-    /// The replicas that a primary lists. In the worst case, it drops those that it cannot reach at once.
-    pub(super) fn listed_by(&self, primary: usize) -> ListedReplicas {
+    /// How many replicas a primary lists. In the worst case, it drops those that it cannot reach at once.
+    pub(super) fn listed_by(&self, primary: usize) -> u32 {
         let mut attached: Vec<usize> = self.replicas_of(primary);
         attached.retain(|node| self.nodes[*node].server.outages == 0 && !self.is_cut(primary, *node));
-        let has_synced =
-            |node: &&usize| !self.nodes[**node].is_idle && self.nodes[primary].acknowledged[**node] > 0;
-        ListedReplicas {
-            attached: attached.len() as u32,
-            synced: attached.iter().filter(has_synced).count() as u32,
-        }
+        attached.len() as u32
     }
 
     /// Keeps the node from learning of its replacement until the end of the fault.

@@ -7,7 +7,7 @@ use super::plan::{MS, Nanos};
 use crate::election::key::InstanceId;
 use crate::election::store::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply};
 use crate::election::store::{
-    Answer, CallError, ErrorClass, GroupKeys, Lease, ListedReplicas, Outcome, ServerState, StoredTerm,
+    Answer, CallError, ErrorClass, GroupKeys, Lease, Outcome, ServerState, StoredTerm,
 };
 
 /// The server's wall clock at the beginning of a world, some time in 2026.
@@ -26,8 +26,8 @@ pub(super) struct Server {
     wall: Nanos,
     /// Which data set it has.
     pub(super) lineage: DataSetId,
-    /// The replicas that it lists.
-    pub(super) replicas: ListedReplicas,
+    /// How many replicas it lists.
+    pub(super) replicas: u32,
     /// A replica refuses all writes.
     pub(super) is_replica: bool,
     /// The successors that the last request has named, each with a token.
@@ -66,7 +66,7 @@ impl Server {
             refuses: None,
             wall: BEGIN,
             lineage: DataSetId::default(),
-            replicas: ListedReplicas::default(),
+            replicas: 0,
             is_replica: false,
             named: RefCell::default(),
         }

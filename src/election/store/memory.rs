@@ -19,7 +19,7 @@ use crate::election::key::{Group, InstanceId};
 use crate::election::term::LONGEST_TOKEN;
 use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
-pub(crate) use keys::{GroupKeys, ListedReplicas, ServerState};
+pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]
 pub(crate) use keys::{Lease, StoredTerm};
 
@@ -236,13 +236,7 @@ impl MemoryState {
         };
         let wake = (!operation.group.is_shard()).then_some(&wake as _);
         // All leases of a process are in one data set.
-        let server = ServerState {
-            now,
-            time_us,
-            data_set: &DataSetId::default(),
-            replicas: ListedReplicas::default(),
-            wake,
-        };
+        let server = ServerState { now, time_us, data_set: &DataSetId::default(), replicas: 0, wake };
         let reply = keys.execute(&operation.id, operation.ttl, call, server);
         if let Ok(reply) = &reply {
             self.records.note(operation, &reply.answer, time_us);

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use kept::{IdleSessions, LentSession};
 #[cfg(test)]
-pub(crate) use memory::{GroupKeys, Lease, ListedReplicas, ServerState, StoredTerm};
+pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
 #[cfg(feature = "tls")]
 pub use redis::Tls;

@@ -6,7 +6,7 @@
 //! **Quorum.** A win or a renewal counts only if half of the replicas, rounded up, acknowledge it. With the primary
 //! they are more than half of all servers, so no other primary can have as many.
 //!
-//! If more replicas have synced than are configured, the term key records their number, and the quorum is half of that.
+//! If more replicas are attached than are configured, the term key records their number, and the quorum is half of that.
 //! The record is replicated, so it holds on both sides of a later partition, where each primary sees fewer. As in Raft,
 //! the count shrinks by one server at a time, and only with a quorum of the count before. `WAIT` does not say which
 //! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest

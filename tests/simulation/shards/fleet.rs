@@ -15,9 +15,7 @@ use crate::election::options::{Options, RenewErrorPolicy, Timing};
 use crate::election::shards::balancer::{Balancer, ShardOrder};
 use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
 use crate::election::store::strict::{DataSetId, ScriptCall};
-use crate::election::store::{
-    Action, CallError, ErrorClass, GroupKeys, ListedReplicas, Outcome, ServerState,
-};
+use crate::election::store::{Action, CallError, ErrorClass, GroupKeys, Outcome, ServerState};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const TTL: Duration = Duration::from_secs(5);
@@ -500,7 +498,7 @@ impl Fleet {
                 now,
                 time_us: now.as_micros() as u64,
                 data_set: &DataSetId::default(),
-                replicas: ListedReplicas::default(),
+                replicas: 0,
                 wake: None,
             };
             let result = keys.execute(&fleet.instances[who].id, TTL, &call, server).map(|reply| reply.answer);

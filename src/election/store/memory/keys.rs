@@ -51,14 +51,6 @@ pub(crate) struct StoredTerm {
     pub(crate) counted: Option<CountedReplicas>,
 }
 
-/// The replicas that a server lists.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ListedReplicas {
-    pub(crate) attached: u32,
-    /// Those of them that acknowledge writes.
-    pub(crate) synced: u32,
-}
-
 /// What the scripts read from the server, apart from the keys.
 #[derive(Clone, Copy)]
 pub(crate) struct ServerState<'a> {
@@ -67,7 +59,8 @@ pub(crate) struct ServerState<'a> {
     /// Redis' `TIME`, in microseconds.
     pub(crate) time_us: u64,
     pub(crate) data_set: &'a DataSetId,
-    pub(crate) replicas: ListedReplicas,
+    /// How many replicas are attached.
+    pub(crate) replicas: u32,
     /// `None` for a shard, which has no standbys.
     pub(crate) wake: Option<WakeFunction<'a>>,
 }
@@ -98,7 +91,7 @@ impl GroupKeys {
                 return Ok(reply);
             }
             ScriptCall::Renew { token, strict } if self.is_held(id, *token) => {
-                strict.iter().try_for_each(|strict| server.replicas.check(strict.replicas))?;
+                strict.iter().try_for_each(|strict| server.check_replicas(strict.replicas))?;
                 let resign = self.resign == Some(*token);
                 let (lease, term) = self.lease_and_term();
                 // If somebody removed the expiry, the lease gets one again.
@@ -138,7 +131,7 @@ impl GroupKeys {
             ScriptCall::ConfirmParked { data_set, strict }
                 if self.is_parked_by(id) && data_set == server.data_set =>
             {
-                server.replicas.check(strict.replicas)?;
+                server.check_replicas(strict.replicas)?;
                 let (lease, term) = self.lease_and_term();
                 let expires = Some(server.now.saturating_add(term.longest_ttl(*strict)));
                 (lease.expires, term.until, term.data_set) = (expires, expires, Some(data_set.clone()));
@@ -215,7 +208,7 @@ impl GroupKeys {
         })?;
         let mut counted: Option<CountedReplicas> = None;
         if let Some(strict) = strict {
-            server.replicas.check(strict.replicas)?;
+            server.check_replicas(strict.replicas)?;
             let is_known = term.data_set.as_ref() == Some(server.data_set);
             if is_parked_by_us && is_known {
                 return Ok(self.look(server.now).into());
@@ -322,10 +315,10 @@ impl GroupKeys {
     }
 }
 
-impl ListedReplicas {
+impl ServerState<'_> {
     /// Refuses a replica if none is configured.
-    fn check(self, configured: u32) -> Result<(), CallError> {
-        if configured == 0 && self.synced > 0 {
+    fn check_replicas(self, configured: u32) -> Result<(), CallError> {
+        if configured == 0 && self.replicas > 0 {
             return Err(CallError::new(
                 Outcome::Refused,
                 ErrorClass::Permanent,
@@ -339,9 +332,9 @@ impl ListedReplicas {
 impl StoredTerm {
     /// Raises the count to the server's replicas, and records since when one is missing. Returns what the reply has.
     fn count_replicas(&mut self, strict: Strictness, server: ServerState<'_>) -> Option<CountedReplicas> {
-        let ListedReplicas { attached, synced } = server.replicas;
-        if synced > strict.with_counted(self.counted).replicas {
-            self.counted = Some(CountedReplicas { replicas: synced, missing_since: None });
+        let attached: u32 = server.replicas;
+        if attached > strict.with_counted(self.counted).replicas {
+            self.counted = Some(CountedReplicas { replicas: attached, missing_since: None });
         }
         let counted: &mut CountedReplicas = self.counted.as_mut()?;
         let since: Option<Duration> = counted.missing_since.filter(|since| *since <= server.now);

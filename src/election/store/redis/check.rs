@@ -287,7 +287,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
     let attached: u32 = info.lines().find_map(|line| line.strip_prefix("connected_slaves:"))?.parse().ok()?;
     if configured == 0 && attached > 0 {
-        let text: &str = "strict mode is configured for none, so nobody can lead once one has synced";
+        let text: &str = "strict mode is configured for none, so nobody can lead";
         return Some(Finding::problem("replicas", text, format!("detach them, or use --strict {attached}")));
     }
     let replicas: u32 = configured.max(counted.unwrap_or(0));

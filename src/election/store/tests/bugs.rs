@@ -127,7 +127,7 @@ const BUGS: [Bug; 13] = [
         does: "do not count the replicas",
         before: "if arg[1] == 'INFO' then return (string.gsub(call(unpack(arg)), 'slave%d', 'other')) end",
         after: "",
-        noticed_by: strict::a_replica_is_refused_once_it_has_synced_if_none_is_configured,
+        noticed_by: strict::a_replica_is_refused_if_none_is_configured,
     },
     Bug {
         does: "let an instance win at once after a lease vanished",

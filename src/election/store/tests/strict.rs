@@ -136,6 +136,13 @@ fn replica_of(server: &Server) -> Server {
     replica
 }
 
+/// A replica of this server that waits for its snapshot until the test ends.
+fn syncing_replica_of(server: &Server) -> Server {
+    server.command(&["CONFIG", "SET", "repl-diskless-sync", "yes"]);
+    server.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "3600"]);
+    Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()])
+}
+
 /// Waits until the server lists exactly this number of replicas, and each has acknowledged a write.
 fn wait_for_synced(server: &Server, count: usize) {
     wait_until(|| {
@@ -358,22 +365,33 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-pub(super) fn a_replica_is_refused_once_it_has_synced_if_none_is_configured() {
-    let server: Server = Server::with(&["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "3600"]);
+pub(super) fn a_replica_is_refused_if_none_is_configured() {
+    let server: Server = Server::start();
     let mut a: TestInstance = instance(&server.url(), "a").strict(0);
     let token: u64 = a.win_at_once(&server);
-    let _replica: Server = Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
+    let _replica: Server = syncing_replica_of(&server);
     wait_until(|| lists_replicas(&server, 1));
-    a.keeps_term(token);
-
-    server.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
-    wait_for_synced(&server, 1);
     expect_refused(a.renew(token), ErrorClass::Permanent);
     a.end(&server);
     let message: String = expect_refused(a.acquire_above(0), ErrorClass::Permanent);
     assert!(message.contains("no replicas, but this server has 1"), "{message}");
     assert_absent(&server, a.group.lease());
     assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains("--strict 1")));
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_replica_counts_before_it_has_synced() {
+    let (server, [_stays, cut_off]) = primary_with();
+    let mut a: TestInstance = instance(&server.url(), "a").strict(2);
+    let token: u64 = a.win_at_once(&server);
+    let _new: Server = syncing_replica_of(&server);
+    wait_until(|| lists_replicas(&server, 3));
+    a.keeps_term(token);
+
+    cut_off.freeze();
+    let error: CallError = a.renew(token).expect_err("the other two servers could have a leader");
+    assert!(error.to_string().contains("2 of the 3 replicas"), "{error}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ if not holder then return {'vacant'} end
 local term = redis.call('HMGET', term_key, 'token', 'lineage', 'resign', 'longest')
 if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
 
-local data_set, found = read_data_set(replicas)
+local data_set, attached = read_data_set(replicas)
 if type(data_set) == 'table' then return data_set end
 local left = redis.call('PTTL', lease)
 
@@ -27,6 +27,6 @@ redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
 -- The lease has survived a restart or a failover, so the new data set counts as known from now on.
 if acknowledged == data_set and term[2] ~= data_set then redis.call('HSET', term_key, 'lineage', data_set) end
-data_set = count_replicas(term_key, data_set, found, replicas, tonumber(term[4]) or tonumber(ttl))
+data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(term[4]) or tonumber(ttl))
 -- Somebody has asked this term's leader to step down.
 return {term[3] == token and 'resign' or 'renewed', left, data_set}

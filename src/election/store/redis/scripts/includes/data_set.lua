@@ -1,8 +1,7 @@
 -- What strict mode reads of the server.
 
--- Returns the id of the server's data set, which changes when the server restarts or is promoted, and its replicas: how
--- many are `attached`, and how many of those have `synced`. Returns an error if the server does not tell the id, or if
--- it has a replica although none is configured.
+-- Returns the id of the server's data set, which changes when the server restarts or is promoted, and how many replicas
+-- are attached. Returns an error if the server does not tell the id, or if it has too many replicas.
 local function read_data_set(replicas)
   local info = redis.pcall('INFO', 'replication')
   local id = type(info) == 'string' and string.match(info, 'master_replid:(%w+)')
@@ -11,18 +10,14 @@ local function read_data_set(replicas)
       .. (type(info) == 'table' and 'the server refused: ' .. info.err or 'this server does not have it'))
   end
   -- A replica that has connected again can be listed twice for a while.
-  local attached, synced, found = {}, {}, {attached = 0, synced = 0}
-  for replica, state in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)(%S*)') do
-    if not attached[replica] then attached[replica], found.attached = true, found.attached + 1 end
-    -- A replica that is loading its snapshot is online already, but has acknowledged nothing.
-    if not synced[replica] and string.find(state, 'state=online,offset=[1-9]') then
-      synced[replica], found.synced = true, found.synced + 1
-    end
+  local attached, count = {}, 0
+  for replica in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)') do
+    if not attached[replica] then attached[replica], count = true, count + 1 end
   end
   -- The primary alone is no majority of two, so the group could never stop counting this replica.
-  if replicas == '0' and found.synced > 0 then
-    return redis.error_reply('INVALID strict mode is configured for no replicas, but this server has ' .. found.synced
+  if replicas == '0' and count > 0 then
+    return redis.error_reply('INVALID strict mode is configured for no replicas, but this server has ' .. count
       .. ', so a failover could give two leaders; configure that number, or detach them')
   end
-  return id, found
+  return id, count
 end

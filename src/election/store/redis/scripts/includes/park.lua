@@ -9,13 +9,13 @@
 -- caller may win. `term` has the fields that `acquire` has read.
 local function park(lease, term_key, caller, holder, term, now_ms)
   local parked_id = 'hold/' .. caller.id
-  local data_set, found = read_data_set(caller.replicas)
+  local data_set, attached = read_data_set(caller.replicas)
   if type(data_set) == 'table' then return data_set end
   local is_known = term[4] == data_set
   if holder == parked_id and is_known then return stand_by(lease, term_key, caller, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
   local longest = math.max(caller.longest, tonumber(term[7]) or 0)
-  data_set = count_replicas(term_key, data_set, found, caller.replicas, longest)
+  data_set = count_replicas(term_key, data_set, attached, caller.replicas, longest)
   -- For how long the lease must be parked before an instance can win it, in milliseconds.
   local parked_for = 0
   if holder == parked_id then
