@@ -354,19 +354,19 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     assert!(answers.iter().all(|count| *count > 0), "some answer has never come");
 }
 
-/// The same on a server with two replicas, for each state of the count.
+/// The same on a server with three replicas, for each state of the count.
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn the_model_counts_replicas_as_the_scripts_do() {
     let server: Server = Server::with(&["--repl-diskless-sync-delay", "0"]);
-    let _replicas: [Server; 2] =
-        [(); 2].map(|()| Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]));
+    let _replicas: [Server; 3] =
+        [(); 3].map(|()| Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]));
     let mut admin: Admin = server.admin();
     wait_until(|| {
-        admin.command(&["INCR", "writes"]).int() > 0 && admin.command(&["WAIT", "2", "100"]).int() == 2
+        admin.command(&["INCR", "writes"]).int() > 0 && admin.command(&["WAIT", "3", "100"]).int() == 3
     });
     let mut pair: Pair<'_> = Pair::new(&server, &mut admin, "counted");
-    pair.model.replicas = 2;
+    pair.model.replicas = 3;
     let id: InstanceId = InstanceId::from("a");
     let manner =
         |replicas: u32| Manner { id: &id, ttl: TTL, strict: Some(Strictness { replicas, longest: TTL }) };
@@ -375,12 +375,12 @@ fn the_model_counts_replicas_as_the_scripts_do() {
         attempt += 1;
         Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }
     };
-    pair.act(manner(1), acquire()).expect("it parks the lease");
+    pair.act(manner(2), acquire()).expect("it parks the lease");
     pair.check_keys();
     pair.meddle(2);
 
     let now: Duration = pair.model.time(pair.now());
-    for (configured, replicas) in [(1, 1), (1, 2), (1, 3), (2, 3), (2, 4), (3, 3), (0, 2)] {
+    for (configured, replicas) in [(2, 2), (2, 3), (2, 4), (3, 4), (4, 4), (1, 2), (0, 2)] {
         for since in [now.saturating_sub(2 * TTL), now.saturating_sub(TTL / 2), now + TTL] {
             for renews in [false, true] {
                 let (counted, missing): (String, String) =

@@ -6,7 +6,7 @@
 //! **Quorum.** A win or a renewal counts only if half of the replicas, rounded up, acknowledge it. With the primary
 //! they are more than half of all servers, so no other primary can have as many.
 //!
-//! If more replicas are attached than are configured, the term key records their number, and the quorum is half of that.
+//! If one more replica is attached than configured, the term key records their number, and the quorum is half of that.
 //! The record is replicated, so it holds on both sides of a later partition, where each primary sees fewer. As in Raft,
 //! the count shrinks by one server at a time, and only with a quorum of the count before. `WAIT` does not say which
 //! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest
@@ -69,6 +69,14 @@ impl Strictness {
     pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
         self.replicas.abs_diff(other.replicas) <= 1 && ttl <= self.longest.min(other.longest)
     }
+}
+
+/// How many replicas may be attached if this number is configured.
+///
+/// A primary that lacks the recorded count uses the configured quorum, which overlaps with a majority of one more server, but
+/// not of two more. A single server is no majority of two, so it could never stop counting an extra replica.
+pub(crate) fn most_replicas(configured: u32) -> u32 {
+    if configured == 0 { 0 } else { configured.saturating_add(1) }
 }
 
 /// What the term key records while a group counts more replicas than are configured.

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use super::super::strict::{CountedReplicas, DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness};
+use super::super::strict::{
+    CountedReplicas, DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness, most_replicas,
+};
 use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome};
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::key::InstanceId;
@@ -316,13 +318,12 @@ impl GroupKeys {
 }
 
 impl ServerState<'_> {
-    /// Refuses a replica if none is configured.
     fn check_replicas(self, configured: u32) -> Result<(), CallError> {
-        if configured == 0 && self.replicas > 0 {
+        if self.replicas > most_replicas(configured) {
             return Err(CallError::new(
                 Outcome::Refused,
                 ErrorClass::Permanent,
-                "strict mode is configured for no replicas",
+                "too many replicas for strict mode",
             ));
         }
         Ok(())

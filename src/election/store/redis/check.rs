@@ -12,7 +12,7 @@ use crate::election::error::Error;
 use crate::election::key::Group;
 use crate::election::status::{INSPECT_LIMIT, look};
 use crate::election::store::kept::LentSession;
-use crate::election::store::strict::recount_advice;
+use crate::election::store::strict::{most_replicas, recount_advice};
 use crate::election::store::{Answer, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 
@@ -286,9 +286,13 @@ fn write_problems(info: &str) -> Vec<Finding> {
 /// The finding if strict mode lets nobody lead with the replicas in INFO.
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
     let attached: u32 = info.lines().find_map(|line| line.strip_prefix("connected_slaves:"))?.parse().ok()?;
-    if configured == 0 && attached > 0 {
-        let text: &str = "strict mode is configured for none, so nobody can lead";
-        return Some(Finding::problem("replicas", text, format!("detach them, or use --strict {attached}")));
+    let most: u32 = most_replicas(configured);
+    if attached > most {
+        let text: String = format!(
+            "nobody can lead: --strict {configured} is safe with at most {most}, and finds {attached}"
+        );
+        let advice: String = format!("detach {}, or use --strict {attached}", attached - most);
+        return Some(Finding::problem("replicas", text, advice));
     }
     let replicas: u32 = configured.max(counted.unwrap_or(0));
     let quorum: u32 = replicas.div_ceil(2);

@@ -374,7 +374,7 @@ pub(super) fn a_replica_is_refused_if_none_is_configured() {
     expect_refused(a.renew(token), ErrorClass::Permanent);
     a.end(&server);
     let message: String = expect_refused(a.acquire_above(0), ErrorClass::Permanent);
-    assert!(message.contains("no replicas, but this server has 1"), "{message}");
+    assert!(message.contains("configured for 0"), "{message}");
     assert_absent(&server, a.group.lease());
     assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains("--strict 1")));
 }
@@ -392,6 +392,23 @@ fn a_replica_counts_before_it_has_synced() {
     cut_off.freeze();
     let error: CallError = a.renew(token).expect_err("the other two servers could have a leader");
     assert!(error.to_string().contains("2 of the 3 replicas"), "{error}");
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_second_extra_replica_is_refused() {
+    let (server, [_configured, _extra]) = primary_with();
+    let mut a: TestInstance = instance(&server.url(), "a").strict(1);
+    let token: u64 = a.win_at_once(&server);
+    assert_eq!(replica_problem(&server, &a.group), None);
+    let _second: Server = syncing_replica_of(&server);
+    wait_until(|| lists_replicas(&server, 3));
+    expect_refused(a.renew(token), ErrorClass::Permanent);
+    a.end(&server);
+    let message: String = expect_refused(a.acquire_above(0), ErrorClass::Permanent);
+    assert!(message.contains("has 3 replicas") && message.contains("at most 2"), "{message}");
+    assert_absent(&server, a.group.lease());
+    assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains("--strict 3")));
 }
 
 #[test]

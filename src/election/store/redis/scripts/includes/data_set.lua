@@ -14,10 +14,11 @@ local function read_data_set(replicas)
   for replica in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)') do
     if not attached[replica] then attached[replica], count = true, count + 1 end
   end
-  -- The primary alone is no majority of two, so the group could never stop counting this replica.
-  if replicas == '0' and count > 0 then
-    return redis.error_reply('INVALID strict mode is configured for no replicas, but this server has ' .. count
-      .. ', so a failover could give two leaders; configure that number, or detach them')
+  -- The rule of `most_replicas` in store/strict.rs.
+  local most = replicas == '0' and 0 or replicas + 1
+  if count > most then
+    return redis.error_reply('INVALID this server has ' .. count .. ' replicas, but strict mode is configured for '
+      .. replicas .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number')
   end
   return id, count
 end
