@@ -1039,7 +1039,7 @@ impl Machine {
         let leader = holding.leader();
         let is_new = self.leader.as_ref() != Some(&leader);
         if is_new && self.is_candidate && holding.token.is_some() && !self.is_compatible(&holding) {
-            let (holder, strict) = (holding.holder, holding.strict);
+            let (holder, strict) = (holding.holder, holding.strict.map(|other| other.settings));
             out.push(Effect::StrictMismatch { operation, holder, strict });
         }
         self.set_leader(Some(leader), out);
@@ -1047,11 +1047,9 @@ impl Machine {
 
     /// Whether the holder's strict settings are safe beside this instance's.
     fn is_compatible(&self, holding: &HeldLease) -> bool {
-        // The reply lacks the holder's ttl, which is at least what remains of its lease.
-        let ttl: Duration = self.timing.ttl.max(holding.remaining.unwrap_or_default());
         match (self.timing.strict, holding.strict) {
-            (Some(own), Some(other)) => own == other || own.is_compatible(other, ttl),
-            (own, other) => own == other,
+            (Some(own), Some(other)) => own.is_compatible(other.settings, self.timing.ttl.max(other.ttl)),
+            (own, other) => own.is_none() && other.is_none(),
         }
     }
 

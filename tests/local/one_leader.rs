@@ -154,16 +154,21 @@ fn instances_of_a_group_that_are_not_alike_say_so() {
 
 #[test]
 fn a_ttl_above_the_longest_ttl_of_another_instance_is_reported() {
-    let store = MemoryStore::new();
-    let short = strict_builder(store.clone(), Strict::replicas(0)).start().expect("good options");
-    short.wait_for_leadership(CAP).expect("leads");
-    let long = strict_builder(store, Strict::replicas(0)).ttl(600 * MS).start().expect("good options");
-    // The first instance would wait 200 ms for a lease that may be lost with 600 ms left.
-    // The follower reports it, and after a stall that may be either of them.
-    let error = eventually(CAP, || short.on_error().try_recv().or_else(|_| long.on_error().try_recv()));
-    assert_eq!(error.kind(), ErrorKind::Permanent);
-    for part in ["longest ttl of 600ms", "longest ttl of 200ms", "must be alike"] {
-        assert!(error.to_string().contains(part), "{error} lacks {part:?}");
+    // The ttls are so close that the rest of the longer lease is below the shorter ttl.
+    for (first, second) in [(600 * MS, 599 * MS), (599 * MS, 600 * MS)] {
+        let store: MemoryStore = MemoryStore::new();
+        let start =
+            |ttl| strict_builder(store.clone(), Strict::replicas(0)).ttl(ttl).start().expect("good options");
+        let one: Elector = start(first);
+        one.wait_for_leadership(CAP).expect("leads");
+        thread::sleep(2 * MS);
+        let two: Elector = start(second);
+        // The follower reports it, and after a stall that may be either of them.
+        let error = eventually(CAP, || two.on_error().try_recv().or_else(|_| one.on_error().try_recv()));
+        assert_eq!(error.kind(), ErrorKind::Permanent);
+        for part in ["longest ttl of 600ms", "longest ttl of 599ms", "must be alike"] {
+            assert!(error.to_string().contains(part), "{error} lacks {part:?}");
+        }
     }
 }
 

@@ -448,7 +448,7 @@ fn strict_settings_change_in_a_rolling_deploy_without_an_error() {
         assert!(error.is_none(), "{error:?}");
         old = new;
     }
-    for (replicas, longest) in [(3, short), (1, 800 * MS)] {
+    for (replicas, longest) in [(3, short), (1, short - MS)] {
         let unsafe_step: Elector = start(replicas, longest, longest);
         eventually(CAP, || match unsafe_step.on_error().try_recv() {
             Ok(error) if error.to_string().contains("must be alike") => Ok(()),

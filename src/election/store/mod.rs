@@ -270,8 +270,15 @@ pub struct HeldLease {
     pub(crate) token: Option<u64>,
     /// How long the lease lasts if it is not renewed. `None` if it has no expiry, which no instance of ours writes.
     pub(crate) remaining: Option<Duration>,
-    /// The holder's strict settings, if it has any.
-    pub(crate) strict: Option<Strictness>,
+    /// The holder's settings, if it is strict.
+    pub(crate) strict: Option<StrictHolder>,
+}
+
+/// The settings of a lease holder in strict mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StrictHolder {
+    pub(crate) settings: Strictness,
+    pub(crate) ttl: Duration,
 }
 
 impl HeldLease {

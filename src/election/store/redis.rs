@@ -32,7 +32,9 @@ use super::strict::{
     CountedReplicas, DataSetId, Evaluation, PARKED_PREFIX, ReplicaWait, ScriptCall, ScriptReply,
     StrictRenewal, StrictState, Strictness, after_follow_up,
 };
-use super::{Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, Session, sealed};
+use super::{
+    Answer, HeldLease, KeptSessions, LeaseOperation, LeaseStore, Listener, Session, StrictHolder, sealed,
+};
 use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::InstanceId;
@@ -601,7 +603,7 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             held.holder = held.holder.with_metadata(metadata);
             let strict = match strict {
                 [] => None,
-                [replicas, longest] => parse_strictness(replicas, longest),
+                [replicas, longest, ttl] => parse_strict_holder(replicas, longest, ttl),
                 _ => return None,
             };
             // The token of a Go instance is empty. Anything else that is no token counts as missing, too.
@@ -625,10 +627,12 @@ fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Opti
     Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
 }
 
-/// Parses the holder's strict settings. `None` if they are not numbers.
-fn parse_strictness(replicas: &Value, longest: &Value) -> Option<Strictness> {
-    let longest = Duration::from_millis(text(longest)?.parse().ok()?);
-    Some(Strictness { replicas: text(replicas)?.parse().ok()?, longest })
+/// Parses the holder's strict settings. `None` if they are missing or not numbers.
+fn parse_strict_holder(replicas: &Value, longest: &Value, ttl: &Value) -> Option<StrictHolder> {
+    let duration = |millis: &Value| text(millis)?.parse().ok().map(Duration::from_millis);
+    let settings: Strictness =
+        Strictness { replicas: text(replicas)?.parse().ok()?, longest: duration(longest)? };
+    Some(StrictHolder { settings, ttl: duration(ttl)? })
 }
 
 /// Adds the data set at the end of a reply to its answer, with the replicas counted there. `None` if the reply is invalid.

@@ -1,12 +1,14 @@
 //! What strict changes for the machine: holds, and a lease that is gone before its time.
 
 use super::*;
+use crate::election::store::StrictHolder;
 use crate::election::store::strict::Strictness;
 
 const LONGEST: Duration = Duration::from_millis(3000);
 const STRICT: Timing = Timing { strict: Some(Strictness { replicas: 2, longest: LONGEST }), ..TIMING };
 
 fn held_by(holder: &str, token: Option<u64>, strict: Option<Strictness>) -> Result<Answer, CallError> {
+    let strict: Option<StrictHolder> = strict.map(|settings| StrictHolder { settings, ttl: 400 * MS });
     Ok(Answer::Held(HeldLease { holder: holder.into(), token, remaining: Some(400 * MS), strict }))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::super::strict::{
     CountedReplicas, DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness, most_replicas,
 };
-use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome};
+use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome, StrictHolder};
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::key::InstanceId;
 use crate::election::succession::RESERVED_RETRY;
@@ -311,7 +311,8 @@ impl GroupKeys {
         if let Some(term) = self.term.as_ref().filter(|term| term.holder == lease.holder)
             && !held.is_parked()
         {
-            (held.token, held.strict) = (Some(term.token), term.strict);
+            held.token = Some(term.token);
+            held.strict = term.strict.map(|settings| StrictHolder { settings, ttl: term.ttl });
         }
         Answer::Held(held)
     }

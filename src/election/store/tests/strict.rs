@@ -1,9 +1,9 @@
 //! Strict mode: when a win or a renewal counts, and when a lease is parked.
 
 use super::*;
-use crate::election::store::Finding;
 use crate::election::store::redis::command;
 use crate::election::store::strict::ScriptCall;
+use crate::election::store::{Finding, StrictHolder};
 use crate::server::wait::wait_until;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
@@ -80,7 +80,10 @@ fn the_first_lease_of_a_group_is_parked_and_the_next_one_is_not(store: &TestStor
     a.ttl = TTL;
     a = a.strict(0);
     let first = a.win();
-    assert_eq!(expect_held(b.acquire_above(0)).strict, a.strict);
+    assert_eq!(
+        expect_held(b.acquire_above(0)).strict,
+        a.strict.map(|settings| StrictHolder { settings, ttl: TTL })
+    );
     expect_answer(a.release(first), Answer::Released);
     let second = b.win();
     assert!(second > first);
@@ -493,7 +496,11 @@ fn the_largest_longest_ttl_of_a_group_counts() {
     let mut b = instance(&server.url(), "b").with_short_ttl();
     b.group = a.group.clone();
     a.win_at_once(&server);
-    assert_eq!(expect_held(b.acquire_above(0)).strict, a.strict, "and the settings can be compared");
+    assert_eq!(
+        expect_held(b.acquire_above(0)).strict.map(|holder| holder.settings),
+        a.strict,
+        "and the settings can be compared"
+    );
     server.command(&["DEL", a.group.lease()]);
     assert!(b.park() > TTL / 2, "a lease that vanished");
     b.end(&server);

@@ -143,7 +143,8 @@ fn in_strict_mode_a_reply_names_the_data_set() {
         let remaining = Some(Duration::from_millis(millis));
         Answer::Held(HeldLease { holder: holder.into(), token, remaining, strict })
     };
-    let known = Strictness { replicas: 3, longest: Duration::from_millis(9) };
+    let settings = Strictness { replicas: 3, longest: Duration::from_millis(9) };
+    let known = StrictHolder { settings, ttl: Duration::from_millis(8) };
     let won = Answer::Won { token: 42, ahead: Duration::ZERO };
     let abc = Some(DataSetId::from("abc"));
     let renewed = Answer::Renewed { left: Duration::from_millis(9), resign: false };
@@ -167,7 +168,7 @@ fn in_strict_mode_a_reply_names_the_data_set() {
         (RENEWS, "*3\r\n$6\r\nparked\r\n$7\r\nhold/me\r\n:7\r\n", None),
         (
             RENEWS,
-            "*6\r\n$4\r\nheld\r\n$3\r\nyou\r\n:5\r\n$2\r\n41\r\n$1\r\n3\r\n$1\r\n9\r\n",
+            "*7\r\n$4\r\nheld\r\n$3\r\nyou\r\n:5\r\n$2\r\n41\r\n$1\r\n3\r\n$1\r\n9\r\n$1\r\n8\r\n",
             Some((held("you", Some(41), 5, Some(known)), &None)),
         ),
         (

@@ -6,11 +6,11 @@ end
 -- The reply that somebody holds the lease, or that it is parked. The term key belongs to an earlier holder if the
 -- present one is a Go instance, and says nothing about a leader if the lease is parked.
 local function held(lease, term_key, holder)
-  local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'metadata', 'metadata_by')
+  local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by')
   local left = redis.call('PTTL', lease)
   if term[1] ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
-  local reply = {'held', holder, left, term[2] or '', term[3] or nil, term[4] or nil}
+  local reply = {'held', holder, left, term[2] or '', unpack(term, 3, 5)}
   -- A leader without metadata leaves its predecessor's in place.
-  if term[6] == holder then table.insert(reply, {term[5]}) end
+  if term[7] == holder then table.insert(reply, {term[6]}) end
   return reply
 end
