@@ -41,9 +41,9 @@ pub enum RenewErrorPolicy {
 /// - The Redis user needs the rights to `INFO` and `WAIT`.
 ///
 /// If the primary has one more replica than configured, the quorum includes it, so you can add a replica before you remove
-/// an old one. The settings can change in a rolling deploy: `replicas` by one at a time, and the longest ttl as long as it
-/// covers every instance's ttl. An instance reports a [`Permanent`](super::ErrorKind::Permanent) error if it notices another
-/// difference from the leader's settings, two extra replicas, or any replica although none is configured.
+/// an old one. The settings can change in a rolling deploy: `replicas` by one at a time, but not from or to 0, and the longest
+/// ttl as long as it covers every instance's ttl. An instance reports a [`Permanent`](super::ErrorKind::Permanent) error if it
+/// notices another difference from the leader's settings, two extra replicas, or any replica although none is configured.
 /// [The guide](crate::guide::guarantees#adding-and-removing-replicas) has the steps and the assumptions.
 ///
 /// Strict mode does not cover an old primary that was never demoted and gets its replicas back by hand.

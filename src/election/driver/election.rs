@@ -442,8 +442,8 @@ impl Election {
                 };
                 let message = format!(
                     "{holder}, which leads group {group:?}, is {}, and this instance is {}; \
-                     all instances of a group must be alike for strict mode to hold, except that replicas may differ \
-                     by one, and longest ttls as long as each covers every ttl",
+                     all instances of a group must be alike, except that replica counts above 0 may differ by one, \
+                     and longest ttls may differ if no instance's ttl exceeds any of them",
                     shown(strict),
                     shown(self.timing.strict),
                 );

@@ -65,9 +65,10 @@ impl Strictness {
     }
 
     /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
-    /// ttls. Majorities overlap if their counts differ by at most one.
+    /// ttls.
     pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
-        self.replicas.abs_diff(other.replicas) <= 1 && ttl <= self.longest.min(other.longest)
+        self.replicas.max(other.replicas) <= most_replicas(self.replicas.min(other.replicas))
+            && ttl <= self.longest.min(other.longest)
     }
 }
 

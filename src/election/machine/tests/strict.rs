@@ -80,6 +80,7 @@ fn a_stop_releases_a_vanished_lease() {
 #[test]
 fn a_leader_with_incompatible_strict_settings_is_reported_once() {
     let strict = |replicas, longest| Some(Strictness { replicas, longest });
+    let single: Timing = Timing { strict: strict(0, LONGEST), ..TIMING };
     for (timing, theirs, told) in [
         (STRICT, strict(2, LONGEST), None),
         (STRICT, strict(1, LONGEST * 2), None),
@@ -93,6 +94,8 @@ fn a_leader_with_incompatible_strict_settings_is_reported_once() {
         (STRICT, None, Some("strict mismatch: other with None replicas seen by acquire")),
         (TIMING, strict(2, LONGEST), Some("strict mismatch: other with Some(2) replicas seen by acquire")),
         (TIMING, None, None),
+        (single, strict(0, LONGEST * 2), None),
+        (single, strict(1, LONGEST), Some("strict mismatch: other with Some(1) replicas seen by acquire")),
     ] {
         let mut scene = Scene::new(timing);
         let lines: Vec<_> = told.into_iter().chain(["leader other 5"]).collect();
