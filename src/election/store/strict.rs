@@ -10,7 +10,7 @@
 //! The record is replicated, so it holds on both sides of a later partition, where each primary sees fewer. As in Raft,
 //! the count shrinks by one server at a time, and only with a quorum of the count before. `WAIT` does not say which
 //! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest
-//! ttl is taken for removed. The guide's page on guarantees says what that assumes.
+//! ttl counts as removed. The guide's page on guarantees says what that assumes.
 //!
 //! **Parked leases.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted, and the
 //! term key records the id with which the group's last lease was acknowledged. An instance that finds another id does
@@ -46,7 +46,7 @@ const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
 /// The checked settings of strict mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Strictness {
-    /// How many replicas the primary is meant to have. The quorum is never based on fewer.
+    /// The configured number of replicas. The quorum is never based on fewer.
     pub(crate) replicas: u32,
     /// The longest ttl of any instance of the group, in whole milliseconds.
     pub(crate) longest: Duration,

@@ -1,4 +1,4 @@
-//! Replicas that are added and removed, within the three assumptions that the guide states for an extra replica.
+//! Replicas that are added and removed, within the assumptions that the guide states for an extra replica.
 
 use super::super::chance::Chance;
 use super::super::plan::Nanos;

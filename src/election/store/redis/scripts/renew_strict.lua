@@ -1,4 +1,4 @@
--- Does what renew.lua does in strict mode, and records the expiry, the data set and further replicas.
+-- Does what renew.lua does in strict mode, and records the expiry, the data set and an extra replica.
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms), the number of replicas, and the data set that has acknowledged this term's renewals for
 -- the longest ttl, or an empty string.
