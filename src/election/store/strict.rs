@@ -339,7 +339,11 @@ pub(crate) fn after_follow_up(
 
 /// What to do if a group has lost the quorum of the replicas that it has counted.
 pub(crate) fn recount_advice(group: &Group) -> String {
-    format!("if the missing replicas are gone for good, run HDEL {} counted", group.term())
+    format!(
+        "restore the missing replicas; only if they are shut down for good, and so cannot have a leader of their own, \
+         run HDEL {} counted on the primary",
+        group.term()
+    )
 }
 
 /// The error if too few replicas have acknowledged an operation.
@@ -359,7 +363,9 @@ fn too_few_replicas(
     let mut message: String = format!(
         "strict mode needs {quorum} of the {replicas} replicas to acknowledge the lease {lease}: {cause}"
     );
-    if operation.strict.is_some_and(|configured| configured.quorum() < quorum) {
+    if let (Some(configured), Ok(count)) = (operation.strict, acknowledged)
+        && *count >= configured.quorum()
+    {
         message = format!("{message}; {}", recount_advice(&operation.group));
     }
     Some(CallError::new(Outcome::Unknown, class, message))

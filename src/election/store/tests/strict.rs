@@ -462,7 +462,7 @@ fn a_renewal_waits_for_the_quorum_of_the_counted_replicas() {
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
-    let (server, [_stays, promoted, moved]) = primary_with();
+    let (server, [stays, promoted, moved]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(2);
     let mut b: TestInstance = instance(&promoted.url(), "b").strict(2);
     b.group = a.group.clone();
@@ -484,6 +484,10 @@ fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
     let advice: String = format!("HDEL {} counted", a.group.term());
     assert!(error.to_string().contains(&advice), "{error}");
     assert!(replica_problem(&server, &a.group).is_some_and(|problem| problem.contains(&advice)));
+    stays.freeze();
+    let error: CallError = a.renew(token).expect_err("no replica answers");
+    assert!(!error.to_string().contains("HDEL"), "the configured quorum is missing, too: {error}");
+    stays.thaw();
     server.command(&advice.split(' ').collect::<Vec<_>>());
     a.keeps_term(token);
 }
