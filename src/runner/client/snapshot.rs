@@ -7,7 +7,9 @@ use std::{panic, thread};
 use super::inspector::Inspector;
 use super::monitor::Monitor;
 use crate::clock::Instant;
-use crate::election::{self, GroupKind, GroupStatus, RedisStore, RunOutcome, group_status, inspect_shards};
+use crate::election::{
+    self, GroupKind, GroupStatus, Reason, RedisStore, RunOutcome, TermEnd, group_status, inspect_shards,
+};
 use crate::panics::locked;
 use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
 use crate::runner::error::Error;
@@ -188,6 +190,16 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
         Some(found) => found.shards.iter().find(|shard| shard.leader.is_some()).map(|shard| &*shard.key),
         None => Some(&*group.status.lease.key),
     }));
-    let server = store.check_all_settings(readable.next().map_or("taskrunner", GroupSnapshot::name), &leases);
+    // The settings of a group that was shut down may be out of date.
+    let is_stopped = |group: &GroupSnapshot| {
+        let end: Option<TermEnd> = group.last_term.as_ref().and_then(|term| term.end);
+        group.status.lease.remaining.is_none() && end == Some(TermEnd::Released(Reason::Stopped))
+    };
+    let elections = readable.clone().filter(|group| group.shards.is_none() && !is_stopped(group));
+    let mut server =
+        store.check_all_settings(readable.next().map_or("taskrunner", GroupSnapshot::name), &leases);
+    if let Ok(findings) = &mut server {
+        findings.extend(store.check_quorums(elections.map(GroupSnapshot::name)));
+    }
     Snapshot { server, groups, stuck_after: STUCK_AFTER }
 }

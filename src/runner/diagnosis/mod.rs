@@ -102,6 +102,7 @@ fn of_server(finding: &Finding) -> Option<Problem> {
     let problem = match finding.subject {
         "memory" => Problem::critical(ProblemKind::Server, "Redis is at or near its memory limit"),
         "writes" => Problem::critical(ProblemKind::Server, "Redis cannot write to disk"),
+        "quorum" => Problem::critical(ProblemKind::Server, "A strict group has too few or too many replicas"),
         subject => Problem::warning(ProblemKind::Server, format!("Redis has an unsafe {subject} setting")),
     };
     let advice = capitalized(advice.replace("(--strict", "(taskrunner run --strict"));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use taskrunner::election::{Elector, RedisStore, RunLog, Shards};
+use taskrunner::election::{Elector, RedisStore, RunLog, Shards, Strict};
 use taskrunner::runner::{Monitor, ProblemKind};
 
 use super::Shop;
@@ -55,6 +55,17 @@ fn a_named_group_is_a_problem_until_it_has_a_leader() {
     let elector = Elector::builder(shop.server.url(), "billing").start().expect("it starts");
     eventually(CAP, || elector.leadership().ok_or("it follows"));
     assert!(shop.problems("--group billing").is_empty());
+}
+
+#[test]
+fn a_strict_group_without_its_replicas_is_critical() {
+    let shop: Shop = Shop::new();
+    let _elector: Elector = Elector::builder(shop.server.url(), "billing")
+        .strict(Strict::replicas(1))
+        .start()
+        .expect("it starts");
+    let problem = shop.reports("server", &["group billing", "needs 1 of 1", "Restore the missing replicas"]);
+    assert_eq!(problem["severity"], "critical");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas` or `memory`.
+    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `quorum` or `memory`.
     /// Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
@@ -177,6 +177,20 @@ impl RedisStore {
         Ok(findings)
     }
 
+    /// A finding for each of these groups that is strict and has too few or too many replicas. Blocks for at most 1 s, and
+    /// skips groups that it cannot read.
+    #[cfg(feature = "runner")]
+    pub(crate) fn check_quorums<'a>(&self, groups: impl Iterator<Item = &'a str>) -> Vec<Finding> {
+        let Ok(mut session) = self.lend_check_session() else { return Vec::new() };
+        let deadline: Deadline = Deadline::new(Instant::now() + INSPECT_LIMIT / 2, &session.waker());
+        let check = |name: &str| -> Option<Finding> {
+            let group: Group = Group::new(name).ok()?;
+            let (Some(configured), counted) = session.replica_counts(&group, &deadline) else { return None };
+            quorum_problem(&group, &session.info(group.lease(), &deadline).ok()?, configured, counted)
+        };
+        groups.filter_map(check).collect()
+    }
+
     fn lend_check_session(&self) -> Result<LentSession<'_, RedisSession>, Error> {
         let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
         LentSession::new(self.kept.as_ref().map(|kept| &kept.1), open).map_err(Error::session)
@@ -194,18 +208,22 @@ impl RedisSession {
 
     /// What the text of INFO means for this group, given the settings of its last leader.
     fn judge_for(&mut self, group: &Group, info: &str, deadline: &Deadline) -> Vec<Finding> {
-        let reply: Reply =
-            self.call(group.lease(), cmd("HMGET").arg(group.term()).arg("replicas").arg("counted"), deadline);
-        let (configured, counted): (Option<u32>, Option<u32>) =
-            reply.ok().and_then(|reply| from_redis_value(reply).ok()).unwrap_or_default();
+        let (configured, counted): (Option<u32>, Option<u32>) = self.replica_counts(group, deadline);
         let mut findings: Vec<Finding> = judge(info, configured.is_some());
         if let Some(problem) =
             configured.and_then(|configured| quorum_problem(group, info, configured, counted))
         {
-            findings.retain(|finding| finding.subject != problem.subject);
+            findings.retain(|finding| finding.subject != "replicas");
             findings.push(problem);
         }
         findings
+    }
+
+    /// The configured and the counted replicas in the term key. `None` for a field that is missing or cannot be read.
+    fn replica_counts(&mut self, group: &Group, deadline: &Deadline) -> (Option<u32>, Option<u32>) {
+        let reply: Reply =
+            self.call(group.lease(), cmd("HMGET").arg(group.term()).arg("replicas").arg("counted"), deadline);
+        reply.ok().and_then(|reply| from_redis_value(reply).ok()).unwrap_or_default()
     }
 
     /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
@@ -286,22 +304,23 @@ fn write_problems(info: &str) -> Vec<Finding> {
 /// The finding if strict mode lets nobody lead with the replicas in INFO.
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
     let attached: u32 = info.lines().find_map(|line| line.strip_prefix("connected_slaves:"))?.parse().ok()?;
+    let name: &str = group.name();
     let most: u32 = most_replicas(configured);
     if attached > most {
         let text: String = format!(
-            "nobody can lead: --strict {configured} is safe with at most {most}, and finds {attached}"
+            "nobody can lead group {name}: --strict {configured} allows at most {most} replicas, and finds {attached}"
         );
         let advice: String = format!("detach {}, or use --strict {attached}", attached - most);
-        return Some(Finding::problem("replicas", text, advice));
+        return Some(Finding::problem("quorum", text, advice));
     }
     let replicas: u32 = configured.max(counted.unwrap_or(0));
     let quorum: u32 = replicas.div_ceil(2);
     (attached < quorum).then(|| {
         let text: String =
-            format!("nobody can lead: strict mode needs {quorum} of {replicas}, and finds {attached}");
+            format!("nobody can lead group {name}: strict mode needs {quorum} of {replicas} replicas, and finds {attached}");
         match attached < configured.div_ceil(2) {
-            true => Finding::problem("replicas", text, "restore the missing replicas"),
-            false => Finding::problem("replicas", text, recount_advice(group)),
+            true => Finding::problem("quorum", text, "restore the missing replicas"),
+            false => Finding::problem("quorum", text, recount_advice(group)),
         }
     })
 }

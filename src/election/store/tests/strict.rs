@@ -175,7 +175,7 @@ fn primary_with<const REPLICAS: usize>() -> (Server, [Server; REPLICAS]) {
 fn replica_problem(server: &Server, group: &Group) -> Option<String> {
     let findings: Vec<Finding> =
         store(&server.url()).check_settings(group.name()).expect("the server answers");
-    findings.iter().find(|it| it.subject == "replicas" && it.advice.is_some()).map(Finding::to_string)
+    findings.iter().find(|it| it.subject == "quorum").map(Finding::to_string)
 }
 
 fn data_set(server: &Server) -> String {
