@@ -195,11 +195,16 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
         let end: Option<TermEnd> = group.last_term.as_ref().and_then(|term| term.end);
         group.status.lease.remaining.is_none() && end == Some(TermEnd::Released(Reason::Stopped))
     };
-    let elections = readable.clone().filter(|group| group.shards.is_none() && !is_stopped(group));
+    // One shard stands for all, since they share their settings and their server.
+    let elections = readable.clone().filter_map(|group| match &group.shards {
+        Some(found) if found.members.is_empty() => None,
+        Some(found) => Some((group.name(), Some(&*found.shards.first()?.name))),
+        None => (!is_stopped(group)).then_some((group.name(), None)),
+    });
     let mut server =
         store.check_all_settings(readable.next().map_or("taskrunner", GroupSnapshot::name), &leases);
     if let Ok(findings) = &mut server {
-        findings.extend(store.check_quorums(elections.map(GroupSnapshot::name)));
+        findings.extend(store.check_quorums(elections));
     }
     Snapshot { server, groups, stuck_after: STUCK_AFTER }
 }

@@ -69,6 +69,20 @@ fn a_strict_group_without_its_replicas_is_critical() {
 }
 
 #[test]
+fn strict_shards_without_their_replicas_are_critical() {
+    let shop = Shop::new();
+    let _shards = Shards::builder(shop.server.url(), "billing", ["a"])
+        .strict(Strict::replicas(1))
+        .start()
+        .expect("it starts");
+    let monitor = Monitor::new(RedisStore::open(&shop.server.url()).expect("a good URL"));
+    eventually(CAP, || {
+        let problems = format!("{:?}", monitor.snapshot().expect("it answers").problems());
+        problems.contains("needs 1 of 1").then_some(()).ok_or(problems)
+    });
+}
+
+#[test]
 fn one_command_waits_to_tell_an_unheld_shard_from_a_handover() {
     let shop = Shop::new();
     let join = || {

@@ -178,13 +178,17 @@ impl RedisStore {
     }
 
     /// A finding for each of these groups that is strict and has too few or too many replicas. Blocks for at most 1 s, and
-    /// skips groups that it cannot read.
+    /// skips groups that it cannot read. A sharded group comes with the name of a shard.
     #[cfg(feature = "runner")]
-    pub(crate) fn check_quorums<'a>(&self, groups: impl Iterator<Item = &'a str>) -> Vec<Finding> {
+    pub(crate) fn check_quorums<'a>(
+        &self,
+        groups: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Vec<Finding> {
         let Ok(mut session) = self.lend_check_session() else { return Vec::new() };
         let deadline: Deadline = Deadline::new(Instant::now() + INSPECT_LIMIT / 2, &session.waker());
-        let check = |name: &str| -> Option<Finding> {
+        let check = |(name, shard): (&str, Option<&str>)| -> Option<Finding> {
             let group: Group = Group::new(name).ok()?;
+            let group: Group = shard.map(|shard| group.shard(shard)).unwrap_or(group);
             let (Some(configured), counted) = session.replica_counts(&group, &deadline) else { return None };
             quorum_problem(&group, &session.info(group.lease(), &deadline).ok()?, configured, counted)
         };
