@@ -390,7 +390,7 @@ impl Elector {
         if !is_driver_left && let Some(driver) = self.threads().driver.take() {
             driver.join();
         }
-        let lookups_left: usize = self.lookups.wait(until.min(Instant::now() + self.timing.call_limit));
+        let lookups_until: Instant = until.min(Instant::now() + self.timing.call_limit);
         // The callbacks' threads end after the driver. They get time for that even if the driver has used up all of it.
         let until = || until.max(Instant::now() + THREAD_END_LIMIT);
         let callbacks: Vec<_> =
@@ -409,7 +409,7 @@ impl Elector {
             ("the election", driver_left),
             ("a callback", callbacks_left),
             ("the leader work", works_left),
-            ("the look-up of a name", lookups_left),
+            ("the look-up of a name", self.lookups.wait(lookups_until)),
         ];
         left.into_iter().flat_map(|(what, threads)| vec![what; threads]).collect()
     }

@@ -348,7 +348,6 @@ impl Shards {
         };
         wait("the election", &self.coordinator_ended, until + SLACK);
         let lookups_until: Instant = until.min(Instant::now() + self.timing.call_limit);
-        let lookups_left: usize = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();
         let until = until.max(Instant::now() + THREAD_END_LIMIT);
         if self.owner.role_of_caller() != Some(ThreadRole::Callback) {
             self.callbacks_ended.iter().for_each(|ended| wait("a callback", ended, until));
@@ -358,6 +357,7 @@ impl Shards {
             work.ended().iter().for_each(|ended| wait("the leader work", ended, until));
             work.join_ended();
         }
+        let lookups_left: usize = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();
         let mut threads = locked(&self.threads);
         threads.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
         running.extend(vec!["the look-up of a name"; lookups_left]);
