@@ -185,7 +185,7 @@ impl Proxy {
     /// Sets both directions for the clients at this address, whatever is set for the others.
     pub(crate) fn set_from(&self, client: IpAddr, to_server: Flow, to_client: Flow) {
         self.request(|settings| {
-            _ = Arc::make_mut(&mut settings.by_client).insert(client, (to_server, to_client))
+            _ = Arc::make_mut(&mut settings.by_client).insert(client, (to_server, to_client));
         });
     }
 

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 
-use super::instance::{Health, JOBS, Order, QUEUES, keys, lease_key};
+use super::instance::{Health, JOBS, Order, QUEUES, keys};
 use super::network::{HOLE, Host, INSTANCES, Link, Network};
 use super::record::Event;
 use super::schedule::{Act, Fault, OnData, OnInstance, OnNetwork, OnServer, Round};
@@ -54,7 +54,7 @@ fn cause(setup: &Setup, Fault { act, lasts, seed, .. }: Fault) -> Option<String>
         }
         Act::Server(act) => on_server(servers, if dice.random() { primary } else { member }, act, lasts),
         Act::Sentinel(act) => on_server(servers, sentinel?, act, lasts),
-        Act::Data(act) => on_data(servers, JOBS.choose(&mut dice)?.group, act, lasts),
+        Act::Data(act) => on_data(servers, &mut dice, act, lasts),
         Act::Partition => {
             // Usually the primary is on the smaller side, with some of the instances.
             let side = Vec::from_iter(network.hosts().filter(|host| match host {
@@ -174,15 +174,16 @@ fn on_server(servers: &Servers, node: usize, act: OnServer, lasts: Duration) -> 
     Some(format!("node {node}"))
 }
 
-fn on_data(servers: &Servers, group: &str, act: OnData, lasts: Duration) -> Option<String> {
-    let (server, lease) = (servers.claim(0)?, lease_key(group));
+fn on_data(servers: &Servers, dice: &mut StdRng, act: OnData, lasts: Duration) -> Option<String> {
+    let (server, job) = (servers.claim(0)?, JOBS.choose(dice)?);
+    let (lease, term) = job.keys(job.names().choose(dice)?);
     match act {
         OnData::DeleteLease => server.command(&["DEL", &lease]),
         OnData::OverwriteLease => {
             server.command(&["SET", &lease, "a-third-party", "PX", &lasts.as_millis().to_string()])
         }
-        OnData::DeleteTerm => server.command(&["DEL", &format!("{{{lease}}}:term")]),
+        OnData::DeleteTerm => server.command(&["DEL", &term]),
         OnData::FlushAll => server.command(&["FLUSHALL"]),
     };
-    Some(if act == OnData::FlushAll { "node 0" } else { group }.to_owned())
+    Some(if act == OnData::FlushAll { "node 0" } else { job.group }.to_owned())
 }

@@ -75,6 +75,7 @@ fn run(topology: Topology) {
         assert!(wrong.is_empty(), "{run}, round {number}:\n{}", wrong.join("\n"));
     }
     drop(setup);
+    assert!(seconds < 300 || judge.has_evidence(), "{run}: too little has happened:\n{}", judge.figures);
 
     eprintln!("{topology:?}, CHAOS_SEED={seed}: no promise was broken\n{}", judge.figures);
     if kept.is_none() {

@@ -66,7 +66,7 @@ impl Network {
         &self.nodes[node]
     }
 
-    /// Leads a node's proxies to the port on which it listens.
+    /// Points a node's proxies at the port on which it listens.
     pub(super) fn connect(&self, node: usize, port: u16) {
         let Proxies { data, bus, instances } = &self.nodes[node];
         instances.iter().chain([data]).for_each(|proxy| proxy.retarget((Ipv4Addr::LOCALHOST, port).into()));

@@ -15,15 +15,14 @@ fail() {
 
 REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER CHAOS_SECONDS=${CHAOS_SECONDS:-1800} SOAK_FULL=1
-out=$PWD/target/planted chosen=" $* " runs=()
-declare -A setups=() verdicts=()
+out=$PWD/target/planted chosen=" $* " noticed=0
 rm -rf "$out/source" && mkdir -p "$out/source"
 cp -r Cargo.* README.md src tests benches "$out/source"
 cd "$out/source"
 
-# Builds the test with a bug. Takes its name, the set-up, the expected verdict, a file, the correct code, and its replacement.
+# Takes the bug's name, the set-up, the expected verdict, a file, the correct code, and its replacement.
 plant() {
-    local name=$1 setup=$2 verdict=$3 file=$4 correct=$5 wrong=$6 text program
+    local name=$1 setup=$2 verdict=$3 file=$4 correct=$5 wrong=$6 text program from found
     [[ $chosen = '  ' || $chosen = *" $name "* ]] || return 0
     text=$(<"$file")
     [[ $text = *"$correct"* ]] || fail "$file no longer has this code: $correct"
@@ -31,20 +30,15 @@ plant() {
     program=$(cargo test --no-run --test soak --target-dir "$out/build" --message-format json-render-diagnostics |
         grep -o '[^"]*/deps/soak-[0-9a-f]*' | tail -1)
     printf '%s\n' "$text" >"$file"
-    rm -rf "${out:?}/$name" && mkdir "$out/$name" && cp "$program" "$out/$name/soak"
-    setups[$name]=$setup verdicts[$name]=$verdict
-}
-
-# Runs a planted bug until the judge objects.
-search() {
-    local name=$1 from=$SECONDS found
-    cd "$out/$name"
-    CHAOS_DIR=$PWD ./soak --nocapture "the_promises_hold_on_${setups[$name]}" >verdict 2>&1 || true
-    found=$(grep -E -m1 "^(${verdicts[$name]}): " verdict) || fail "$name was not noticed; see $PWD/verdict"
+    rm -rf "${out:?}/$name" && mkdir "$out/$name"
+    from=$SECONDS
+    CHAOS_DIR=$out/$name "$program" --nocapture "the_promises_hold_on_$setup" >"$out/$name/verdict" 2>&1 || true
+    found=$(grep -E -m1 "^($verdict)" "$out/$name/verdict") || fail "$name was not noticed; see $out/$name/verdict"
     printf '%s was noticed after %d s: %s\n' "$name" "$((SECONDS - from))" "$found"
+    noticed=$((noticed + 1))
 }
 
-plant lease-without-replicas sentinel 'two leaders' src/election/store/strict.rs \
+plant lease-without-replicas sentinel 'two leaders: strict-' src/election/store/strict.rs \
     'self.replicas.div_ceil(2)' '0'
 plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection/mod.rs \
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
@@ -55,11 +49,4 @@ plant failed-job-keeps-lease one_server 'no working leader' src/election/machine
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
     '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'
 
-[ "${#setups[@]}" -gt 0 ] || fail "no bug is called $*"
-for name in "${!setups[@]}"; do
-    search "$name" &
-    runs+=($!)
-done
-status=0
-for run in "${runs[@]}"; do wait "$run" || status=1; done
-exit "$status"
+[ "$noticed" -gt 0 ] || fail "no bug is called $*"

@@ -67,6 +67,8 @@ pub(super) enum Event {
         kind: String,
         message: String,
     },
+    /// The token of each elector's leader, as far as this instance knows.
+    Knows(Vec<Option<u64>>),
     /// One producer has stopped dispatching until the next round.
     Paused,
 
@@ -110,17 +112,15 @@ pub(super) enum Event {
     Stalled {
         since: u64,
     },
-    /// What the queues still had when the test stopped waiting for them.
-    Drained {
-        left: Vec<String>,
-    },
+    /// The test has stopped waiting for the queues.
+    Drained,
     /// A critical problem that was still reported when the test stopped waiting.
     Problem {
         kind: String,
         group: Option<String>,
         text: String,
     },
-    /// A process has done something that no fault explains.
+    /// A process has done something that no fault explains, or a wait after the faults has timed out.
     Trouble(String),
 }
 

@@ -1,6 +1,6 @@
 //! The end of a round: waits for the jobs, the queues and the problems, and records what it sees. It judges nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,22 +25,26 @@ pub(super) const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) fn run(setup: &Setup, round: &Round, history: &mut Reader) {
     (0..INSTANCES).for_each(|machine| setup.order(machine, Order::Dispatch(false)));
-    setup.servers.wait_until_whole();
+    setup.servers.wait_until_healthy();
     setup.recorder.add(Event::Calm);
     wait_for_jobs(setup, history);
     break_a_leader(setup, round.seed, history);
 
     let monitor = Monitor::new(RedisStore::open(&setup.servers.url()).expect("a valid URL"));
     let paused = |lines: &[Line]| lines.iter().filter(|line| line.event == Event::Paused).count();
-    wait(setup, || paused(history.lines()) == INSTANCES * PRODUCERS);
-    let (mut left, mut empty_looks) = (Vec::new(), 0);
+    expect(setup, "the producers do not pause", || paused(history.lines()) == INSTANCES * PRODUCERS);
+    let (mut left, mut empty_polls) = (Vec::new(), 0);
     wait(setup, || {
-        // One look can miss a task that moves between two keys.
-        left = work_left(&monitor, empty_looks >= 3).unwrap_or_else(|error| vec![error.to_string()]);
-        empty_looks = if left.is_empty() { empty_looks + 1 } else { 0 };
-        empty_looks > 3
+        // One poll can miss a task that moves between two keys.
+        left = work_left(&monitor, empty_polls >= 3).unwrap_or_else(|error| vec![error.to_string()]);
+        empty_polls = if left.is_empty() { empty_polls + 1 } else { 0 };
+        empty_polls > 3
     });
-    setup.recorder.add(Event::Drained { left });
+    setup.recorder.add(Event::Drained);
+    if !left.is_empty() {
+        setup.recorder.add(Event::Trouble(format!("work is left: {left:?}")));
+    }
+    wait_for_agreement(setup, history);
     record_problems(setup, &monitor);
     (0..INSTANCES).for_each(|machine| drop(setup.claim(machine)));
 }
@@ -48,9 +52,24 @@ pub(super) fn run(setup: &Setup, round: &Round, history: &mut Reader) {
 /// Waits until every job has done some new work.
 pub(super) fn wait_for_jobs(setup: &Setup, history: &mut Reader) {
     let since = now_us();
-    wait(setup, || {
+    expect(setup, "a job does not run", || {
         let working = BTreeSet::from_iter(workers(history.lines(), since).map(|(job, _)| job));
         working.len() == JOBS.iter().flat_map(Job::names).count()
+    });
+}
+
+/// Waits until all instances name the same leaders.
+fn wait_for_agreement(setup: &Setup, history: &mut Reader) {
+    let since = now_us();
+    expect(setup, "the instances disagree on the leaders", || {
+        let views = BTreeMap::from_iter(history.lines().iter().filter_map(|line| match &line.event {
+            Event::Knows(tokens) if line.at > since => Some((&line.by, tokens)),
+            _ => None,
+        }));
+        let agree = views.len() == INSTANCES
+            && views.values().all(|it| !it.contains(&None) && Some(it) == views.values().next());
+        (0..INSTANCES).filter(|_| !agree).for_each(|machine| setup.order(machine, Order::NameLeaders));
+        agree
     });
 }
 
@@ -76,7 +95,7 @@ fn break_a_leader(setup: &Setup, seed: u64, history: &mut Reader) {
     setup.order(machine, Order::Be(Health::Working));
 }
 
-/// What the queues have. If `cancels`, it cancels the batches that still wait, as the guide advises for lost members.
+/// The work left in the queues. If `cancels`, it cancels the batches that still wait, as the guide advises for lost members.
 fn work_left(monitor: &Monitor, cancels: bool) -> Result<Vec<String>, Box<dyn Error>> {
     let mut left = Vec::new();
     for queue in QUEUES {
@@ -121,14 +140,24 @@ fn record_problems(setup: &Setup, monitor: &Monitor) {
     }
 }
 
+fn expect(setup: &Setup, otherwise: &str, holds: impl FnMut() -> bool) {
+    if !wait(setup, holds) {
+        setup.recorder.add(Event::Trouble(otherwise.to_owned()));
+    }
+}
+
 /// Waits for a condition, for longer than any bound of the judge. Records when the machine stalls meanwhile.
-fn wait(setup: &Setup, mut holds: impl FnMut() -> bool) {
+fn wait(setup: &Setup, mut holds: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
-    while !holds() && began.elapsed() < 2 * CAP {
+    while began.elapsed() < 2 * CAP {
+        if holds() {
+            return true;
+        }
         let since = now_us();
         thread::sleep(250 * MS);
         if now_us() > since + us(300 * MS) {
             setup.recorder.add(Event::Stalled { since });
         }
     }
+    false
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use taskrunner::election::{Demotion, Elector, Leadership, RenewErrorPolicy, Shards, Strict, WorkResult};
 
-use super::{Health, Instance};
+use super::{Health, Instance, digest, lease_key};
 use crate::chaos::MS;
 use crate::chaos::record::{Event, Span};
 use crate::support::stalls::{now_us, us};
@@ -37,6 +37,25 @@ enum Style {
     Shards,
 }
 
+pub(super) enum Candidate {
+    Elector(Box<Elector>),
+    Shards(Box<Shards>),
+}
+
+impl Candidate {
+    pub(super) fn elector(&self) -> Option<&Elector> {
+        if let Self::Elector(elector) = self { Some(elector) } else { None }
+    }
+
+    pub(super) fn stop(self, instance: &Instance) {
+        let stopped = match self {
+            Self::Elector(elector) => elector.stop(),
+            Self::Shards(shards) => shards.stop(),
+        };
+        stopped.unwrap_or_else(|error| instance.record_error(error.kind(), error));
+    }
+}
+
 /// Sets the options that the builders of electors and shards have in common.
 macro_rules! configure {
     ($builder:expr, $job:expr, $settings:expr) => {{
@@ -58,20 +77,29 @@ impl Job {
         }
     }
 
+    /// The lease key and the term key for one of its names.
+    pub(in crate::chaos) fn keys(&self, name: &str) -> (String, String) {
+        let lease = lease_key(self.group);
+        let shard = format!("{{{lease}}}:shard:{}", digest(name));
+        match self.style {
+            Style::Shards => (shard.clone(), format!("{shard}:term")),
+            Style::Callbacks | Style::Work => (lease.clone(), format!("{{{lease}}}:term")),
+        }
+    }
+
     /// Each deploy changes it.
     pub(in crate::chaos) fn longest_ttl(&self, version: u32) -> Duration {
         self.ttl + version % 2 * 500 * MS
     }
 
-    /// Contends until the result is dropped.
-    pub(super) fn start(&'static self, instance: &'static Instance) -> Box<dyn Send> {
+    pub(super) fn start(&'static self, instance: &'static Instance) -> Candidate {
         let (store, group) = (instance.store.clone(), self.group);
         if self.style == Style::Shards {
             let builder = configure!(Shards::builder(store, group, self.names()), self, instance.settings)
                 .lead(|shard, leadership| work(instance, shard, &leadership))
                 .on_demote(|shard, demotion| record_end(instance, shard, &demotion))
                 .on_error(|_, error| instance.record_error(error.kind(), error));
-            return Box::new(builder.start().expect("valid options"));
+            return Candidate::Shards(Box::new(builder.start().expect("valid options")));
         }
         let builder = configure!(Elector::builder(store, group), self, instance.settings)
             .on_demote(|demotion| record_end(instance, group, &demotion))
@@ -88,7 +116,7 @@ impl Job {
             }),
             _ => builder.lead(|leadership| work(instance, group, &leadership)),
         };
-        Box::new(builder.start().expect("valid options"))
+        Candidate::Elector(Box::new(builder.start().expect("valid options")))
     }
 }
 

@@ -42,6 +42,7 @@ pub(super) struct Settings {
 pub(super) enum Order {
     Dispatch(bool),
     Be(Health),
+    NameLeaders,
 }
 
 /// What the instance's jobs and tasks do.
@@ -70,9 +71,12 @@ impl Instance {
     }
 }
 
-pub(super) fn lease_key(group: &str) -> String {
-    let digest = base32::encode(base32::Alphabet::Rfc4648 { padding: true }, &Sha1::digest(group));
-    format!("taskrunner:leader:{digest}")
+fn digest(name: &str) -> String {
+    base32::encode(base32::Alphabet::Rfc4648 { padding: true }, &Sha1::digest(name))
+}
+
+fn lease_key(group: &str) -> String {
+    format!("taskrunner:leader:{}", digest(group))
 }
 
 /// The name of each group and queue, with a key in its cluster slot.
@@ -103,11 +107,15 @@ fn main() {
     for line in io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line).expect("an order") {
             Order::Dispatch(is_on) => instance.dispatches.store(is_on, Ordering::Relaxed),
+            Order::NameLeaders => {
+                let electors = jobs.iter().filter_map(jobs::Candidate::elector);
+                instance.recorder.add(Event::Knows(electors.map(|it| it.status().leader?.token).collect()));
+            }
             Order::Be(health) => *instance.health.lock().expect("nothing panics under this lock") = health,
         }
     }
     thread::scope(|scope| {
-        jobs.into_iter().for_each(|job| _ = scope.spawn(|| drop(job)));
+        jobs.into_iter().for_each(|job| _ = scope.spawn(|| job.stop(instance)));
         if let Err(error) = runner.stop(SECOND) {
             instance.record_error(error.kind(), error);
         }

@@ -86,11 +86,12 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
                 if term.token == earlier.token {
                     verdict.broken(None, what("repeated token"));
                 } else if both.from < earlier.span().to {
-                    verdict.broken(two_leases(job, both, losses), what("two leaders"));
+                    verdict.broken(two_leases(job, [earlier, term], both, losses), what("two leaders"));
                 } else if term.token < earlier.token {
-                    // Of two leases at once, the older can be noticed later, but only within its ttl.
+                    // If two leases overlap, the older term's job can start later, but only within its ttl.
                     let both = Span { from: earlier.valid.from, to: term.valid.from };
-                    let exception = two_leases(job, both, losses).filter(|_| both.length() < us(job.ttl));
+                    let exception = two_leases(job, [earlier, term], both, losses)
+                        .filter(|_| both.length() < us(job.ttl));
                     verdict.broken(exception, what("smaller token"));
                 }
             }
@@ -99,7 +100,7 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
 }
 
 /// Why two instances may have held the lease throughout this span.
-fn two_leases(job: &Job, both: Span, losses: &Losses) -> Option<Exception> {
+fn two_leases(job: &Job, terms: [&Term; 2], both: Span, losses: &Losses) -> Option<Exception> {
     if job.is_strict {
         return None;
     }
@@ -114,10 +115,14 @@ fn two_leases(job: &Job, both: Span, losses: &Losses) -> Option<Exception> {
     losses.failovers(job.group).find(|it| covers(Span { from: it.promoted, ..it.writes }))?;
     // Once a partition has healed, the news needs a Sentinel's next hello and an instance's next poll.
     let is_recent =
-        |partition: &Span| partition.from < both.to && both.to <= partition.to + ttl + us(3 * SECOND);
+        |partition: Span| partition.from < both.to && both.to <= partition.to + ttl + us(3 * SECOND);
     if both.length() <= ttl {
         Some(exceptions::MISSING_LEASE)
     } else {
-        losses.partitions.iter().any(is_recent).then_some(exceptions::OLD_PRIMARY)
+        terms
+            .iter()
+            .flat_map(|term| losses.partitions(&term.by))
+            .any(is_recent)
+            .then_some(exceptions::OLD_PRIMARY)
     }
 }

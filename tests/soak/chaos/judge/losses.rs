@@ -1,10 +1,10 @@
-//! When Redis itself may have lost writes, and those of which job or queue.
+//! When Redis itself may have lost writes, and which jobs and queues that affects.
 
 use std::collections::BTreeMap;
 
 use crate::chaos::SECOND;
 use crate::chaos::record::{Event, Line, Span};
-use crate::chaos::schedule::{Act, OnServer};
+use crate::chaos::schedule::{Act, OnData, OnNetwork, OnServer};
 use crate::chaos::servers::Topology;
 use crate::support::stalls::us;
 
@@ -16,14 +16,15 @@ pub(super) struct Losses {
     failovers: Vec<Failover>,
     /// Each fault that has erased data, with its target. It lasts until replication has spread or repaired the loss.
     erasures: Vec<(String, Span)>,
-    /// The faults that can keep an instance from learning of a failover.
-    pub(super) partitions: Vec<Span>,
+    /// The faults that can keep an instance from learning of a failover, with its machine if they affect only one.
+    partitions: Vec<(Option<String>, Span)>,
 }
 
 /// A promotion, or the restart of a primary.
 #[derive(Clone, Copy)]
 pub(super) struct Failover {
     set: usize,
+    server: usize,
     /// The promotion came after this.
     pub(super) promoted: u64,
     /// The writes at risk: from the last that all servers had, until they agreed again.
@@ -49,10 +50,10 @@ impl Losses {
         let agreed_after = |set, at| agreed(set).find(|it| it.from >= at).map_or(u64::MAX / 2, |it| it.to);
         for &Line { at, ref event, .. } in lines {
             match *event {
-                Event::Primary { set, since, .. } => {
+                Event::Primary { set, server, since } => {
                     let from = agreed(set).rfind(|it| it.to <= since).map_or(0, |it| it.from);
                     let writes = Span { from, to: agreed_after(set, at) };
-                    self.failovers.push(Failover { set, promoted: since, writes });
+                    self.failovers.push(Failover { set, server, promoted: since, writes });
                 }
                 Event::Placed { ref name, set } => {
                     self.places.insert(name.clone(), vec![(set, Span { from: 0, to: 0 })]);
@@ -68,26 +69,32 @@ impl Losses {
                     }
                 }
                 Event::Fault { act, ref target, since } => {
-                    if act.erases_data() {
-                        let set = self.set_of(target).filter(|_| self.topology != Topology::Single);
+                    if act.erases_data() && act != Act::Data(OnData::DeleteTerm) {
+                        let set = server(target)
+                            .map(|it| self.topology.set_of(it))
+                            .filter(|_| self.topology != Topology::Single);
                         let to = set.map_or(at, |set| agreed_after(set, at));
                         self.erasures.push((target.clone(), Span { from: since, to }));
                     }
-                    if let Act::Partition
-                    | Act::Network(_)
-                    | Act::Sentinel(_)
-                    | Act::Server(OnServer::CutOff) = act
-                    {
-                        self.partitions.push(Span { from: since, to: at });
-                    }
+                    let machine = match act {
+                        Act::Network(OnNetwork::Reset | OnNetwork::Close) => continue,
+                        Act::Network(_) => Some(target.clone()),
+                        Act::Partition | Act::Sentinel(_) | Act::Server(OnServer::CutOff) => None,
+                        _ => continue,
+                    };
+                    self.partitions.push((machine, Span { from: since, to: at }));
                 }
                 _ => {}
             }
         }
     }
 
-    fn set_of(&self, target: &str) -> Option<usize> {
-        Some(self.topology.set_of(target.strip_prefix("node ")?.parse().ok()?))
+    /// When this instance may have been unable to learn of a failover.
+    pub(super) fn partitions(&self, instance: &str) -> impl Iterator<Item = Span> {
+        self.partitions
+            .iter()
+            .filter(|it| it.0.as_ref().is_none_or(|machine| instance.starts_with(machine)))
+            .map(|it| it.1)
     }
 
     /// Whether the set has had keys of this job or queue. Any other name stands for keys all over the cluster.
@@ -101,10 +108,10 @@ impl Losses {
 
     /// An emptied replica loses nothing, unless it is promoted before it has its data back.
     pub(super) fn erasures(&self, name: &str) -> impl Iterator<Item = Span> {
-        let counts = move |(target, span): &&(String, Span)| match self.set_of(target) {
+        let counts = move |(target, span): &&(String, Span)| match server(target) {
             None => target == name,
             Some(_) if self.topology == Topology::Single => true,
-            Some(set) => self.failovers(name).any(|it| it.set == set && it.writes.meets(*span)),
+            Some(emptied) => self.failovers(name).any(|it| it.server == emptied && it.writes.meets(*span)),
         };
         self.erasures.iter().filter(counts).map(|it| it.1)
     }
@@ -118,4 +125,9 @@ impl Losses {
             Some(Span { to: to.max(span.to), ..span })
         })
     }
+}
+
+/// The server that a fault's target names.
+fn server(target: &str) -> Option<usize> {
+    target.strip_prefix("node ")?.parse().ok()
 }

@@ -48,6 +48,8 @@ pub(super) struct Figures {
     terms: usize,
     tasks: usize,
     durable_tasks: usize,
+    results: usize,
+    batches: usize,
     longest_gap: u64,
     longest_calm_gap: u64,
     longest_drain: u64,
@@ -57,6 +59,13 @@ pub(super) struct Figures {
 impl Judge {
     pub(super) fn new(topology: Topology) -> Self {
         Self { losses: Losses::new(topology), terms: Terms::default(), figures: Figures::default() }
+    }
+
+    /// Whether the rounds so far have given each check something to check.
+    pub(super) fn has_evidence(&self) -> bool {
+        let Figures { new_primaries, durable_tasks, results, batches, .. } = self.figures;
+        ![durable_tasks, results, batches].contains(&0)
+            && (new_primaries > 0 || self.losses.topology == Topology::Single)
     }
 
     /// Returns everything that is wrong with the next round. Its lines are sorted by time.
@@ -75,6 +84,8 @@ impl Judge {
                 Event::Trouble(what) => verdict.broken(None, format!("trouble: at {at}: {what}")),
                 Event::Fault { act, .. } => *figures.faults.entry(*act).or_default() += 1,
                 Event::Healed { since } => figures.time_with_faults += at - since,
+                Event::Result { .. } => figures.results += 1,
+                Event::Counted { .. } => figures.batches += 1,
                 Event::Primary { .. } => figures.new_primaries += 1,
                 Event::Dispatched { task, .. } => {
                     figures.tasks += 1;
@@ -94,10 +105,12 @@ impl fmt::Display for Figures {
         let seconds = |us: u64| us as f64 / 1e6;
         writeln!(f, "seconds with faults: {:.0}", seconds(self.time_with_faults))?;
         writeln!(f, "faults: {} {:?}", self.faults.values().sum::<usize>(), self.faults)?;
-        writeln!(f, "new primaries: {}", self.new_primaries)?;
+        writeln!(f, "promotions and restarts of a primary: {}", self.new_primaries)?;
         writeln!(f, "terms: {}", self.terms)?;
         writeln!(f, "tasks and batches: {}", self.tasks)?;
         writeln!(f, "of them durable: {}", self.durable_tasks)?;
+        writeln!(f, "results: {}", self.results)?;
+        writeln!(f, "final tasks: {}", self.batches)?;
         writeln!(f, "longest without a working leader: {:.1} s", seconds(self.longest_gap))?;
         writeln!(f, "longest once Redis had recovered: {:.1} s", seconds(self.longest_calm_gap))?;
         writeln!(f, "longest drain: {:.1} s", seconds(self.longest_drain))?;

@@ -30,10 +30,12 @@ pub(super) fn judge(
     let calm = lines.iter().find(|line| line.event == Event::Calm).expect("a round ends calmly").at;
     let end = lines[lines.len() - 1].at;
     let mut check = |name: &str, span: Span, bound: Duration, wrong: String| {
-        if span.length() > us(bound) + stalled(lines, span) {
-            // A busy machine can cause a failover at any time.
-            let failover = losses.failovers(name).find(|it| it.promoted > calm && it.writes.meets(span));
-            verdict.broken(failover.map(|_| exceptions::NO_PRIMARY), format!("{wrong} in {span:?}"));
+        let is_late = |span: Span| span.length() > us(bound) + stalled(lines, span);
+        if is_late(span) {
+            // A busy machine can cause a failover at any time. The bound then counts from its end.
+            let failovers = losses.failovers(name).filter(|it| it.promoted > calm && it.writes.meets(span));
+            let from = failovers.map(|it| it.writes.to).max().filter(|&from| !is_late(Span { from, ..span }));
+            verdict.broken(from.map(|_| exceptions::NO_PRIMARY), format!("{wrong} in {span:?}"));
         }
     };
     for (job, name) in JOBS.iter().flat_map(|job| job.names().into_iter().map(move |name| (job, name))) {
@@ -56,17 +58,18 @@ pub(super) fn judge(
         }
     }
     for line in lines {
-        if let Event::Drained { left } = &line.event {
+        if line.event == Event::Drained {
             let span = Span { from: calm, to: line.at };
             figures.longest_drain = figures.longest_drain.max(span.length());
-            check("the queues", span, DRAIN, format!("not drained: {left:?}"));
+            check("the queues", span, DRAIN, "not drained".to_owned());
         }
     }
     for line in lines {
         if let Event::Problem { kind, group, text } = &line.event {
             let job =
                 JOBS.iter().find(|job| kind.starts_with("Failing") && group.as_deref() == Some(job.group));
-            let holds = job.is_some_and(|job| job.names().iter().any(|name| is_unproven(terms, name)));
+            let names = job.into_iter().flat_map(Job::names).filter(|name| text.contains(name));
+            let holds = names.map(|name| is_unproven(terms, &name)).reduce(|a, b| a && b) == Some(true);
             verdict.broken(holds.then_some(exceptions::RECENT_FAILURES), format!("outdated problem: {text}"));
         }
     }
@@ -80,10 +83,11 @@ fn stalled(lines: &[Line], within: Span) -> u64 {
     stalls.map(Span::length).sum()
 }
 
-/// Whether the job's term is too young to end its streak of failures. Redis may have missed the latest of those.
+/// Whether the job's term is too young to end its streak of failures. Redis may have missed the last few of those.
 fn is_unproven(terms: &Terms, job: &str) -> bool {
     let terms = terms.of(job);
-    let longest_failed = terms.iter().filter(|term| term.has_failed).map(|term| term.span().length()).max();
+    let longest_failed =
+        terms.iter().filter(|term| term.has_failed).rev().take(5).map(|term| term.span().length()).max();
     longest_failed
         .zip(terms.last())
         .is_some_and(|(failed, term)| term.valid.length() < us(STUCK_AFTER).max(2 * failed) + us(2 * SECOND))

@@ -105,7 +105,7 @@ impl Servers {
     fn migrate_between(&self, sources: &[usize], target: usize, slot: usize, stops_halfway: bool) -> Outcome {
         let number = &*slot.to_string();
         // A key that times out on its way would end up on both nodes.
-        let server = self.claim(target).ok_or("the target is away")?;
+        let server = self.claim(target).ok_or("the target is frozen or down")?;
         let (id, port) = (self.cluster(target, &["MYID"])?, server.port().to_string());
         for &source in sources {
             let owns = self.owning_node(source, slot)? == Some(source);

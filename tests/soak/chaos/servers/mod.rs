@@ -103,7 +103,7 @@ impl Servers {
             Topology::Sentinel => servers.start_sentinels(),
             Topology::Cluster => servers.join_cluster(),
         }
-        servers.wait_until_whole();
+        servers.wait_until_healthy();
         let watch = |node: usize| Witness::start(topology, node, &servers.nodes[node].socket, recorder);
         servers.witnesses = topology.servers().map(watch).collect();
         servers
@@ -170,7 +170,7 @@ impl Servers {
     }
 
     /// Waits until all nodes agree on the primaries, and all replicas follow them.
-    pub(super) fn wait_until_whole(&self) {
+    pub(super) fn wait_until_healthy(&self) {
         let began = Instant::now();
         while let Err(defect) = self.check(began.elapsed()) {
             assert!(began.elapsed() < 4 * CAP, "Redis itself has not recovered: {defect}");
