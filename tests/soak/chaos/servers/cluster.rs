@@ -96,7 +96,7 @@ impl Servers {
         Some(())
     }
 
-    /// Moves the slot's keys one by one, from wherever they are, like `redis-cli --cluster fix`.
+    /// Moves the slot's keys one by one, from whoever claims it, like `redis-cli --cluster fix`.
     fn migrate(&self, slot: Slot, stops_halfway: bool) -> Outcome {
         let sources = (0..self.topology.sets()).filter(|set| *set != slot.set).map(|set| self.primary(set));
         self.migrate_between(&Vec::from_iter(sources), self.primary(slot.set), slot.number, stops_halfway)
@@ -108,25 +108,16 @@ impl Servers {
         let server = self.claim(target).ok_or("the target is frozen or down")?;
         let (id, port) = (self.cluster(target, &["MYID"])?, server.port().to_string());
         for &source in sources {
-            let owns = self.owning_node(source, slot)? == Some(source);
-            if !owns && !self.has_keys(source, slot)? {
+            if self.owning_node(source, slot)? != Some(source) {
                 continue;
             }
-            let source_id = self.cluster(source, &["MYID"])?;
-            for (node, other) in [(target, source_id.text()), (source, id.text())] {
-                let owner = self.owning_node(node, slot)?;
-                // After a failover, a node may know no owner, and then refuses the slot's keys.
-                if owner.is_none() {
-                    self.cluster(node, &["SETSLOT", number, "NODE", other])?;
-                }
-                // Without this, a source does not give up leftover keys either.
-                if owner != Some(node) {
-                    self.cluster(node, &["SETSLOT", number, "IMPORTING", other])?;
-                }
+            if self.owning_node(target, slot)? != Some(target) {
+                let source = self.cluster(source, &["MYID"])?;
+                // After a failover, the target may know no owner, and would refuse the keys.
+                self.cluster(target, &["SETSLOT", number, "NODE", source.text()])?;
+                self.cluster(target, &["SETSLOT", number, "IMPORTING", source.text()])?;
             }
-            if owns {
-                self.cluster(source, &["SETSLOT", number, "MIGRATING", id.text()])?;
-            }
+            self.cluster(source, &["SETSLOT", number, "MIGRATING", id.text()])?;
             loop {
                 let keys = self.cluster(source, &["GETKEYSINSLOT", number, "1000"])?;
                 for key in keys.list().iter().step_by(if stops_halfway { 2 } else { 1 }) {
@@ -148,8 +139,19 @@ impl Servers {
         Ok(())
     }
 
-    fn has_keys(&self, node: usize, slot: usize) -> Outcome<bool> {
-        Ok(self.cluster(node, &["COUNTKEYSINSLOT", &slot.to_string()])?.int() > 0)
+    /// An interrupted move can leave the slot open or leave outdated keys behind, which would disturb a later round.
+    fn clean_up(&self, slot: Slot, node: usize) -> Outcome {
+        let (number, set) = (&*slot.number.to_string(), self.topology.set_of(node));
+        if set != slot.set {
+            for key in self.cluster(node, &["GETKEYSINSLOT", number, "1000"])?.list() {
+                let owner = self.cluster(self.primary(slot.set), &["MYID"])?;
+                self.cluster(self.primary(set), &["SETSLOT", number, "IMPORTING", owner.text()])?;
+                // The key may be only on a replica, and a DEL that finds nothing is not replicated.
+                self.ask_after(self.primary(set), "ASKING", &["SET", key.text(), ""])?;
+                self.ask_after(self.primary(set), "ASKING", &["DEL", key.text()])?;
+            }
+        }
+        self.cluster(self.primary(set), &["SETSLOT", number, "STABLE"]).map(drop)
     }
 
     /// The replica set that has the slot, according to this node.
@@ -201,19 +203,13 @@ impl Servers {
         }
         for (name, slot) in &*self.slots.lock().expect("no fault has panicked") {
             for node in self.topology.servers() {
-                let set = self.topology.set_of(node);
-                let has_leftovers =
-                    set != slot.set && node == self.primary(set) && self.has_keys(node, slot.number)?;
-                if has_leftovers || self.owner(node, slot.number)? != slot.set {
+                if self.owner(node, slot.number)? != slot.set {
                     self.migrate(*slot, false)?;
                     self.recorder.add(Event::Moved { name: name.clone() });
                     return Err(format!("node {node} has the slot of {name} elsewhere"));
                 }
             }
-            // An interrupted move can leave the slot open on a node that no longer takes part in it.
-            for set in 0..self.topology.sets() {
-                self.cluster(self.primary(set), &["SETSLOT", &slot.number.to_string(), "STABLE"])?;
-            }
+            self.topology.servers().try_for_each(|node| self.clean_up(*slot, node))?;
         }
         Ok(())
     }

@@ -140,9 +140,13 @@ impl Servers {
 
     /// Sends a command past the network and its faults.
     pub(super) fn ask(&self, node: usize, command: &[&str]) -> Outcome<Reply> {
+        // A frozen server must not execute the command much later.
+        self.ask_after(node, "PING", command)
+    }
+
+    fn ask_after(&self, node: usize, first: &str, command: &[&str]) -> Outcome<Reply> {
         let reply = Admin::unix(&self.nodes[node].socket, 2 * SECOND).and_then(|mut admin| {
-            // A frozen server must not execute the command much later.
-            admin.try_command(&["PING"])?;
+            admin.try_command(&[first])?;
             admin.try_command(command)
         });
         match reply {
