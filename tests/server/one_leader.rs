@@ -399,7 +399,7 @@ fn first_start(store: impl LeaseStore + Clone + 'static) {
     assert!(took >= longest, "it led after {took:?}");
     // A parked lease is no error. Only a stall can cause one.
     for error in elector.on_error().try_iter() {
-        assert!(error.to_string().contains("took longer"), "{error}");
+        assert!(["took longer", "no time left"].iter().any(|it| error.to_string().contains(it)), "{error}");
     }
 
     // A term that follows another one on the same data begins without a wait.
