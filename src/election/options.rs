@@ -35,9 +35,9 @@ pub enum RenewErrorPolicy {
 /// - Each attempt and each renewal takes one more round trip, from the primary to its replicas.
 /// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a moment end the
 ///   term; with [`RenewErrorPolicy::Retry`] the leader has until its deadline.
-/// - The group has no leader for one longest ttl at its first start, after each restart of Redis, when a server gets its
-///   first replica, after the group's cluster slot has moved, and after a failover that lost the leader's lease, or
-///   whose leader ends within a longest ttl after it. If the lease survives the failover, the leader goes on.
+/// - The group has no leader for one longest ttl at its first start, after each restart of Redis, and after the
+///   group's cluster slot has moved. The same holds after a failover or a replica's full sync, unless the leader keeps its
+///   term for another longest ttl.
 /// - The Redis user needs the rights to `INFO` and `WAIT`.
 ///
 /// If the primary has one more replica than configured, the quorum includes it, so you can add a replica before you remove
@@ -45,8 +45,6 @@ pub enum RenewErrorPolicy {
 /// ttl as long as it covers every instance's ttl. An instance reports a [`Permanent`](super::ErrorKind::Permanent) error if it
 /// notices another difference from the leader's settings, two extra replicas, or any replica although none is configured.
 /// [The guide](crate::guide::guarantees#adding-and-removing-replicas) has the steps and the assumptions.
-///
-/// Strict mode does not cover an old primary that was never demoted and gets its replicas back by hand.
 ///
 /// # Examples
 ///

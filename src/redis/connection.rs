@@ -326,14 +326,14 @@ impl Connection {
         Some(self.replies(attempt))
     }
 
-    /// Sends another WAIT for the last call, which was about `key`. `None` unless one connection has carried all of that
+    /// Sends a command that checks the last call, which was about `key`. `None` unless one connection has carried all of that
     /// call and is kept.
-    pub(crate) fn wait_again(&mut self, key: &str, wait: &Cmd, deadline: &Deadline) -> Option<Reply> {
+    pub(crate) fn ask_again(&mut self, key: &str, command: &Cmd, deadline: &Deadline) -> Option<Reply> {
         if self.was_split {
             return None;
         }
         let mut request: Request = Request::about(key);
-        request.add(wait);
+        request.add(command);
         self.call_again(&request, deadline)?.pop()
     }
 

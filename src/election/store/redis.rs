@@ -44,8 +44,8 @@ use crate::log;
 #[cfg(feature = "tls")]
 use crate::redis::TlsSettings as Encryption;
 use crate::redis::{
-    CallError, Connection, Credentials, Deadline, Endpoint, Lookups, Outcome, Reply, Request, Resolver,
-    Usage, Waker, shortened,
+    CallError, Connection, Credentials, Deadline, Endpoint, ErrorClass, Lookups, Outcome, Reply, Request,
+    Resolver, Usage, Waker, shortened,
 };
 
 /// What an election needs of its connections.
@@ -348,6 +348,23 @@ impl RedisSession {
             }
         }
     }
+
+    /// Fails if the acknowledgements of the last call may come from a replica that has just left another primary.
+    fn check_syncs(
+        &mut self,
+        lease: &str,
+        data_set: &DataSetId,
+        deadline: &Deadline,
+    ) -> Result<(), CallError> {
+        let stats: Option<Value> =
+            self.connection.ask_again(lease, redis::cmd("INFO").arg("stats"), deadline).transpose()?;
+        let cause: &str = match stats.and_then(|stats| redis::from_redis_value::<String>(stats).ok()) {
+            Some(stats) if !data_set.is_outdated_by(&stats) => return Ok(()),
+            Some(_) => "a replica began a full sync meanwhile",
+            None => "the server could not be asked whether one began a full sync meanwhile",
+        };
+        Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, cause))
+    }
 }
 
 impl Session for RedisSession {
@@ -388,12 +405,25 @@ impl Session for RedisSession {
             wait.map(|wait| parsed.iter().flatten().fold(wait, ReplicaWait::raised_by));
         if let (Some(wait), Ok(count)) = (wait, &acknowledged)
             && (awaited..wait.replicas).contains(count)
-            && let Some(reply) = self.connection.wait_again(first.group.lease(), &wait.command(), deadline)
+            && let Some(reply) = self.connection.ask_again(first.group.lease(), &wait.command(), deadline)
         {
             acknowledged = reply.map(|reply| replica_count(&reply));
         }
+        let is_win = |reply: &ScriptReply| matches!(reply.answer, Answer::Won { .. });
+        let won_in: Option<&DataSetId> =
+            parsed.iter().flatten().filter(|it| is_win(it)).find_map(|it| it.data_set.as_ref());
+        let for_wins: Result<u32, CallError> = match (&acknowledged, won_in) {
+            (&Ok(count @ 1..), Some(data_set)) => {
+                self.check_syncs(first.group.lease(), data_set, deadline).map(|()| count)
+            }
+            _ => acknowledged.clone(),
+        };
         let now = Instant::now();
-        let evaluate = |(operation, reply)| self.strict_state.evaluate(operation, reply, &acknowledged, now);
+        let evaluate = |(operation, reply): (_, Result<ScriptReply, CallError>)| {
+            let count: &Result<u32, CallError> =
+                if reply.as_ref().is_ok_and(is_win) { &for_wins } else { &acknowledged };
+            self.strict_state.evaluate(operation, reply, count, now)
+        };
         let mut evaluations: Vec<Evaluation> = batch.iter().zip(parsed).map(evaluate).collect();
         self.follow_up(batch, &mut evaluations, deadline);
         // A primary that was replaced may answer that a lease is lost, or have too few replicas. A new connection

@@ -19,6 +19,10 @@
 //! parked for the longest ttl of the group. After that the deadline of every earlier leader has passed, and any
 //! instance can win.
 //!
+//! An old primary that was never demoted keeps its id, and can get its replicas back after they have acknowledged a lease
+//! elsewhere. They then need a full sync, so the number of those is part of the id. A replica can also return while a win
+//! waits for it, so that number is read again after the wait.
+//!
 //! A lease that vanishes before its expiry is parked, too, for the rest of its time.
 //!
 //! This file does no I/O. It decides which script to call for an operation, and what its reply means.
@@ -88,13 +92,20 @@ pub(crate) struct CountedReplicas {
     pub(crate) missing_since: Option<Duration>,
 }
 
-/// The id of a server's data set: Redis' `master_replid`.
+/// The id of a server's data set: Redis' `master_replid`. If replicas are configured, a colon and `sync_full` follow,
+/// unless that is 0.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct DataSetId(Arc<str>);
 
 impl DataSetId {
     pub(crate) fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`.
+    pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
+        let syncs: Option<&str> = stats.lines().find_map(|line| line.strip_prefix("sync_full:"));
+        self.0.split_once(':').map_or("0", |(_, known)| known) != syncs.unwrap_or("0")
     }
 }
 

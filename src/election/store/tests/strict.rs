@@ -468,8 +468,8 @@ fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
     b.group = a.group.clone();
     let token: u64 = a.win_at_once(&server);
     wait_for_synced(&server, 3);
-    promoted.command(&["REPLICAOF", "NO", "ONE"]);
-    moved.command(&["REPLICAOF", "127.0.0.1", &promoted.port().to_string()]);
+    promote(&promoted);
+    follow(&moved, &promoted);
     wait_for_synced(&server, 1);
     wait_for_synced(&promoted, 1);
 
@@ -490,6 +490,57 @@ fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
     stays.thaw();
     server.command(&advice.split(' ').collect::<Vec<_>>());
     a.keeps_term(token);
+}
+
+/// Makes a replica leave its primary's history, so that it needs a full sync to return.
+fn promote(replica: &Server) {
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+}
+
+fn follow(replica: &Server, primary: &Server) {
+    replica.command(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]);
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn an_old_primary_that_gets_a_replica_back_parks_the_lease() {
+    let (old, [new, moved]) = primary_with();
+    let (mut a, mut b) = (instance(&old.url(), "a").strict(2), instance(&new.url(), "b").strict(2));
+    b.group = a.group.clone();
+    a.win_at_once(&old);
+    promote(&new);
+    follow(&moved, &new);
+    wait_for_synced(&new, 1);
+    a.end(&old);
+    b.end(&new);
+    b.win_at_once(&new);
+
+    // A second Sentinel failover does this if it comes before the old primary is demoted.
+    follow(&moved, &old);
+    wait_for_synced(&old, 1);
+    assert!(a.park() > TTL / 2, "b still leads");
+    a.end(&old);
+    a.win();
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_replica_that_returns_during_the_wait_does_not_confirm_a_win() {
+    let (server, [replica]) = primary_with();
+    // After a diskless sync, the first acknowledgement can take a second.
+    server.command(&["CONFIG", "SET", "repl-diskless-sync", "no"]);
+    let mut a = instance(&server.url(), "a").strict(1);
+    a.win_at_once(&server);
+    a.end(&server);
+    promote(&replica);
+    thread::scope(|scope| {
+        let attempt = scope.spawn(|| a.acquire_above(0));
+        let is_waiting = || server.command(&["INFO", "clients"]).text().contains("blocked_clients:1");
+        wait_until(|| attempt.is_finished() || is_waiting());
+        follow(&replica, &server);
+        expect_refused(attempt.join().expect("no panic"), ErrorClass::Transient);
+    });
+    assert_absent(&server, a.group.lease());
 }
 
 #[test]

@@ -23,5 +23,6 @@ local recorded = redis.call('HMGET', term_key, 'longest')[1]
 longest = math.max(tonumber(longest), tonumber(recorded) or 0)
 local expires_at = server_millis() + longest
 redis.call('PEXPIRE', lease, digits(longest))
-redis.call('HSET', term_key, 'lineage', data_set, 'until', digits(expires_at))
+record_data_set(term_key, data_set)
+redis.call('HSET', term_key, 'until', digits(expires_at))
 return held(lease, term_key, holder)

@@ -16,7 +16,7 @@ if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'lineage', 'resign', 'longest')
+local term = redis.call('HMGET', term_key, 'token', 'resign', 'longest')
 if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
 
 local data_set, attached = read_data_set(replicas)
@@ -25,8 +25,8 @@ local left = redis.call('PTTL', lease)
 
 redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
--- The lease has survived a restart or a failover, so the new data set counts as known from now on.
-if acknowledged == data_set and term[2] ~= data_set then redis.call('HSET', term_key, 'lineage', data_set) end
-data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(term[4]) or tonumber(ttl))
+-- The lease has survived a restart, a failover or a full sync, so the new data set counts as known from now on.
+if acknowledged == data_set and recorded_data_set(term_key) ~= data_set then record_data_set(term_key, data_set) end
+data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(term[3]) or tonumber(ttl))
 -- Somebody has asked this term's leader to step down.
-return {term[3] == token and 'resign' or 'renewed', left, data_set}
+return {term[2] == token and 'resign' or 'renewed', left, data_set}

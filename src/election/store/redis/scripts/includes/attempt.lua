@@ -99,7 +99,7 @@ local function acquire(lease, term_key, caller, park)
     redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', caller.longest)
   elseif term[4] or term[5] or term[6] or term[7] then
     -- This instance is not strict, so the next one that is strict must park the lease first.
-    redis.call('HDEL', term_key, 'lineage', 'until', 'replicas', 'longest')
+    redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
   end
   if caller.metadata ~= '' then redis.call('HSET', term_key, 'metadata', caller.metadata:sub(2), 'metadata_by', id) end
   redis.call('SET', lease, id, 'PX', ttl)

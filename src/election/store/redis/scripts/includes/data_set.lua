@@ -1,7 +1,7 @@
 -- What strict mode reads of the server.
 
--- Returns the id of the server's data set, which changes when the server restarts or is promoted, and how many replicas
--- are attached. Returns an error if the server does not tell the id, or if it has too many replicas.
+-- Returns the id of the server's data set, as `DataSetId` in store/strict.rs describes it, and how many replicas are
+-- attached. Returns an error if the server does not tell the id, or if it has too many replicas.
 local function read_data_set(replicas)
   local info = redis.pcall('INFO', 'replication')
   local id = type(info) == 'string' and string.match(info, 'master_replid:(%w+)')
@@ -20,5 +20,17 @@ local function read_data_set(replicas)
     return redis.error_reply('INVALID this server has ' .. count .. ' replicas, but strict mode is configured for '
       .. replicas .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number')
   end
-  return id, count
+  local syncs = replicas ~= '0' and string.match(redis.call('INFO', 'stats'), '\nsync_full(:[1-9]%d*)')
+  return id .. (syncs or ''), count
+end
+
+-- The id has two fields, because earlier releases compare `lineage` with the replication id alone.
+local function record_data_set(term_key, data_set)
+  local id, syncs = string.match(data_set, '(%w+)(.*)')
+  redis.call('HSET', term_key, 'lineage', id, 'syncs', syncs)
+end
+
+local function recorded_data_set(term_key)
+  local id, syncs = unpack(redis.call('HMGET', term_key, 'lineage', 'syncs'))
+  return id and id .. (syncs or '')
 end

@@ -11,7 +11,7 @@ local function park(lease, term_key, caller, holder, term, now_ms)
   local parked_id = 'hold/' .. caller.id
   local data_set, attached = read_data_set(caller.replicas)
   if type(data_set) == 'table' then return data_set end
-  local is_known = term[4] == data_set
+  local is_known = recorded_data_set(term_key) == data_set
   if holder == parked_id and is_known then return stand_by(lease, term_key, caller, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
   local longest = math.max(caller.longest, tonumber(term[7]) or 0)
