@@ -70,9 +70,11 @@ impl LimitUpkeep {
         connection: &mut BoundedConnection,
     ) -> Result<Instant, Error> {
         let (store, now) = (&queue.store, Instant::now());
-        let mut limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
-        if !store.has_limits(connection)? {
-            let has_own = limits.any(|(_, limits)| !limits.is_empty());
+        let limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
+        let has_own: bool = limits.clone().any(|(_, limits)| !limits.is_empty());
+        let is_used: bool =
+            if has_own { store.has_limit_records(connection)? } else { store.has_limits(connection)? };
+        if !is_used {
             return Ok(now + if has_own { DECLARE_EVERY } else { store.unless_polled(LOOK_EVERY) });
         }
         let has_more = match self.repair_at.is_none_or(|at| at <= now) {

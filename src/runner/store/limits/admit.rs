@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, FromRedisValue, cmd};
+use redis::{Cmd, FromRedisValue, Value, cmd};
 
+use crate::log;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::reply::bytes;
@@ -46,6 +47,12 @@ pub(crate) struct RepairCursor(Vec<u8>);
 impl QueueStore {
     pub(crate) fn has_limits(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
         self.call_limits(connection, cmd("EXISTS").arg(self.keys.limits()), "read")
+    }
+
+    /// Unlike [`has_limits`](Self::has_limits), this also finds records whose limit Redis has lost. It fails while the
+    /// queue's cluster slot moves.
+    pub(crate) fn has_limit_records(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+        self.call_limits(connection, cmd("EXISTS").arg(&self.keys.limit_keys()[..3]), "read")
     }
 
     /// Charges a start to a task's limits, or holds the task back. Also returns the time until the next timer.
@@ -146,7 +153,16 @@ impl QueueStore {
         let mut eval = keys.eval_limits(REPAIR, &[&keys.retries()]);
         // After a failure the search starts again, since what it has seen may be outdated.
         eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
-        let Some(next) = bytes(self.call_limits(connection, &eval, "check the permits of")?) else {
+        let reply: Value = self.call_limits(connection, &eval, "check the permits of")?;
+        if let Value::Int(moved) = reply {
+            log::warn!(
+                "Redis has lost some records of the limits of queue {:?}, so the others were reset; {moved} of their tasks \
+                 are back in the queue, and others may be lost",
+                self.name
+            );
+            return Ok(true);
+        }
+        let Some(next) = bytes(reply) else {
             return Ok(false);
         };
         cursor.0 = next;

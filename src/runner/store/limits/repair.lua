@@ -2,11 +2,13 @@
 -- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
 -- KEYS: those of `queue`; then retries.
 -- ARGV: a seed for ids; then group, the state of an unfinished search (empty at first).
--- Returns the state for the next step, or nil if nothing is left to do for now.
+-- Returns the state for the next step, or nil if nothing is left to do for now. If Redis has lost some of the records,
+-- it resets the others instead, and returns how many tasks it has moved to the stream.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
 --#include "records.lua"
+--#include "reset.lua"
 --#include "rules.lua"
 
 local queue = {
@@ -16,6 +18,9 @@ local queue = {
 local retries, group, saved_search = KEYS[8], ARGV[2], ARGV[3]
 
 local stream, limits = queue_stream(queue.stream, group), open_limits(queue)
+local moved = is_stranded(queue) and reset_limits(queue, limits)
+if moved then return moved end
+
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
 local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}

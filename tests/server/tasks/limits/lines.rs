@@ -1,12 +1,13 @@
 //! The order of a key's held-back tasks, however they arrive and leave.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::runner::{Cancellation, TaskQuery, TaskState};
 
 use super::{Fleet, per_key, plain};
+use crate::support::electors::side_by_side;
 use crate::tasks::STREAM;
 
 /// The ids on a page of held-back tasks, and the query for the next page.
@@ -118,4 +119,28 @@ fn a_large_task_is_not_found_under_the_name_of_its_fields() {
     let sent = task.prepare(&fleet.client).header("trace", "7").send_many(["a1".into(), "b".repeat(2000)]);
     let name = format!("{} ", sent[1].as_ref().expect("dispatched").id());
     assert_eq!(fleet.client.inspector().task(STREAM, &name).expect("looked up"), None);
+}
+
+#[test]
+fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
+    let names = ["limits", "limit-lanes", "limit-tasks", "limit-held", "limit-checks"];
+    // Each key alone, and some combinations.
+    side_by_side([1, 2, 4, 8, 16, 3, 5, 6, 18, 20, 27], |set: u32| {
+        let (fleet, task) = (Fleet::new(), per_key(1));
+        let large = "b".repeat(2000);
+        fleet.send(&task, &format!("a1 a2 a3 {large}1 {large}2"));
+        let lost = Vec::from_iter((0..names.len()).filter(|bit| set >> bit & 1 == 1).map(|bit| names[bit]));
+        for name in &lost {
+            let keys = fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]);
+            fleet.bench.server.command(&["DEL", keys.list()[0].text()]);
+        }
+        let _runner = fleet.start(&task);
+        // Held-back tasks are lost only with the key that stores them.
+        let kept = if lost.contains(&"limit-tasks") { 2 } else { 5 };
+        let payloads = BTreeSet::from_iter((0..kept).map(|_| fleet.next().payload));
+        assert_eq!(payloads.len(), kept, "{lost:?}");
+        fleet.send(&task, "a4");
+        fleet.starts(["a4"]);
+        fleet.leaves_nothing();
+    });
 }
