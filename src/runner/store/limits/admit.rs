@@ -156,8 +156,8 @@ impl QueueStore {
         let reply: Value = self.call_limits(connection, &eval, "check the permits of")?;
         if let Value::Int(moved) = reply {
             log::warn!(
-                "Redis has lost some records of the limits of queue {:?}, so the others were reset; {moved} of their tasks \
-                 are back in the queue, and others may be lost",
+                "Redis has lost some records of the limits of queue {:?}, so its limits were reset; {moved} held-back tasks \
+                 are back in the queue, and any whose records were lost are gone",
                 self.name
             );
             return Ok(true);

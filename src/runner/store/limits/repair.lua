@@ -18,8 +18,11 @@ local queue = {
 local retries, group, saved_search = KEYS[8], ARGV[2], ARGV[3]
 
 local stream, limits = queue_stream(queue.stream, group), open_limits(queue)
-local moved = is_stranded(queue) and reset_limits(queue, limits)
-if moved then return moved end
+if is_stranded(queue) then
+  local is_empty = redis.call('EXISTS', retries) == 0 and not redis.call('XRANGE', stream.key, stream.start(), '+', 'COUNT', 1)[1]
+  local moved = reset_limits(queue, limits, is_empty)
+  if moved then return moved end
+end
 
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.

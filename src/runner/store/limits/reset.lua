@@ -23,13 +23,15 @@ local function some_tasks(limits)
 end
 
 -- Deletes one step of the records, and moves their tasks to the stream, where they ask for new permits. Returns how many.
--- While a task still has its permits, it only schedules that task's check, and returns nil.
-local function reset_limits(queue, limits)
+-- While a task still has its permits, it only schedules that task's check, and returns nil. `is_empty` says whether
+-- the queue has no unfinished entries or retries.
+local function reset_limits(queue, limits, is_empty)
   local tasks, is_complete = some_tasks(limits)
   for _, task in ipairs(tasks) do
     if not task.fields then limits.check_after(task, limits.now) end
   end
-  if next(limits.checks) then return nil end
+  -- Unless the queue is empty, such a task may be among those that were not read.
+  if next(limits.checks) or not (is_complete or is_empty) then return nil end
 
   limits.check_access()
   check_append(queue.tasks)

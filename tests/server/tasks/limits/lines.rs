@@ -8,6 +8,7 @@ use taskrunner::runner::{Cancellation, TaskQuery, TaskState};
 
 use super::{Fleet, per_key, plain};
 use crate::support::electors::side_by_side;
+use crate::support::wait_until;
 use crate::tasks::STREAM;
 
 /// The ids on a page of held-back tasks, and the query for the next page.
@@ -143,4 +144,23 @@ fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
         fleet.starts(["a4"]);
         fleet.leaves_nothing();
     });
+}
+
+#[test]
+fn a_long_line_that_has_lost_only_its_checks_keeps_its_order() {
+    let (fleet, task) = (Fleet::new(), per_key(1));
+    let ids = fleet.send(&task, &["a1"; 3000].join(" "));
+    let key = |name| {
+        fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]).list()[0].text().to_owned()
+    };
+    fleet.bench.server.command(&["DEL", &key("limit-checks")]);
+    let _runner = fleet.start(&task);
+    let first = fleet.next();
+    // An instance declares its limits after its first repair.
+    wait_until(|| {
+        format!("{:?}", fleet.bench.server.command(&["HGETALL", &key("limits")])).contains("worker")
+    });
+    fleet.holds_back(2999);
+    drop(first);
+    assert_eq!(fleet.next().id, ids[1]);
 }
