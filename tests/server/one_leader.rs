@@ -15,8 +15,11 @@ use crate::support::electors::{
     term_of,
 };
 use crate::support::go::GoInstance;
+use crate::support::replicas::wait_for_replicas;
+use crate::support::warnings::warnings;
 use crate::support::{
-    Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, unique_group, wait_until,
+    Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, in_own_process, unique_group,
+    wait_until,
 };
 
 #[track_caller]
@@ -416,6 +419,26 @@ fn the_first_leader_of_a_group_comes_after_one_hold_and_the_next_at_once() {
     let server = Server::start();
     first_start(RedisStore::open(&server.url()).expect("a good URL"));
     first_start(MemoryStore::new());
+}
+
+#[test]
+fn a_replica_that_keeps_syncing_is_named_in_a_warning() {
+    in_own_process(|| {
+        let (warnings, servers) = (warnings(), Replicas::start(2));
+        let elector =
+            builder(&servers.master.url(), "syncs").ttl(2000 * MS).wait(50 * MS).strict(Strict::replicas(2));
+        let elector = elector.start().expect("good options");
+        wait_until(|| {
+            servers.promote(1);
+            servers.follow(1, &servers.master);
+            wait_for_replicas(&servers.master, 2);
+            if let Some(term) = elector.leadership() {
+                term.step_down();
+            }
+            warnings.lock().expect("no panic").iter().any(|it| it.contains("keeps restarting its sync"))
+        });
+        leads(&elector);
+    });
 }
 
 #[test]

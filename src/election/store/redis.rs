@@ -316,11 +316,18 @@ struct RedisSession {
     connection: Connection,
     strict_state: StrictState,
     eviction: EvictionCheck,
+    /// The data set in which this session last parked a lease, and when.
+    last_parked: Option<(DataSetId, Instant)>,
 }
 
 impl RedisSession {
     fn new(connection: Connection) -> Self {
-        Self { connection, strict_state: StrictState::default(), eviction: EvictionCheck::default() }
+        Self {
+            connection,
+            strict_state: StrictState::default(),
+            eviction: EvictionCheck::default(),
+            last_parked: None,
+        }
     }
 
     /// Sends the follow-up calls, and updates the results.
@@ -331,6 +338,7 @@ impl RedisSession {
         });
         let calls: Vec<_> = calls.collect();
         let Some((first, ..)) = calls.first() else { return };
+        calls.iter().for_each(|(operation, call, _)| self.warn_if_parked_again(operation, call));
         let mut request = Request::about(first.group.lease());
         calls.iter().for_each(|(operation, call, _)| request.add(&command(operation, call)));
         if calls.iter().any(|(_, call, _)| matches!(call, ScriptCall::Announce { .. })) {
@@ -349,6 +357,20 @@ impl RedisSession {
         }
     }
 
+    /// A parked lease is no error, but nobody leads while the data set's id keeps changing.
+    fn warn_if_parked_again(&mut self, operation: &LeaseOperation, call: &ScriptCall) {
+        let ScriptCall::ConfirmParked { data_set, strict } = call else { return };
+        let now: Instant = Instant::now();
+        let last: Option<(DataSetId, Instant)> = self.last_parked.replace((data_set.clone(), now));
+        if last.is_some_and(|(last, at)| last != *data_set && now < at + strict.longest * 10) {
+            log::warn!(
+                "group {:?}: strict mode has parked the lease again, after another restart, failover or full sync; if a \
+                 replica keeps restarting its sync, repair or detach it",
+                operation.group.name()
+            );
+        }
+    }
+
     /// Fails if the acknowledgements of the last call may come from a replica that has just left another primary.
     fn check_syncs(
         &mut self,
@@ -361,7 +383,7 @@ impl RedisSession {
         let cause: &str = match stats.and_then(|stats| redis::from_redis_value::<String>(stats).ok()) {
             Some(stats) if !data_set.is_outdated_by(&stats) => return Ok(()),
             Some(_) => "a replica began a full sync meanwhile",
-            None => "the server could not be asked whether one began a full sync meanwhile",
+            None => "the server could not be asked whether a replica began a full sync meanwhile",
         };
         Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, cause))
     }

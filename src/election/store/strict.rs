@@ -20,8 +20,8 @@
 //! instance can win.
 //!
 //! An old primary that was never demoted keeps its id, and can get its replicas back after they have acknowledged a lease
-//! elsewhere. They then need a full sync, so the number of those is part of the id. A replica can also return while a win
-//! waits for it, so that number is read again after the wait.
+//! elsewhere. They then need a full sync, unless they were restored from a snapshot, so the number of full syncs is part of
+//! the id. A replica can also return while a win waits for it, so that number is read again after the wait.
 //!
 //! A lease that vanishes before its expiry is parked, too, for the rest of its time.
 //!

@@ -57,22 +57,25 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     if status.lease.leader.is_some() || is_between_runs || is_scaled_to_zero {
         return None;
     }
-    let mut cause = match term
-        .and_then(|term| Some((instance_name(&term.instance), term.started_at, term.end?)))
-    {
-        _ if !status.exists => "The server knows of no election in this group.".to_owned(),
-        _ if status.lease.remaining.is_some() => "Strict mode is holding the lease back for now.".to_owned(),
-        // Redis does not record when a lease expired.
-        Some((leader, elected, TermEnd::Abandoned)) => format!(
-            "Its last leader, {leader} (elected {}), crashed, hung or was cut off, and nobody took over.",
-            relative(elected, status.now)
-        ),
-        Some((leader, _, TermEnd::Released(Reason::Stopped))) => {
-            format!("Its last leader, {leader}, was stopped, and nobody took over.")
-        }
-        Some((leader, _, end)) => format!("The term of {leader} ended ({end}), and nobody took over."),
-        None => "No instance holds the lease.".to_owned(),
-    };
+    let mut cause =
+        match term.and_then(|term| Some((instance_name(&term.instance), term.started_at, term.end?))) {
+            _ if !status.exists => "The server knows of no election in this group.".to_owned(),
+            _ if status.lease.remaining.is_some() => {
+                "Strict mode is holding the lease back for now. If that lasts, look for a replica that \
+            is missing or keeps restarting its sync."
+                    .to_owned()
+            }
+            // Redis does not record when a lease expired.
+            Some((leader, elected, TermEnd::Abandoned)) => format!(
+                "Its last leader, {leader} (elected {}), crashed, hung or was cut off, and nobody took over.",
+                relative(elected, status.now)
+            ),
+            Some((leader, _, TermEnd::Released(Reason::Stopped))) => {
+                format!("Its last leader, {leader}, was stopped, and nobody took over.")
+            }
+            Some((leader, _, end)) => format!("The term of {leader} ended ({end}), and nobody took over."),
+            None => "No instance holds the lease.".to_owned(),
+        };
     if status.kind == Some(GroupKind::Queue) {
         cause += " Delayed and periodic tasks are on hold.";
     }

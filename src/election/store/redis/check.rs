@@ -5,6 +5,7 @@ use std::slice::from_ref;
 
 use redis::{Cmd, cmd, from_redis_value};
 
+#[cfg(feature = "runner")]
 use super::record::term_key;
 use super::{CHECK, RedisListener, RedisSession, RedisStore, USAGE};
 use crate::clock::Instant;
@@ -231,6 +232,7 @@ impl RedisSession {
     }
 
     /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
+    #[cfg(feature = "runner")]
     fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
         let reply = self.call(lease, cmd("HMGET").arg(term_key(lease)).arg("replicas"), deadline).ok()?;
         let (replicas,): (Option<String>,) = from_redis_value(reply).ok()?;
