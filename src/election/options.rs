@@ -32,7 +32,8 @@ pub enum RenewErrorPolicy {
 ///
 /// What it costs:
 ///
-/// - Each attempt and each renewal takes one more round trip, from the primary to its replicas.
+/// - Each attempt and each renewal takes one more round trip, from the primary to its replicas. A win takes
+///   another one to the primary.
 /// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a moment end the
 ///   term; with [`RenewErrorPolicy::Retry`] the leader has until its deadline.
 /// - The group has no leader for one longest ttl at its first start, after each restart of Redis, and after the

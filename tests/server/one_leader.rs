@@ -422,7 +422,7 @@ fn the_first_leader_of_a_group_comes_after_one_hold_and_the_next_at_once() {
 }
 
 #[test]
-fn a_replica_that_keeps_syncing_is_named_in_a_warning() {
+fn a_replica_that_keeps_syncing_causes_a_warning() {
     in_own_process(|| {
         let (warnings, servers) = (warnings(), Replicas::start(2));
         let elector =

@@ -62,7 +62,7 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
             _ if !status.exists => "The server knows of no election in this group.".to_owned(),
             _ if status.lease.remaining.is_some() => {
                 "Strict mode is holding the lease back for now. If that lasts, look for a replica that \
-            is missing or keeps restarting its sync."
+                 is missing or keeps restarting its sync."
                     .to_owned()
             }
             // Redis does not record when a lease expired.

@@ -1,4 +1,4 @@
-//! The end of a round: waits for the jobs, the queues and the problems, and records what it sees. It judges nothing.
+//! The end of a round: waits for the jobs, the queues and the problems, and records what it sees for the judge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;

@@ -124,20 +124,30 @@ fn a_large_task_is_not_found_under_the_name_of_its_fields() {
 
 #[test]
 fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
-    let names = ["limits", "limit-lanes", "limit-tasks", "limit-held", "limit-checks"];
-    // Each key alone, and some combinations.
-    side_by_side([1, 2, 4, 8, 16, 3, 5, 6, 18, 20, 27], |set: u32| {
+    let cases = [
+        "limits",
+        "limit-lanes",
+        "limit-tasks",
+        "limit-held",
+        "limit-checks",
+        "limits limit-lanes",
+        "limits limit-tasks",
+        "limit-lanes limit-tasks",
+        "limit-lanes limit-checks",
+        "limit-tasks limit-checks",
+        "limits limit-lanes limit-held limit-checks",
+    ];
+    side_by_side(cases, |lost: &str| {
         let (fleet, task) = (Fleet::new(), per_key(1));
         let large = "b".repeat(2000);
         fleet.send(&task, &format!("a1 a2 a3 {large}1 {large}2"));
-        let lost = Vec::from_iter((0..names.len()).filter(|bit| set >> bit & 1 == 1).map(|bit| names[bit]));
-        for name in &lost {
+        for name in lost.split(' ') {
             let keys = fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]);
             fleet.bench.server.command(&["DEL", keys.list()[0].text()]);
         }
         let _runner = fleet.start(&task);
         // Held-back tasks are lost only with the key that stores them.
-        let kept = if lost.contains(&"limit-tasks") { 2 } else { 5 };
+        let kept = if lost.contains("limit-tasks") { 2 } else { 5 };
         let payloads = BTreeSet::from_iter((0..kept).map(|_| fleet.next().payload));
         assert_eq!(payloads.len(), kept, "{lost:?}");
         fleet.send(&task, "a4");

@@ -8,6 +8,7 @@ use taskrunner::election::{Demotion, Elector, Leadership, RenewErrorPolicy, Shar
 use super::{Health, Instance, digest, lease_key};
 use crate::chaos::MS;
 use crate::chaos::record::{Event, Span};
+use crate::support::electors::term_of;
 use crate::support::stalls::{now_us, us};
 
 pub(in crate::chaos) const WAIT: Duration = Duration::from_millis(700);
@@ -83,7 +84,7 @@ impl Job {
         let shard = format!("{{{lease}}}:shard:{}", digest(name));
         match self.style {
             Style::Shards => (shard.clone(), format!("{shard}:term")),
-            Style::Callbacks | Style::Work => (lease.clone(), format!("{{{lease}}}:term")),
+            Style::Callbacks | Style::Work => (lease.clone(), term_of(&lease)),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::{MS, SECOND};
 use crate::support::stalls::us;
 
-/// The terms of all rounds, by job and in the order in which they were first recorded.
+/// The terms of all rounds, by job and in the order in which they began.
 #[derive(Default)]
 pub(super) struct Terms(BTreeMap<String, Vec<Term>>);
 
