@@ -6,21 +6,19 @@ use std::{fmt, thread};
 
 use super::driver::WorkResult;
 use super::elector::Elector;
-use super::error::{Error, ErrorKind, Operation};
-use super::key::{Group, InstanceId};
+use super::error::{Error, Operation};
+use super::key::Group;
 use super::leadership::Leadership;
 use super::options::RenewErrorPolicy;
 use super::record::{RunLog, RunOutcome};
+use super::store::record::{RawRecord, RecordSession};
 use super::store::sealed::Open;
-use super::store::{
-    Action, Answer, CallError, Deadline, ErrorClass, IntoLeaseStore, LeaseOperation, Session,
-};
+use super::store::{CallError, ErrorClass, IntoLeaseStore};
+use super::term::parse_token;
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
 
-/// How long one call to the store may take.
-const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// How long to wait before a call that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest time for which a question to the store is tried again.
@@ -40,8 +38,8 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 ///
-/// - [`Failed`](ErrorKind::Failed) if the work returned an error.
-/// - [`NotLeading`](ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
+/// - [`Failed`](super::ErrorKind::Failed) if the work returned an error.
+/// - [`NotLeading`](super::ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
 /// - Why the store did not answer, after a quarter of the period or a minute.
 ///
 /// # Examples
@@ -111,7 +109,7 @@ fn run_recorded(
 
 /// A request to do something once in a period. [`once_per`] does all of these steps.
 pub struct PeriodicRun {
-    session: Mutex<Box<dyn Session>>,
+    session: Mutex<Box<dyn RecordSession>>,
     group: Group,
     period: Duration,
     /// In µs by the store's clock.
@@ -156,7 +154,7 @@ impl PeriodicRun {
         group: &str,
         period: Duration,
     ) -> Result<Self, Error> {
-        let session = Mutex::new(store.as_store()?.open().map_err(Error::session)?);
+        let session = Mutex::new(store.as_store()?.open_records().map_err(Error::session)?);
         let mut run = Self { session, group: Group::new(group)?, period, requested: 0 };
         run.requested = run.last()?.0;
         Ok(run)
@@ -183,13 +181,12 @@ impl PeriodicRun {
     ///
     /// # Errors
     ///
-    /// [`NotLeading`](ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
+    /// [`NotLeading`](super::ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
     pub fn record(&self, leadership: &Leadership) -> Result<(), Error> {
-        let action = Action::RecordRun { token: leadership.token(), requested: self.requested };
         loop {
-            match self.execute(action) {
-                Ok(Answer::Recorded) => return Ok(()),
-                Ok(_) => return Err(Error::not_leading(leadership.token())),
+            match self.write(leadership.token()) {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(Error::not_leading(leadership.token())),
                 Err(error) if error.class() == ErrorClass::Permanent => {
                     return Err(Error::store(Operation::Record, self.group.name(), error));
                 }
@@ -202,33 +199,36 @@ impl PeriodicRun {
     /// the period, and for a minute at most.
     fn last(&self) -> Result<(u64, Option<(u64, String)>), Error> {
         let until = Instant::now() + RETRY_LIMIT.min(self.period / 4);
-        loop {
-            match self.execute(Action::LastRun) {
+        let record = loop {
+            match self.read() {
+                Ok(record) => break record,
                 Err(error) if error.class() != ErrorClass::Permanent && Instant::now() < until => {
                     thread::sleep(RETRY_PAUSE);
                 }
-                answer => return self.read_last(answer),
+                Err(error) => return Err(Error::reading("read the last run of", self.group.name(), error)),
             }
+        };
+        let local = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok();
+        let requested = record.fields.get("run").and_then(|run| parse_token(run));
+        Ok((record.time.or_else(local).unwrap_or(0), requested.zip(record.fields.get("run_by").cloned())))
+    }
+
+    /// Writes the run, if the term with this token holds the lease. Returns whether it does.
+    fn write(&self, token: u64) -> Result<bool, CallError> {
+        let record = self.read()?;
+        let field = |name| record.fields.get(name).map_or("", String::as_str);
+        if parse_token(field("token")) != Some(token) || record.holder.as_deref() != Some(field("holder")) {
+            return Ok(false);
+        }
+        let run = [("run".into(), self.requested.to_string()), ("run_by".into(), field("holder").into())];
+        match locked(&self.session).write(self.group.lease(), token, field("revision"), &run)? {
+            true => Ok(true),
+            false => Err(CallError::not_sent("the record changed during the update")),
         }
     }
 
-    fn read_last(&self, answer: Result<Answer, CallError>) -> Result<(u64, Option<(u64, String)>), Error> {
-        match answer {
-            Ok(Answer::LastRun { time, run }) => Ok((time, run)),
-            Ok(_) => Err(Error::new(
-                ErrorKind::Transient,
-                "the store's answer does not fit the question for the last run",
-            )),
-            Err(error) => Err(Error::reading("read the last run of", self.group.name(), error)),
-        }
-    }
-
-    fn execute(&self, action: Action) -> Result<Answer, CallError> {
-        let mut session = locked(&self.session);
-        let (id, ttl) = (InstanceId::default(), Duration::ZERO);
-        let operation =
-            LeaseOperation { group: self.group.clone(), id, ttl, action, strict: None, reason: None };
-        let deadline = Deadline::new(Instant::now() + CALL_LIMIT, &session.waker());
-        session.execute_one(operation, &deadline)
+    fn read(&self) -> Result<RawRecord, CallError> {
+        let fields = ["token", "holder", "revision", "run", "run_by"].map(str::to_owned);
+        locked(&self.session).read_one(self.group.lease(), &fields, true)
     }
 }

@@ -336,7 +336,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 Ok(Answer::Held(holding)) if holding.is_parked() => 3,
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
-                Ok(Answer::LastRun { .. } | Answer::Recorded | Answer::HandedOver) => {
+                Ok(Answer::Recorded | Answer::HandedOver) => {
                     unreachable!("no case asks for it")
                 }
                 Err(error) if error.class() == ErrorClass::Transient => 6,

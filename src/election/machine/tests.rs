@@ -110,7 +110,7 @@ fn shown(output: &Effect) -> String {
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::Look => "look".into(),
-            Action::Resign | Action::LastRun | Action::RecordRun { .. } | Action::RecordFailure { .. } => {
+            Action::Resign | Action::RecordFailure { .. } => {
                 panic!("an election never does this")
             }
         },

@@ -213,10 +213,6 @@ pub(crate) enum Action {
     /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
     /// successor, or is empty.
     Resign,
-    /// Read the last recorded run, and the server's time.
-    LastRun,
-    /// Record a run that was requested at this time, in µs by the server's clock, if this token's holder has the lease.
-    RecordRun { token: u64, requested: u64 },
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64 },
 }
@@ -250,14 +246,7 @@ pub enum Answer {
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
     /// failure: a later term has begun.
     Outdated,
-    /// To a look for the last run.
-    LastRun {
-        /// The server's time, in µs.
-        time: u64,
-        /// When the last run was requested, in µs, and who did it.
-        run: Option<(u64, String)>,
-    },
-    /// To a run or a failure: it was recorded.
+    /// To a failure: it was recorded.
     Recorded,
 }
 

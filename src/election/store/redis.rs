@@ -479,8 +479,6 @@ const RELEASE: &str = script!("release.lua");
 const ANNOUNCE: &str = script!("announce.lua");
 const LOOK: &str = script!("look.lua");
 const RESIGN: &str = script!("resign.lua");
-const LAST_RUN: &str = script!("last_run.lua");
-const RECORD_RUN: &str = script!("record_run.lua");
 const RECORD_FAILURE: &str = script!("record_failure.lua");
 const CONFIRM_PARKED: &str = script!("confirm_parked.lua");
 const FORGET_REPLICA: &str = script!("forget_replica.lua");
@@ -506,8 +504,6 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         ScriptCall::Announce { .. } => ANNOUNCE,
         ScriptCall::Look => LOOK,
         ScriptCall::Resign => RESIGN,
-        ScriptCall::LastRun => LAST_RUN,
-        ScriptCall::RecordRun { .. } => RECORD_RUN,
         ScriptCall::RecordFailure { .. } => RECORD_FAILURE,
         ScriptCall::ConfirmParked { .. } => CONFIRM_PARKED,
         ScriptCall::ForgetReplica { .. } => FORGET_REPLICA,
@@ -544,10 +540,7 @@ pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
         }
         ScriptCall::Announce { token } => _ = command.arg(token),
         ScriptCall::Resign => _ = command.arg(id),
-        ScriptCall::Look | ScriptCall::LastRun => {}
-        ScriptCall::RecordRun { token, requested } => {
-            command.arg(token).arg(requested);
-        }
+        ScriptCall::Look => {}
         ScriptCall::ForgetReplica { missing_since, configured } => {
             command.arg(millis(*missing_since)).arg(configured);
         }
@@ -629,21 +622,9 @@ fn parse_reply(operation: &LeaseOperation, call: &ScriptCall, reply: &Value) -> 
             );
             Some(Answer::Released.into())
         }
-        (ScriptCall::LastRun, "run", [time, run @ ..]) => {
-            let run = match run {
-                [] => None,
-                [requested, by] => Some((parse_token(text(requested)?)?, text(by)?.to_owned())),
-                _ => return None,
-            };
-            Some(Answer::LastRun { time: parse_token(text(time)?)?, run }.into())
+        (ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. }, "recorded", []) => {
+            Some(Answer::Recorded.into())
         }
-        (
-            ScriptCall::RecordRun { .. }
-            | ScriptCall::RecordFailure { .. }
-            | ScriptCall::ForgetReplica { .. },
-            "recorded",
-            [],
-        ) => Some(Answer::Recorded.into()),
         (ScriptCall::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
         (_, "held", [holder, left, token, rest @ ..]) => {

@@ -136,10 +136,6 @@ pub(crate) enum ScriptCall {
     Look,
     /// Ask the leader to step down.
     Resign,
-    /// Read the last recorded run.
-    LastRun,
-    /// Record a run.
-    RecordRun { token: u64, requested: u64 },
     /// Record a failed term.
     RecordFailure { token: u64 },
     /// Record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
@@ -260,8 +256,6 @@ impl StrictState {
             Action::Look => ScriptCall::Look,
             Action::Resign => ScriptCall::Resign,
             Action::RecordFailure { token } => ScriptCall::RecordFailure { token },
-            Action::LastRun => ScriptCall::LastRun,
-            Action::RecordRun { token, requested } => ScriptCall::RecordRun { token, requested },
         }
     }
 

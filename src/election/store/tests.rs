@@ -185,7 +185,6 @@ fn contract(store: &TestStore<'_>) {
     tokens_grow_up_to_the_largest_one(store);
     a_lease_expires_after_its_ttl(store);
     without_a_lease_the_answer_is_vacant(store);
-    a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(store);
     a_leader_is_asked_to_resign_with_its_next_renewal(store);
     strict::contract(store);
     a_batch_can_have_operations_on_several_groups(store);
@@ -243,31 +242,6 @@ fn an_instance_wins_its_own_lease_again_with_a_new_token(store: &TestStore<'_>) 
     assert_eq!(expect_held(a.renew(old)).token, Some(new));
     assert_eq!(expect_held(a.release(old)).token, Some(new));
     assert!(matches!(a.renew(new), Ok(Answer::Renewed { .. })));
-}
-
-fn a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(store: &TestStore<'_>) {
-    fn last_run(instance: &mut TestInstance) -> (u64, Option<(u64, String)>) {
-        match instance.act(Action::LastRun) {
-            Ok(Answer::LastRun { time, run }) => (time, run),
-            other => panic!("expected the last run: {other:?}"),
-        }
-    }
-    let group = group();
-    let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
-    let (requested, none) = last_run(&mut a);
-    assert_eq!(none, None);
-    expect_answer(a.act(Action::RecordRun { token: 1, requested }), Answer::Vacant);
-    let token = a.win();
-    assert_eq!(expect_held(b.act(Action::RecordRun { token: token - 1, requested })).token, Some(token));
-    assert_eq!(last_run(&mut b).1, None);
-    expect_answer(a.act(Action::RecordRun { token, requested }), Answer::Recorded);
-    expect_answer(a.release(token), Answer::Released);
-    // Too late: the next leader may have asked for the last run already.
-    expect_answer(a.act(Action::RecordRun { token, requested: requested + 1 }), Answer::Vacant);
-    b.win();
-    let (time, run) = last_run(&mut b);
-    assert!(time >= requested, "{time}");
-    assert_eq!(run, Some((requested, "a".to_owned())));
 }
 
 fn a_leader_is_asked_to_resign_with_its_next_renewal(store: &TestStore<'_>) {
@@ -982,4 +956,33 @@ fn a_shard_records_no_standby() {
     let before = server.command(&["HLEN", shard.term()]).int();
     expect_held(b.acquire_above(0));
     assert_eq!(server.command(&["HLEN", shard.term()]).int(), before);
+}
+
+fn a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(
+    store: &(impl super::LeaseStore + Clone),
+) {
+    use crate::election::{Elector, ErrorKind, PeriodicRun};
+
+    let run = PeriodicRun::request(store, "job", 100 * TTL).expect("the store answers");
+    let lead = || {
+        let elector = Elector::builder(store.clone(), "job").ttl(TTL).start().expect("good options");
+        (elector.wait_for_leadership(CAP).expect("it is alone"), elector)
+    };
+    let (ended, first) = lead();
+    first.stop().expect("released");
+    assert_eq!(run.record(&ended).expect_err("the lease is free").kind(), ErrorKind::NotLeading);
+    let (current, second) = lead();
+    assert_eq!(run.record(&ended).expect_err("another term has begun").kind(), ErrorKind::NotLeading);
+    assert_eq!(run.past_run().expect("the store answers"), None);
+    run.record(&current).expect("it leads");
+    second.stop().expect("released");
+    let _third = lead();
+    assert_eq!(run.past_run().expect("the store answers").expect("a run").by, second.id());
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn both_stores_fence_the_record_of_a_periodic_run() {
+    a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(&MemoryStore::new());
+    a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(&store(&Server::start().url()));
 }

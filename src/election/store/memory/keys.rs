@@ -164,17 +164,6 @@ impl GroupKeys {
                 self.standbys.has_failed |= is_latest;
                 return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
             }
-            ScriptCall::LastRun => {
-                return Ok(Answer::LastRun { time: server.time_us, run: self.run.clone() }.into());
-            }
-            ScriptCall::RecordRun { token, requested } => {
-                let term =
-                    self.term.as_ref().filter(|term| term.token == *token).map(|term| term.holder.clone());
-                if let Some(holder) = term.filter(|holder| self.is_held(holder, *token)) {
-                    self.run = Some((*requested, holder.as_str().to_owned()));
-                    return Ok(Answer::Recorded.into());
-                }
-            }
             ScriptCall::Renew { .. } | ScriptCall::ConfirmParked { .. } | ScriptCall::Look => {}
         }
         Ok(self.look(server.now).into())

@@ -178,7 +178,7 @@ proptest! {
             Action::Renew { .. } => vec![bulk("renewed"), Value::Int(0)],
             Action::Release { .. } => vec![bulk("released")],
             Action::Look => vec![bulk("vacant")],
-            Action::Resign | Action::LastRun | Action::RecordRun { .. } | Action::RecordFailure { .. } => unreachable!("no case has these"),
+            Action::Resign | Action::RecordFailure { .. } => unreachable!("no case has these"),
         };
         let answer = answer(&Value::Array(exact));
         prop_assert!(action == Action::Look || answer.as_ref().is_some_and(is_success));
