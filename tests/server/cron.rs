@@ -1,5 +1,6 @@
 //! `taskrunner cron`, and what its jobs share with a scheduled `taskrunner run`.
 
+mod background;
 mod deploys;
 mod edits;
 mod failures;

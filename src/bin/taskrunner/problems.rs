@@ -1,10 +1,11 @@
 //! `taskrunner problems`, and problems as other commands print them.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use taskrunner::election::Error;
+use taskrunner::election::{Error, RunOutcome};
 use taskrunner::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity, Snapshot};
 
 use crate::args::ProblemsOptions;
@@ -33,7 +34,11 @@ pub(crate) fn run(options: &ProblemsOptions, out: &mut impl Write) -> Result<(),
             let kind = if options.critical { "critical " } else { "" };
             vec![format!("no {kind}problems in {}", counted(snapshot.groups.len(), "group"))]
         }
-        Format::Text => text(&problems, now(&snapshot)),
+        Format::Text => {
+            let is_implied = implied_by_crontab(&snapshot, &problems);
+            problems.retain(|problem| !is_implied(problem));
+            text(&problems, now(&snapshot))
+        }
     };
     if !lines.is_empty() {
         print_all(out, &lines)?;
@@ -66,6 +71,33 @@ fn has_unheld_shard(group: &GroupSnapshot) -> bool {
     group.shards.as_ref().is_some_and(|found| {
         found.shards.iter().any(|it| it.leader.is_none()) || found.members.iter().all(|it| !it.is_candidate)
     })
+}
+
+/// Returns a test for whether a job's problem only repeats that its crontab has no machines. People need to read that once.
+pub(crate) fn implied_by_crontab<'a>(
+    snapshot: &'a Snapshot,
+    problems: &[Problem],
+) -> impl Fn(&Problem) -> bool + use<'a> {
+    let deserted = Vec::from_iter(snapshot.groups.iter().filter(|group| {
+        group.shards.as_ref().is_some_and(|found| found.members.is_empty())
+            && problems.iter().any(|it| it.kind == ProblemKind::UnheldShards && it.group == group.status.name)
+    }));
+    let statuses = snapshot.groups.iter().map(|group| &group.status);
+    // A job's lease key contains its crontab's.
+    let jobs = statuses.filter(|job| {
+        deserted
+            .iter()
+            .any(|it| job.lease.key != it.status.lease.key && job.lease.key.contains(&it.status.lease.key))
+    });
+    let outcomes =
+        BTreeMap::from_iter(jobs.map(|job| (&job.name, job.last_run.as_ref().map(|run| run.outcome))));
+    move |problem| {
+        matches!(
+            (problem.kind, outcomes.get(&problem.group)),
+            (ProblemKind::NoLeader | ProblemKind::Overdue, Some(_))
+                | (ProblemKind::JobFailed, Some(Some(RunOutcome::Abandoned)))
+        )
+    }
 }
 
 /// The server's time, unless no group could be read.

@@ -12,6 +12,7 @@
 //! Each mode ([once], [restart] and [schedule]) is a loop on the main thread that waits for a term and runs the [job].
 //! [`taskrunner cron`](cron) does the same for many jobs at once.
 
+mod background;
 mod candidate;
 mod capture;
 mod children;
@@ -110,13 +111,13 @@ fn invocation(options: &RunOptions) -> Invocation {
     let (command, env, output_prefix) = (command.clone(), Vec::new(), options.capture.then(String::new));
     Invocation {
         command,
-        waits_for_background: false,
-        fails_on_leftovers: false,
+        background: None,
         env,
         input: None,
         output_prefix,
         timeout,
         finish,
+        finish_by: None,
         grace,
         linger,
         ttl: lease.ttl,

@@ -190,6 +190,10 @@ impl TermFailure {
 }
 
 impl RunRecord {
+    /// For the command line: a part of the detail. If the user has not accepted that, a colon and their names follow.
+    #[doc(hidden)]
+    pub const LEFTOVERS: &str = "leftover processes were terminated";
+
     /// For the command line: the detail and the last line of the output, as in `exit status 3: disk full`.
     #[doc(hidden)]
     #[must_use]

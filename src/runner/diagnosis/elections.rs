@@ -28,6 +28,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         jobs::failed(group, check).or(failing),
         unattended.filter(|_| !is_handover),
         jobs::overrunning(group),
+        jobs::leftovers(group),
         jobs::paused(group),
         jobs::disagreement(group),
     ]

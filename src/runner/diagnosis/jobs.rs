@@ -14,13 +14,6 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
-/// The problems of a job whose crontab is reported for having no machines, except those that follow from that.
-pub(super) fn without_machines(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
-    let is_abandoned: bool =
-        group.status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Abandoned);
-    failed(group, check).filter(|_| !is_abandoned).into_iter().chain(paused(group)).collect()
-}
-
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, last) = (&group.status, group.status.last_run.as_ref()?);
@@ -62,6 +55,10 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
 pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
+    // Only background processes are left, and they give way to the next run.
+    if status.schedule.is_some() && run.due.is_some() && run.due == status.last_due {
+        return None;
+    }
     // A run by hand has no due time of its own.
     let interval = run.due.or(status.job.announced).and_then(|due| due.duration_since(status.last_due?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
@@ -82,6 +79,22 @@ pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
             .advice(advice)
             .command(command(action, group))
     })
+}
+
+/// They may have been doing the job's work, whatever the shell's exit status.
+pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
+    let mut runs = group.status.last_run.iter().chain(&group.runs);
+    let run = runs.find(|run| matches!(run.outcome, RunOutcome::Succeeded | RunOutcome::Failed))?;
+    let names = run.detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
+    let summary = format!("Job {} left processes behind on {}", group.name(), instance_name(&run.instance));
+    let advice = "If their work matters, make the job wait for them. If not, end them in the job, or accept this \
+                  with taskrunner cron --linger 3s.";
+    Some(
+        Problem::warning(ProblemKind::LeftoverProcesses, summary)
+            .since(run.ended_at)
+            .cause(format!("They outlived its shell, and had to be stopped: {names}."))
+            .advice(advice),
+    )
 }
 
 pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {

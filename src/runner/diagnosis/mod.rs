@@ -43,18 +43,12 @@ impl Snapshot {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
-        let check = |group: &GroupSnapshot| Check { now: group.status.now, stuck_after: self.stuck_after };
-        let deserted = self.groups.iter().filter(|group| shards::is_deserted(group, check(group)));
-        let deserted: Vec<&str> = deserted.map(GroupSnapshot::name).collect();
         for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
-            let check: Check = check(group);
+            let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
                 (None, Some(found)) => shards::problems(group, found, check),
-                (None, None) if group.crontab_name().is_some_and(|it| deserted.contains(&it)) => {
-                    jobs::without_machines(group, check)
-                }
                 (None, None) => elections::problems(group, check),
             };
             let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));

@@ -101,6 +101,8 @@ pub enum ProblemKind {
     Expiring,
     /// The work on some shards keeps failing, whichever instance holds them.
     FailingShards,
+    /// A job of a crontab left processes behind that had to be stopped.
+    LeftoverProcesses,
 }
 
 impl Severity {
@@ -144,6 +146,7 @@ impl ProblemKind {
             Self::Server => "server",
             Self::Expiring => "expiring",
             Self::FailingShards => "failing_shards",
+            Self::LeftoverProcesses => "leftover_processes",
         }
     }
 }

@@ -28,11 +28,6 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         .collect()
 }
 
-/// Whether the group is reported for having no instances.
-pub(super) fn is_deserted(group: &GroupSnapshot, check: Check) -> bool {
-    group.shards.as_ref().is_some_and(|found| found.members.is_empty()) && deserted(group, check).is_some()
-}
-
 fn failing_machines(group: &GroupSnapshot, found: &ShardsInspection) -> impl Iterator<Item = Problem> {
     let machines = group.crontab.iter().flat_map(|crontab| &crontab.machines);
     // The entry of a dead machine stays for a while.

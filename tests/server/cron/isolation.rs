@@ -114,11 +114,38 @@ fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
 }
 
 #[test]
-fn a_run_that_begins_during_a_stop_gets_the_full_time_to_finish() {
-    // On a busy machine, the first deadline can pass before that run begins.
-    let mut limits = [1, 2, 4].map(Duration::from_secs).into_iter();
-    let (run, finish) = limits.find_map(|it| Some((run_during_stop(it)?, it))).expect("a run begins");
-    assert!(run.ended_at >= Some(run.started_at + finish), "{run:?}");
+fn a_run_that_would_outlast_the_stop_waits_for_the_restart() {
+    let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
+    job.miss(1);
+    job.fleet.write(
+        "crontab",
+        &(job.fleet.read("crontab") + "# taskrunner: name=slow\n0 3 29 2 * echo >> slow\n"),
+    );
+    let mut first = job.start("first", &[]);
+    job.fleet.wait_for_leader("shop/slow", "first");
+    job.fleet.wait_for_lines("out", 1);
+    let key = format!("{}:term", job.fleet.status("shop/slow").lease.key);
+    let ten_minutes = "1 1 - 0 600000000 succeeded first\n";
+    job.fleet.server.command(&["HSET", &key, "runs", "1", "run:1", ten_minutes]);
+    first.signal(Signal::TERM);
+    first.prints("letting the run finish");
+    job.fleet.exits(&["job", "run", "--group", "shop/slow"], 0);
+    first.prints("slow: this run waits");
+    job.fleet.write("go", "");
+    first.wait();
+    assert_eq!(job.fleet.read("slow"), "");
+    let _second = job.start("second", &[]);
+    job.fleet.wait_for_lines("slow", 1);
+}
+
+#[test]
+fn a_run_that_begins_during_a_stop_does_not_extend_it() {
+    // On a busy machine, the deadline can pass before that run begins, or its end can be recorded late.
+    let is_cut_short = |finish: Duration| {
+        run_during_stop(finish)
+            .is_some_and(|run| run.ended_at.expect("it has ended") < run.started_at + finish)
+    };
+    assert!([1, 2, 4, 8].map(Duration::from_secs).into_iter().any(is_cut_short));
 }
 
 /// Stops a machine during an endless run, lets another one begin, and returns that one.
@@ -132,7 +159,7 @@ fn run_during_stop(finish: Duration) -> Option<RunRecord> {
     job.fleet.wait_for_lines("out", 1);
     machine.signal(Signal::TERM);
     machine.prints("backup: letting the run finish");
-    thread::sleep(Duration::from_millis(400));
+    thread::sleep(finish / 3);
     job.fleet.write("go", "");
     machine.wait();
     job.fleet.status("shop/later").last_run.filter(|_| job.logged().len() == 2)

@@ -93,7 +93,7 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
 }
 
 #[test]
-fn a_crontab_without_machines_is_reported_once_and_without_its_removed_jobs() {
+fn a_crontab_without_machines_is_one_problem_in_text_and_one_for_each_job_in_json_and_metrics() {
     let shop = Shop::new();
     for (jobs, signal) in [(&["kept", "removed"][..], Signal::TERM), (&["kept"], Signal::KILL)] {
         let mut machine = shop.cron(jobs, "2s");
@@ -104,8 +104,19 @@ fn a_crontab_without_machines_is_reported_once_and_without_its_removed_jobs() {
     let problem = shop
         .reports("unheld_shards", &["Group cron has no instances", "its 1 job.", "forget --group cron\""]);
     for options in ["--stuck-after 1s", "--stuck-after 1s --group cron"] {
-        assert_eq!(Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])), ["cron"]);
+        assert_eq!(
+            Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])),
+            ["cron", "cron/kept"]
+        );
+        let (_, text, _) = shop.shell(&format!("taskrunner problems {options}"));
+        assert!(text.contains("has no instances") && !text.contains("cron/kept"), "{text}");
     }
+    shop.server.command(&["HSET", &format!("{{{}}}:roster", key_of("cron")), "seen", "1"]);
+    let job = group_status(&shop.server.url(), "cron/kept").expect("a status");
+    shop.server.command(&["HSET", &format!("{}:term", job.lease.key), "next_due", "1"]);
+    let page = Monitor::new(RedisStore::open(&shop.server.url()).expect("a URL")).metrics().expect("a page");
+    let is_overdue = |line: &str| line.contains(r#"kind="overdue",severity="critical"} 1"#);
+    assert!(page.lines().any(|line| line.contains("cron/kept") && is_overdue(line)), "{page}");
     let listed = groups(&shop.server.url()).expect("a list");
     assert_eq!(Vec::from_iter(listed.iter().flat_map(|it| &it.name)), ["cron", "cron/kept"]);
     shop.forget("cron/removed", 0, "its history");

@@ -40,7 +40,7 @@ pub(crate) struct CronOptions {
 
     /// After SIGTERM, let running jobs finish for up to this long
     ///
-    /// Meanwhile, jobs that no other machine takes keep running here. Their last runs then get this long too.
+    /// Meanwhile, jobs that no other machine takes keep running here, if their earlier runs were short enough.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub(crate) finish: Duration,
 
@@ -50,8 +50,8 @@ pub(crate) struct CronOptions {
 
     /// Time for processes that a job leaves behind to finish before they are stopped
     ///
-    /// By default, a run lasts until its background processes have ended, and only daemons are stopped, after 3s.
-    /// That fails the run only if the job's line uses setsid.
+    /// By default, background processes may run until the job is due again, and daemons for 3s. Stopping one is then a
+    /// warning in `taskrunner problems`.
     #[arg(long, value_name = "DURATION", value_parser = grace_period)]
     pub(crate) linger: Option<Duration>,
 

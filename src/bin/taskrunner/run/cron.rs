@@ -116,12 +116,12 @@ fn stop(
     if interrupt.is_none() {
         // All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
         jobs.finish();
-        jobs.offer_all();
+        jobs.offer_all(finish_by);
         while interrupt.is_none() && now() < finish_by && jobs.running().any(|is_finishing| is_finishing) {
             let pause = jobs.advance().min(finish_by.saturating_sub(now()));
             interrupt = inbox.wait(jobs, pause).filter(is_stop);
         }
-        // The runs that began meanwhile get the same time, and none begins after this.
+        // The runs that began meanwhile get the rest of the time, and none begins after this.
         jobs.finish();
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use humantime::format_duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::low_level::emulate_default_handler;
-use taskrunner::election::{Error, PastRun, Reason, RunOutcome};
+use taskrunner::election::{Error, PastRun, Reason, RunOutcome, RunRecord};
 
 use crate::lines::{TimeOfDay, unix_us};
 use crate::output::{CliError, election_error, exit_with, flush_messages};
@@ -26,10 +26,8 @@ const TIMED_OUT: u8 = 124;
 pub(crate) enum Ending {
     /// The command ended without being asked to.
     Exited(ExitStatus),
-    /// The same, but processes that it left behind outlasted `--linger`. They may be mere helpers, such as `gpg-agent`.
+    /// The same, but processes that it left behind had to be stopped. They may be mere helpers, such as `gpg-agent`.
     Lingered(ExitStatus),
-    /// The same, but a crontab's line had detached them to do the job's work.
-    CutShort(ExitStatus),
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
@@ -56,9 +54,7 @@ impl Ending {
     pub(super) fn outcome(self) -> RunOutcome {
         match self {
             Self::Exited(status) | Self::Lingered(status) if status.success() => RunOutcome::Succeeded,
-            Self::Exited(_) | Self::Lingered(_) | Self::CutShort(_) | Self::Aborted | Self::NeedsTerminal => {
-                RunOutcome::Failed
-            }
+            Self::Exited(_) | Self::Lingered(_) | Self::Aborted | Self::NeedsTerminal => RunOutcome::Failed,
             Self::TimedOut(_) => RunOutcome::TimedOut,
             Self::Stopped(_) | Self::Demoted(_) | Self::KeeperKilled => RunOutcome::Interrupted,
         }
@@ -76,10 +72,7 @@ impl Ending {
 
     pub(super) fn exit(self) -> ExitCode {
         let status = match self {
-            Self::Exited(status)
-            | Self::Lingered(status)
-            | Self::CutShort(status)
-            | Self::Stopped(status) => {
+            Self::Exited(status) | Self::Lingered(status) | Self::Stopped(status) => {
                 return match status.code() {
                     Some(code) => ExitCode::from(code as u8),
                     None => exit_by(status.signal().unwrap_or(SIGTERM)),
@@ -98,8 +91,8 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exited(status) => f.write_str(&status.to_string().replace(':', "")),
-            Self::Lingered(status) | Self::CutShort(status) => {
-                write!(f, "{}; leftover processes were terminated", Self::Exited(*status))
+            Self::Lingered(status) => {
+                write!(f, "{}; {}", Self::Exited(*status), RunRecord::LEFTOVERS)
             }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),

@@ -12,6 +12,8 @@ use std::{env, thread};
 
 use sha1::{Digest, Sha1};
 
+use super::background::Background;
+
 #[derive(Clone)]
 pub(crate) struct Invocation {
     pub(crate) command: Vec<OsString>,
@@ -24,12 +26,12 @@ pub(crate) struct Invocation {
     pub(crate) timeout: Option<Duration>,
     /// For how long it may go on after SIGTERM.
     pub(crate) finish: Duration,
+    /// Shortens `finish`, for a run that begins during a stop.
+    pub(crate) finish_by: Option<Duration>,
     pub(crate) grace: Duration,
     pub(crate) linger: Duration,
-    /// Whether `linger` limits only daemons.
-    pub(crate) waits_for_background: bool,
-    /// Whether the run fails if a process outlasts `linger`.
-    pub(crate) fails_on_leftovers: bool,
+    /// With it, `linger` limits only daemons, and the command's exit status counts however its other processes end.
+    pub(crate) background: Option<Arc<Background>>,
     pub(crate) ttl: Duration,
 }
 

@@ -1,6 +1,7 @@
 //! The command together with its record in Redis, and with the command that tells somebody of a failure.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, never};
@@ -11,7 +12,7 @@ use super::exit::{EarlyExit, Ending};
 use super::invocation::{Invocation, SharedInput};
 use super::planner::RunResult;
 use super::signals::Signals;
-use super::supervisor::Supervisor;
+use super::supervisor::{SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
 use crate::lines::rfc3339;
 use crate::output::{CliError, io_error, report};
@@ -84,10 +85,14 @@ impl<'a> Job<'a> {
         let ends_with_term = matches!(term.holder, Holder::Elector(..));
         let supervisor =
             Supervisor { keepers: self.keepers, signals: self.signals, invocation, aborts, ends_with_term };
-        let (ending, output) =
+        let SupervisedRun { ending, output, leftovers } =
             supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
         let outcome = ending.outcome();
         let mut detail = ending.to_string();
+        if let (Ending::Lingered(_), Some(_)) = (ending, &invocation.background) {
+            // The keeper may have been killed before it could name them.
+            detail = format!("{detail}: {}", leftovers.as_deref().unwrap_or("names unknown"));
+        }
         if output.dropped_lines > 0 {
             let loss = describe_dropped(output.dropped_lines);
             report(&format!("{}{loss}", invocation.output_prefix.as_deref().unwrap_or_default()));
@@ -121,6 +126,7 @@ impl Notifier<'_> {
             command: ["/bin/sh", "-c", line].map(Into::into).into(),
             input: Some(result.output.as_str().into()),
             timeout: Some(NOTIFY_LIMIT),
+            background: self.invocation.background.as_ref().map(|_| Arc::default()),
             ..self.invocation.clone()
         };
         let invocation = result.due.into_iter().fold(invocation, with_due);
@@ -131,10 +137,10 @@ impl Notifier<'_> {
         let (_sender, signals) = &Signals::relayed();
         let supervisor =
             Supervisor { keepers: self.keepers, signals, invocation, aborts: never(), ends_with_term: false };
-        let failure = match supervisor.run(term) {
-            Ok((ending, _)) if ending.outcome() == RunOutcome::Succeeded => return,
-            Ok((Ending::TimedOut(limit), _)) => format!("it took more than {limit:?}"),
-            Ok((ending, _)) => ending.to_string(),
+        let failure = match supervisor.run(term).map(|run| run.ending) {
+            Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return,
+            Ok(Ending::TimedOut(limit)) => format!("it took more than {limit:?}"),
+            Ok(ending) => ending.to_string(),
             Err(error) => error.to_string(),
         };
         report(&format!(

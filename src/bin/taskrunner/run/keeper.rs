@@ -16,7 +16,7 @@ use signal_hook::low_level::{pipe, signal_name};
 
 use super::link::SupervisorLink;
 use super::processes::{self, Children, KILL_INTERVAL};
-use super::protocol::{Cause, Order, Report, now};
+use super::protocol::{Cause, Message, Order, Report, now};
 use super::timer::Timer;
 use super::{launch, signals, terminal};
 use crate::args::KeeperOptions;
@@ -34,7 +34,7 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
         supervisor.print(&format!("cannot run the command: {error}"));
         Report::Failed
     });
-    supervisor.send(report);
+    supervisor.send(&Message::Report(report));
     ExitCode::SUCCESS
 }
 
@@ -162,6 +162,7 @@ impl Keeper<'_> {
 
     /// Notes which processes have ended. Returns whether any are left.
     fn reap(&mut self) -> io::Result<bool> {
+        let was_running = matches!(self.stage, Stage::Running);
         loop {
             match processes::reap()? {
                 Children::Ended(pid, status) if pid == self.command && self.status.is_none() => {
@@ -182,7 +183,14 @@ impl Keeper<'_> {
                     processes::describe(pid),
                     signal_name(signal).unwrap_or("a signal"),
                 )),
-                Children::Alive => return Ok(true),
+                Children::Alive => {
+                    if let (true, Stage::Lingering { .. }, Some(status)) =
+                        (was_running, self.stage, self.status)
+                    {
+                        self.supervisor.send(&Message::Exited(status));
+                    }
+                    return Ok(true);
+                }
                 Children::None => return Ok(false),
             }
         }
@@ -220,10 +228,9 @@ impl Keeper<'_> {
         if let Stage::Lingering { .. } = self.stage {
             let advice =
                 if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
-            self.supervisor.print(&format!(
-                "terminating {}, which the command left running{advice}",
-                processes::describe_all()
-            ));
+            let names = processes::describe_all();
+            self.supervisor.print(&format!("terminating {names}, which the command left running{advice}"));
+            self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
             (self.stage, self.cause) = (Stage::Stopping { until: now() + self.options.grace }, cause);

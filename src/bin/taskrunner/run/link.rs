@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, unbounded};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
 
-use super::protocol::{Order, Report};
+use super::protocol::{Message, Order};
 use crate::output;
 
 /// If the keeper is suspended for long, orders are dropped rather than waited for.
@@ -24,30 +24,30 @@ const WRITE_LIMIT: Duration = Duration::from_millis(50);
 /// The supervisor's end.
 pub(super) struct KeeperLink {
     socket: Arc<UnixStream>,
-    /// Disconnects if the keeper ends without a report.
-    pub(super) report: Receiver<Report>,
+    /// Disconnects when the keeper ends.
+    pub(super) messages: Receiver<Message>,
 }
 
 impl KeeperLink {
     /// Lets the keeper start the command, with this input or else with ours.
     pub(super) fn open(socket: UnixStream, input: Option<BorrowedFd<'_>>) -> io::Result<Self> {
         socket.set_write_timeout(Some(WRITE_LIMIT))?;
-        let (sender, report) = bounded(1);
+        let (sender, messages) = unbounded();
         let socket = Arc::new(socket);
         let reader = Arc::clone(&socket);
         thread::Builder::new().name("tr-keeper".to_owned()).spawn(move || {
             for line in BufReader::new(&*reader).lines().map_while(Result::ok) {
-                match Report::parse(&line) {
-                    Some(report) => _ = sender.send(report),
+                match Message::parse(&line) {
+                    Some(message) => _ = sender.send(message),
                     None => output::report(&line),
                 }
             }
         })?;
         send_input(&socket, input.unwrap_or(io::stdin().as_fd()))?;
-        Ok(Self { socket, report })
+        Ok(Self { socket, messages })
     }
 
-    /// A dead keeper shows in [`report`](Self::report).
+    /// A dead keeper shows in [`messages`](Self::messages).
     pub(super) fn send(&self, order: Order) {
         send_line(&self.socket, &order.to_string());
     }
@@ -90,8 +90,8 @@ impl SupervisorLink {
         send_line(&self.socket, message);
     }
 
-    pub(super) fn send(self, report: Report) {
-        send_line(&self.socket, &report.to_string());
+    pub(super) fn send(&self, message: &Message) {
+        send_line(&self.socket, &message.to_string());
     }
 }
 

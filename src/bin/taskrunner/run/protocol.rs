@@ -45,6 +45,36 @@ impl Order {
     }
 }
 
+/// A line from the keeper.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Message {
+    /// The command has exited by itself, and left processes behind.
+    Exited(ExitStatus),
+    /// The names of such processes, which are now being stopped.
+    Leftovers(String),
+    Report(Report),
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
+            Self::Leftovers(names) => write!(f, "leftovers {names}"),
+            Self::Report(report) => report.fmt(f),
+        }
+    }
+}
+
+impl Message {
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        match line.split_once(' ') {
+            Some(("exited", status)) => Some(Self::Exited(ExitStatus::from_raw(status.parse().ok()?))),
+            Some(("leftovers", names)) => Some(Self::Leftovers(names.to_owned())),
+            _ => Report::parse(line).map(Self::Report),
+        }
+    }
+}
+
 /// What the keeper tells the supervisor before it ends. A keeper that is killed tells nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Report {
@@ -85,7 +115,7 @@ impl fmt::Display for Report {
 }
 
 impl Report {
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    fn parse(line: &str) -> Option<Self> {
         let (name, status) = line.split_once(' ').unwrap_or((line, "0"));
         let status = ExitStatus::from_raw(status.parse().ok()?);
         match name {
@@ -126,8 +156,11 @@ mod tests {
             assert_eq!(Order::parse(&order.to_string()), Some(order));
         }
         let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
-        for report in ended.into_iter().chain([Report::TooLate, Report::Failed]) {
-            assert_eq!(Report::parse(&report.to_string()), Some(report));
+        let reports = ended.into_iter().chain([Report::TooLate, Report::Failed]).map(Message::Report);
+        for message in
+            reports.chain([Message::Exited(ExitStatus::from_raw(9)), Message::Leftovers("a, b".to_owned())])
+        {
+            assert_eq!(Message::parse(&message.to_string()), Some(message));
         }
         assert_eq!((Order::parse("until soon"), Report::parse("")), (None, None));
     }

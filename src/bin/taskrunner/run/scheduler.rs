@@ -7,7 +7,7 @@ use std::time::Duration;
 use taskrunner::election::{Error, GroupStatus, JobChange, Leadership, RunLog};
 
 use super::invocation::Invocation;
-use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Write};
+use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
 use super::protocol::now;
 use crate::output::report;
 
@@ -55,6 +55,21 @@ impl Scheduler {
     pub(super) fn observe(&mut self, own_id: &str) -> Duration {
         let Ok(status) = self.log.status() else { return POLL_INTERVAL };
         self.decide(|planner| planner.observe(&Record::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
+    }
+
+    /// Like [`plan`](Self::plan), but starts no run that may last beyond the deadline of a stop.
+    pub(super) fn plan_until(&mut self, leadership: &Leadership, deadline: Option<Duration>) -> NextStep {
+        let step = self.plan(leadership);
+        let (&NextStep::Work(Work::Run(planned)), Some(deadline)) = (&step, deadline) else { return step };
+        let Some(runs) = self.note_call(leadership, self.log.runs()) else {
+            return NextStep::Sleep(RETRY_PAUSE);
+        };
+        let history = Vec::from_iter(runs.iter().map(Into::into));
+        if self.planner.expected_duration(planned, &history) < deadline.saturating_sub(now()) {
+            return step;
+        }
+        self.say("this run waits for another machine or the restart, because it may not end within --finish");
+        NextStep::Sleep(Duration::MAX)
     }
 
     fn with_history(&self, status: &GroupStatus) -> Result<Record, Error> {

@@ -14,14 +14,15 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use taskrunner::election::Reason;
 
+use super::background::ShellExit;
 use super::capture::{Capture, Captured};
 use super::children::Keepers;
 use super::exit::Ending;
 use super::invocation::Invocation;
 use super::link::KeeperLink;
 use super::processes::KILL_INTERVAL;
-use super::protocol::{Cause, Order, Report, now, own_program};
-use super::signals::{STOP_SIGNALS, Signals};
+use super::protocol::{Cause, Message, Order, Report, now, own_program};
+use super::signals::{CHECK_INTERVAL, STOP_SIGNALS, Signals};
 use super::term::Term;
 use crate::output::report;
 
@@ -44,6 +45,14 @@ pub(super) struct Supervisor<'a> {
     pub(super) ends_with_term: bool,
 }
 
+pub(super) struct SupervisedRun {
+    pub(super) ending: Ending,
+    /// The end of the output, if that is captured.
+    pub(super) output: Captured,
+    /// The names of the processes that outlived the command and were stopped.
+    pub(super) leftovers: Option<String>,
+}
+
 /// What happened while the keeper ran.
 #[derive(Default)]
 struct Observed {
@@ -51,23 +60,25 @@ struct Observed {
     report: Option<Report>,
     /// How the run ends if its timeout or an operator was the first to stop it.
     stopped_as: Option<Ending>,
+    leftovers: Option<String>,
     is_demoted: bool,
     /// After SIGTERM, it was allowed to finish.
     is_finishing: bool,
 }
 
 impl Supervisor<'_> {
-    /// Returns when the command and everything that it has started have ended, with the end of its output if that is captured.
-    pub(super) fn run(&self, term: &Term<'_>) -> io::Result<(Ending, Captured)> {
+    /// Returns when the command and everything that it has started have ended.
+    pub(super) fn run(&self, term: &Term<'_>) -> io::Result<SupervisedRun> {
         // A start needs several more open files than a run, so jobs that are due together take turns.
         static STARTING: Mutex<()> = Mutex::new(());
         let turn = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let not_started = |ending| SupervisedRun { ending, output: Captured::default(), leftovers: None };
         // Either may have happened while the start was being recorded.
         if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
-            return Ok((Ending::Stopped(ExitStatus::from_raw(signal)), Captured::default()));
+            return Ok(not_started(Ending::Stopped(ExitStatus::from_raw(signal))));
         }
         if self.ends_with_term && !term.leadership.is_valid() || term.lease_remaining().is_zero() {
-            return Ok((Ending::Demoted(term.demotion_reason()), Captured::default()));
+            return Ok(not_started(Ending::Demoted(term.demotion_reason())));
         }
         let (until, input) = (deadline(term), self.invocation.open_input()?);
         let (ours, theirs) = UnixStream::pair()?;
@@ -77,7 +88,12 @@ impl Supervisor<'_> {
         let observed = link.map(|link| self.watch(keeper, &link, term, until));
         let has_ended = matches!(observed, Ok(Observed { report: Some(Report::Ended { .. }), .. }));
         self.kill_all(keeper, term, has_ended)?;
-        Ok((self.ending(&observed?, term)?, capture.map(Capture::finish).unwrap_or_default()))
+        let observed = observed?;
+        Ok(SupervisedRun {
+            ending: self.ending(&observed, term)?,
+            output: capture.map(Capture::finish).unwrap_or_default(),
+            leftovers: observed.leftovers,
+        })
     }
 
     /// The keeper waits for its standard input before it starts the command.
@@ -100,7 +116,7 @@ impl Supervisor<'_> {
             .arg0("taskrunner")
             .args(["keeper", "--grace", &duration(*grace), "--linger", &duration(*linger)])
             .args(["--warning", &duration((*ttl / 10).min(*grace))])
-            .args(self.invocation.waits_for_background.then_some("--waits-for-background"))
+            .args(self.invocation.background.is_some().then_some("--waits-for-background"))
             .args(["--until", &until.as_nanos().to_string(), "--"])
             .args(command)
             .env("TASKRUNNER_TOKEN", token.to_string())
@@ -114,7 +130,7 @@ impl Supervisor<'_> {
 
     /// Relays signals and renewals until the keeper reports, dies or runs out of time.
     fn watch(&self, keeper: Pid, link: &KeeperLink, term: &Term<'_>, mut until: Duration) -> Observed {
-        let Invocation { timeout, finish, grace, output_prefix, .. } = self.invocation;
+        let Invocation { timeout, finish, grace, output_prefix, background, .. } = self.invocation;
         let mut observed = Observed::default();
         let (mut lost, mut aborts) = (term.leadership.lost().clone(), self.aborts.clone());
         let timeout_at = now().saturating_add(timeout.unwrap_or(Duration::MAX));
@@ -129,14 +145,34 @@ impl Supervisor<'_> {
                 (_, true) => until.saturating_sub(now()) / 20,
                 (_, false) => until.saturating_sub(now()) / 200,
             };
-            let next = kill_at.unwrap_or(timeout_at.min(finish_by));
+            let mut next = timeout_at.min(finish_by);
+            if kill_at.is_none()
+                && let Some(background) = background
+                && let Some((stop_at, grace)) = background.deadline(*grace, !term.leadership.is_valid())
+            {
+                // A reload can move that time.
+                next = next.min(stop_at).min(now() + CHECK_INTERVAL);
+                if now() >= stop_at {
+                    link.send(Order::Stop);
+                    kill_at = Some(now() + grace);
+                }
+            }
+            let next = kill_at.unwrap_or(next);
             select! {
-                recv(link.report) -> report => return Observed { report: report.ok(), ..observed },
+                recv(link.messages) -> message => {
+                    let Ok(message) = message else { return observed };
+                    self.note(message, &mut observed);
+                    if observed.report.is_some() {
+                        return observed;
+                    }
+                }
                 recv(self.signals.incoming) -> signal => match self.signals.note(signal) {
                     SIGTERM if !finish.is_zero() && kill_at.is_none() && !observed.is_finishing => {
-                        let (job, limit) = (output_prefix.as_deref().unwrap_or_default(), format_duration(*finish));
+                        let left = self.invocation.finish_by.map_or(*finish, |end| end.saturating_sub(now()));
+                        let job = output_prefix.as_deref().unwrap_or_default();
+                        let limit = format_duration(Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000));
                         report(&format!("{job}letting the run finish for up to {limit}; another signal stops it"));
-                        (finish_by, observed.is_finishing) = (now().saturating_add(*finish), true);
+                        (finish_by, observed.is_finishing) = (now().saturating_add(left), true);
                     }
                     signal if STOP_SIGNALS.contains(&signal) => {
                         link.send(Order::StopWith(signal));
@@ -173,7 +209,8 @@ impl Supervisor<'_> {
             let is_lease_gone = now() >= deadline;
             if is_lease_gone || kill_at.is_some_and(|at| now() >= at) {
                 observed.is_demoted |= is_lease_gone;
-                return Observed { report: link.report.try_recv().ok(), ..observed };
+                link.messages.try_iter().for_each(|message| self.note(message, &mut observed));
+                return observed;
             }
             // A renewal moves the deadline much further than this.
             if deadline > until + Duration::from_millis(1) {
@@ -184,6 +221,18 @@ impl Supervisor<'_> {
                     self.keepers.resume(keeper);
                 }
             }
+        }
+    }
+
+    fn note(&self, message: Message, observed: &mut Observed) {
+        match message {
+            Message::Exited(status) => {
+                if let Some(background) = &self.invocation.background {
+                    background.exit.get_or_init(|| ShellExit { status, at: now() });
+                }
+            }
+            Message::Leftovers(names) => observed.leftovers = Some(names),
+            Message::Report(report) => observed.report = Some(report),
         }
     }
 
@@ -203,12 +252,18 @@ impl Supervisor<'_> {
             && matches!(cause, Some(Cause::Exit | Cause::Linger))
             && status.success()
             || observed.is_finishing && !is_terminated && status.code() != Some(128 + SIGTERM);
+        if let Some(exit) = self.invocation.background.as_ref().and_then(|it| it.exit.get())
+            && cause != Some(Cause::Exit)
+            && observed.stopped_as != Some(Ending::Aborted)
+            && (exit.status.success() || !is_stopped || has_finished)
+        {
+            return Ok(Ending::Lingered(exit.status));
+        }
         if is_stopped && !has_finished {
             return Ok(Ending::Stopped(status));
         }
         Ok(match (cause, observed.stopped_as) {
             (Some(Cause::Exit), _) => Ending::Exited(status),
-            (Some(Cause::Linger), _) if self.invocation.fails_on_leftovers => Ending::CutShort(status),
             (Some(Cause::Linger), _) => Ending::Lingered(status),
             (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,

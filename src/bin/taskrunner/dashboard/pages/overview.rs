@@ -28,13 +28,14 @@ struct OverviewPage<'a> {
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let snapshot = source.monitor.snapshot()?;
     let problems = problems::rows(source, &snapshot);
+    let is_implied = crate::problems::implied_by_crontab(&snapshot, &snapshot.problems());
     let page = OverviewPage {
         frame,
         now: crate::problems::now(&snapshot),
         queues: snapshot.groups.iter().flat_map(|group| queue_rows(group, &problems)).collect(),
         groups: snapshot.groups.iter().map(|group| group_row(group, &problems)).collect(),
         unchecked: crate::problems::why_unchecked(&snapshot),
-        problems,
+        problems: problems.into_iter().filter(|row| !is_implied(&row.problem)).collect(),
     };
     Ok(render("200 OK", &page))
 }

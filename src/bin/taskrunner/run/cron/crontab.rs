@@ -63,11 +63,6 @@ impl CronJob {
         in_home.into_iter().flatten().chain([self.shell(), "-c", command.unwrap_or(&self.command)]).collect()
     }
 
-    /// Whether the line itself starts a daemon. That one does the job's work, unlike a helper such as `gpg-agent`.
-    pub(super) fn detaches(&self) -> bool {
-        self.command.split(|it| !is_name_char(it)).any(|word| word == "setsid")
-    }
-
     /// What an unnamed job is known by.
     pub(super) fn text(&self) -> String {
         format!("{}\n{}", self.command, self.input)

@@ -14,6 +14,7 @@ use super::open_files::make_room;
 use super::register::Register;
 use crate::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::output::{CliError, report};
+use crate::run::background::{Background, SHORT_LINGER};
 use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
@@ -32,7 +33,6 @@ const CLOCK_TOLERANCE: f64 = 0.5;
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 /// Fewer failed polls in a row may be just machines that reload at the same time.
 const QUIET_POLLS: u32 = 5;
-const DAEMON_LINGER: Duration = Duration::from_secs(3);
 
 pub(super) enum JobEvent {
     Promoted(String, Leadership),
@@ -50,7 +50,8 @@ pub(super) struct Jobs<'a> {
     register: Register<'a>,
     /// A file that Redis does not know yet. Its jobs must be in the catalog before this machine takes their leases.
     pending: Option<Crontab>,
-    state: MachineState,
+    /// Once this machine is stopping, when all runs must have ended.
+    finish_by: Option<Duration>,
     failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
@@ -78,6 +79,7 @@ enum SlotState {
     Busy {
         signals: Sender<i32>,
         is_finishing: bool,
+        background: Option<Arc<Background>>,
     },
 }
 
@@ -100,7 +102,7 @@ impl<'a> Jobs<'a> {
             slots,
             register,
             pending,
-            state: MachineState::Running,
+            finish_by: None,
             failed_polls,
             max_running,
             poll_at,
@@ -114,7 +116,7 @@ impl<'a> Jobs<'a> {
         self.poll();
     }
 
-    fn apply(&mut self, crontab: Crontab) {
+    fn apply(&mut self, crontab: Crontab, server_now: SystemTime) {
         if let Err(error) = self.shards.set_names(crontab.names()) {
             report(&error.to_string());
         }
@@ -124,6 +126,14 @@ impl<'a> Jobs<'a> {
             report(&format!(
                 "the limit on open files lets only {most} jobs run at once; raise it with ulimit -n or LimitNOFILE"
             ));
+        }
+        for job in &crontab.jobs {
+            if let Some(Slot { job: Some(old), state, .. }) = self.slots.get(&job.name)
+                && let SlotState::Busy { background: Some(background), .. } = state
+                && old.timetable.schedule.timing() != job.timetable.schedule.timing()
+            {
+                background.make_way_for(&job.timetable.schedule, server_now, server_now);
+            }
         }
         self.slots.values_mut().for_each(|slot| slot.job = None);
         for job in crontab.jobs {
@@ -187,8 +197,8 @@ impl<'a> Jobs<'a> {
     }
 
     /// Leaves each job to another machine as soon as there is one.
-    pub(super) fn offer_all(&mut self) {
-        (self.state, self.poll_at) = (MachineState::Stopping, Duration::ZERO);
+    pub(super) fn offer_all(&mut self, finish_by: Duration) {
+        (self.finish_by, self.poll_at) = (Some(finish_by), Duration::ZERO);
         for (name, slot) in &mut self.slots {
             self.shards.set_last_resort(name, true);
             slot.is_changed = true;
@@ -208,7 +218,7 @@ impl<'a> Jobs<'a> {
     /// Asks the runs to finish that do not know of the stop yet.
     pub(super) fn finish(&mut self) {
         for slot in self.slots.values_mut() {
-            if let SlotState::Busy { signals, is_finishing: is_finishing @ false } = &mut slot.state {
+            if let SlotState::Busy { signals, is_finishing: is_finishing @ false, .. } = &mut slot.state {
                 *is_finishing = true;
                 signals.send(SIGTERM).ok();
             }
@@ -260,14 +270,15 @@ impl<'a> Jobs<'a> {
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
-        if !self.is_stopping() {
-            let is_failing: bool = is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence));
-            self.state = if is_failing { MachineState::Failing } else { MachineState::Running };
-        }
-        let record = self.register.poll(self.state);
+        let state = match is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence)) {
+            _ if self.is_stopping() => MachineState::Stopping,
+            true => MachineState::Failing,
+            false => MachineState::Running,
+        };
+        let record = self.register.poll(state);
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
-            Ok(_) => self.follow_catalog(),
+            Ok(record) => self.follow_catalog(record.now),
             Err(error) if self.failed_polls == QUIET_POLLS => {
                 report(&format!("the jobs are waiting for Redis: {error}"));
             }
@@ -298,9 +309,9 @@ impl<'a> Jobs<'a> {
         self.poll_at = now() + if polled.is_some() { POLL_INTERVAL } else { POLL_INTERVAL / 5 };
     }
 
-    fn follow_catalog(&mut self) {
+    fn follow_catalog(&mut self, server_now: SystemTime) {
         if let Some(crontab) = self.pending.take() {
-            self.apply(crontab);
+            self.apply(crontab, server_now);
         }
         for (name, listing) in self.register.take_catalog().into_iter().flat_map(|catalog| catalog.listings())
         {
@@ -324,7 +335,7 @@ impl<'a> Jobs<'a> {
         }
         let pause = match slot.leadership.clone().filter(Leadership::is_valid) {
             None => scheduler.observe(self.shards.id()),
-            Some(leadership) => match scheduler.plan(&leadership) {
+            Some(leadership) => match scheduler.plan_until(&leadership, self.finish_by) {
                 NextStep::Sleep(time) => time,
                 NextStep::Work(work) => return self.start(name, slot, leadership, work),
                 NextStep::HandOver { left, is_retry } => {
@@ -346,6 +357,7 @@ impl<'a> Jobs<'a> {
             (self.invocation(job), self.options.notify.clone(), Arc::clone(&self.keepers));
         let (owned_name, events, (relay, signals)) =
             (name.to_owned(), self.events.clone(), Signals::relayed());
+        let background = invocation.background.clone();
         // The scheduler follows only once the thread exists, or a failure would lose it.
         let (hand_in, handed) = crossbeam_channel::bounded::<Box<Scheduler>>(1);
         let perform = move || {
@@ -365,9 +377,10 @@ impl<'a> Jobs<'a> {
             report(&format!("{name}: cannot start a thread: {error}"));
             return Slot { wake_at: now() + FAILURE_PAUSE, ..slot };
         }
-        if let SlotState::Idle(scheduler) =
-            std::mem::replace(&mut slot.state, SlotState::Busy { signals: relay, is_finishing: false })
-        {
+        if let SlotState::Idle(scheduler) = std::mem::replace(
+            &mut slot.state,
+            SlotState::Busy { signals: relay, is_finishing: false, background },
+        ) {
             hand_in.send(scheduler).ok();
         }
         slot
@@ -395,17 +408,17 @@ impl<'a> Jobs<'a> {
             output_prefix: Some(format!("{}: ", job.name)),
             timeout: job.timeout,
             finish: *finish,
+            finish_by: self.finish_by,
             grace: *grace,
-            linger: linger.unwrap_or(DAEMON_LINGER),
-            waits_for_background: linger.is_none(),
-            fails_on_leftovers: job.detaches(),
+            linger: linger.unwrap_or(SHORT_LINGER),
+            background: linger.is_none().then(Arc::default),
             ttl: lease.ttl,
         };
         invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.shards.group(), job.name))
     }
 
     fn is_stopping(&self) -> bool {
-        self.state == MachineState::Stopping
+        self.finish_by.is_some()
     }
 
     fn forget_removed(&mut self) {

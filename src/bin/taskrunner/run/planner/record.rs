@@ -1,6 +1,6 @@
 //! What the planner reads from a job's record, and what it writes there.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
 
@@ -73,6 +73,12 @@ impl Record {
     /// Orders the records that a job has under several names.
     pub(super) fn recency(&self) -> [Option<SystemTime>; 3] {
         [self.last_due, self.last_run.map(|run| run.started_at), self.pause.decided_at()]
+    }
+}
+
+impl Run {
+    pub(super) fn duration(&self) -> Option<Duration> {
+        self.ended_at?.duration_since(self.started_at).ok()
     }
 }
 

@@ -6,7 +6,7 @@ use humantime::format_duration;
 use taskrunner::election::RunOutcome;
 
 use super::progress::SkipReason;
-use super::record::{Change, Record, Write};
+use super::record::{Change, Record, Run, Write};
 use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
 use crate::lines::rfc3339;
 use crate::run::exit::Ending;
@@ -29,6 +29,16 @@ impl Planner {
             Some(_) => self.term.run.hangs_after.is_none() && record.now > run.started_at + HUNG_AT_LEAST,
             None => run.due > record.last_due,
         })
+    }
+
+    /// How long a run may take: a quarter more than the longest in the history. Until one has succeeded, a scheduled run
+    /// may also take its whole interval.
+    pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[Run]) -> Duration {
+        let longest = history.iter().filter_map(Run::duration).max().unwrap_or_default();
+        let interval = planned
+            .filter(|_| history.iter().all(|run| run.outcome != RunOutcome::Succeeded))
+            .and_then(|run| self.line.timetable.schedule.next_after(run.due)?.duration_since(run.due).ok());
+        (longest + longest / 4).max(interval.unwrap_or_default())
     }
 
     /// The start of a run is recorded. Returns its result if the command must not be started.
@@ -56,8 +66,19 @@ impl Planner {
     pub(crate) fn watch(&mut self, record: &Record) -> Decision<Option<RunResult>> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
-        let next = self.report_hang(record, &mut effects);
-        Decision { effects, next }
+        if self.term.run.succeeded_at.is_none() {
+            return Decision { next: self.report_hang(record, &mut effects), effects };
+        }
+        // The run must not be repeated, even if this machine dies before its background processes end.
+        if let Some(run) = self.term.run.planned.filter(|run| record.last_due < Some(run.due)) {
+            effects.writes.push(Write::Progress(self.advance(run.due)));
+        }
+        Decision { effects, next: None }
+    }
+
+    /// The run goes on only for its background processes, so no later due time counts as missed.
+    pub(crate) fn shell_succeeded(&mut self, at: SystemTime) {
+        self.term.run.succeeded_at = Some(at);
     }
 
     fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {
@@ -66,7 +87,7 @@ impl Planner {
         let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
         let limit = *watch.hangs_after.get_or_insert_with(|| {
             let successes = record.history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-            let longest = successes.filter_map(|run| run.ended_at?.duration_since(run.started_at).ok()).max();
+            let longest = successes.filter_map(Run::duration).max();
             longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
         });
         if age <= limit
@@ -98,9 +119,9 @@ impl Planner {
 
     /// The command has ended.
     pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
-        let (RunWatch { planned, started_at, .. }, memory) =
+        let (RunWatch { planned, started_at, succeeded_at, .. }, memory) =
             (std::mem::take(&mut self.term.run), &mut self.memory);
-        (self.term.idle_since, self.term.has_failed) = (None, ending.may_succeed_elsewhere());
+        (self.term.idle_since, self.term.has_failed) = (succeeded_at, ending.may_succeed_elsewhere());
         if self.term.has_failed {
             memory.failed_at = started_at;
         } else if result.outcome == RunOutcome::Succeeded {

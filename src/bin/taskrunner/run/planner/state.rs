@@ -86,7 +86,7 @@ pub(super) struct TermState {
 #[derive(Clone, Copy)]
 pub(crate) struct DueRun {
     pub(crate) due: SystemTime,
-    pub(super) done_until: SystemTime,
+    pub(crate) done_until: SystemTime,
     pub(super) has_retry: bool,
     /// It has lost its machine too often to be started again.
     pub(super) is_hopeless: bool,
@@ -107,6 +107,8 @@ pub(crate) struct FinishedRun {
 pub(super) struct RunWatch {
     pub(super) planned: Option<DueRun>,
     pub(super) started_at: Option<SystemTime>,
+    /// Since when only background processes have been left.
+    pub(super) succeeded_at: Option<SystemTime>,
     pub(super) hangs_after: Option<Duration>,
     pub(super) reported_at: Option<SystemTime>,
 }

@@ -11,7 +11,7 @@ use crate::lines::rfc3339;
 use crate::output::{CliError, io_error};
 use crate::run::exit::{EarlyExit, Ending};
 use crate::run::job::{Job, ended_run};
-use crate::run::planner::{POLL_INTERVAL, RunResult, Work};
+use crate::run::planner::{DueRun, POLL_INTERVAL, RunResult, Work};
 use crate::run::protocol::now;
 use crate::run::term::Term;
 
@@ -38,7 +38,7 @@ impl Scheduler {
             Some(run) => (run, None),
             None => {
                 let (ending, result) = self
-                    .execute(term, job, due)
+                    .execute(term, job, planned, record.started_at)
                     .inspect_err(|_| job.finish(term, &record, &self.planner.refused()))?;
                 (self.planner.ended(ending, result), Some(ending))
             }
@@ -76,8 +76,19 @@ impl Scheduler {
         &mut self,
         term: &Term<'_>,
         job: &Job<'_>,
-        due: Option<SystemTime>,
+        planned: Option<DueRun>,
+        started_at: SystemTime,
     ) -> Result<(Ending, RunResult), CliError> {
+        let (background, start) = (job.invocation.background.as_deref(), now());
+        if let Some(background) = background {
+            let done_until = planned.map_or(started_at, |run| run.done_until);
+            background.make_way_for(&self.planner.line().timetable.schedule, done_until, started_at);
+        }
+        let note_exit = move |scheduler: &mut Self| {
+            if let Some(exit) = background.and_then(|it| it.exit.get()).filter(|it| it.status.success()) {
+                scheduler.planner.shell_succeeded(started_at + (exit.at - start));
+            }
+        };
         thread::scope(|scope| {
             let (notifier, (abort, aborts), (_running, ended)) =
                 (&job.notifier, bounded(1), bounded::<()>(0));
@@ -88,17 +99,19 @@ impl Scheduler {
                         abort.send(()).ok();
                         return;
                     }
+                    note_exit(self);
                     if let Ok(record) = self.with_history(&status)
                         && let Ok(Some(hung)) = self.decide(|planner| planner.watch(&record))
                     {
                         notifier.notify(term, &hung);
                     }
                 }
+                note_exit(self);
             };
             let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
             spawned.map_err(|error| io_error("cannot start a thread", &error))?;
             job.rewind_input();
-            job.execute(term, due, aborts)
+            job.execute(term, planned.map(|run| run.due), aborts)
         })
     }
 

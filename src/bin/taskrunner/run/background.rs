@@ -1,0 +1,65 @@
+//! For how long the processes that a crontab's shell leaves behind may run: until the job is needed again.
+
+use std::process::ExitStatus;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use taskrunner::runner::Schedule;
+
+use super::protocol::now;
+
+/// The time that is left to a daemon, and to any process of a shell that has failed or is late.
+pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
+
+/// Shared by the threads of one run. Its times are by [`now`].
+#[derive(Default)]
+pub(crate) struct Background {
+    /// Set only if the shell has exited by itself, and left processes behind.
+    pub(super) exit: OnceLock<ShellExit>,
+    next_run: Mutex<Option<NextRun>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct ShellExit {
+    pub(super) status: ExitStatus,
+    pub(super) at: Duration,
+}
+
+#[derive(Clone, Copy)]
+struct NextRun {
+    due: Duration,
+    /// The most that the short linger and the grace period may each delay it: a third of the time until the run after it.
+    slack: Duration,
+}
+
+impl Background {
+    /// Notes the first due time after `done_until`.
+    pub(super) fn make_way_for(&self, schedule: &Schedule, done_until: SystemTime, server_now: SystemTime) {
+        *self.next_run() = schedule.next_after(done_until).map(|due| {
+            let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
+            NextRun {
+                due: now() + due.duration_since(server_now).unwrap_or_default(),
+                slack: interval.unwrap_or(Duration::MAX) / 3,
+            }
+        });
+    }
+
+    /// When to stop the processes, and their grace period. `None` while the shell runs.
+    pub(super) fn deadline(&self, grace: Duration, is_job_moving: bool) -> Option<(Duration, Duration)> {
+        let exit = self.exit.get()?;
+        let next = self.next_run().unwrap_or(NextRun { due: Duration::MAX, slack: Duration::MAX });
+        let (linger, grace) = (SHORT_LINGER.min(next.slack), grace.min(next.slack));
+        let needed_at = match exit.status.success() {
+            // The retry and the notification are waiting.
+            false => exit.at,
+            // A new leader has missed every due time before its term.
+            true if is_job_moving => next.due.saturating_sub(grace + linger),
+            true => next.due,
+        };
+        Some((needed_at.max(exit.at + linger), grace))
+    }
+
+    fn next_run(&self) -> MutexGuard<'_, Option<NextRun>> {
+        self.next_run.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,100 @@
+//! Processes that outlive a job's shell.
+
+use taskrunner::election::RunOutcome::{Abandoned, Failed, Succeeded};
+
+use super::*;
+
+#[test]
+fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 0.2; exit 7");
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("job.sh", "job.sh >/dev/null 2>&1 &"));
+    let _machine = job.lead(&["--linger", "0"]);
+    job.control("run");
+    assert_eq!(job.wait_for_runs(&[Failed])[0].detail, "exit status 7");
+}
+
+#[test]
+fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
+    let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
+    let _machine = job.lead(&[]);
+    job.control("run");
+    job.wait_for_runs(&[Succeeded]);
+    assert_eq!(job.fleet.read("out"), "done\n");
+    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\"", "--linger"]);
+    job.fleet.write("job.sh", "true");
+    job.control("run");
+    job.wait_for_runs(&[Succeeded, Succeeded]);
+    assert!(!problems(&job).contains("backup"));
+}
+
+#[test]
+fn a_helper_that_outlasts_an_explicit_linger_is_no_problem() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "sleep 600 &");
+        job.fleet.write("crontab", &job.fleet.read("crontab").replace("sh job.sh", "setsid -f sh job.sh"));
+        let _machine = job.lead(&["--linger", "0"]);
+        job.control("run");
+        job.wait_for_runs(&[Succeeded]);
+        assert!(!problems(&job).contains("backup"));
+    });
+}
+
+#[test]
+fn a_background_process_costs_no_due_time_even_if_it_ignores_sigterm() {
+    let job =
+        JobFixture::every("1s", Mode::Cron, "missed=skip", &format!("trap '' TERM; sleep 600 & {LOG_DUE}"));
+    let _machine = job.lead(&["--grace", "1h"]);
+    // On a busy machine, the shell itself can outlast a due time.
+    wait_until(|| job.logged().windows(3).any(|times| times[2] == times[0] + Duration::from_secs(2)));
+    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+}
+
+#[test]
+fn a_background_process_does_not_hold_back_a_failure() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 600 & exit 7");
+    let _machine = job.lead(&[]);
+    job.control("run");
+    assert_has(&job.wait_for_runs(&[Failed])[0].detail, &["exit status 7", "\"sleep\""]);
+}
+
+#[test]
+fn a_background_process_does_not_turn_a_success_into_a_timeout() {
+    let (job, _machine) = lingering("timeout=4s retries=2");
+    job.wait_for_runs(&[Succeeded]);
+}
+
+#[test]
+fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_process() {
+    for (signal, outcome) in [(Signal::INT, Succeeded), (Signal::KILL, Abandoned)] {
+        let (job, mut first) = lingering("");
+        first.signal(signal);
+        first.wait();
+        let _second = job.start("second", &[]);
+        job.fleet.wait_for_leader(job.group, "second");
+        job.fleet.write("job.sh", "true");
+        job.control("run");
+        assert_eq!(job.wait_for_runs(&[outcome, Succeeded])[1].due, None);
+    }
+}
+
+#[test]
+fn a_background_process_gives_way_to_an_edited_schedule() {
+    let (job, machine) = lingering("");
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace(job.every, "500ms"));
+    machine.signal(Signal::HUP);
+    job.fleet.wait_for_lines("out", 2);
+}
+
+/// Starts a machine, and waits until a run's shell has succeeded and left a process behind.
+fn lingering(options: &'static str) -> (JobFixture, Process) {
+    let job = JobFixture::new(Mode::Cron, options, &format!("sleep 600 & {LOG_DUE}"));
+    job.miss(1);
+    let machine = job.start("first", &["--ttl", "4s"]);
+    job.wait_until_idle();
+    (job, machine)
+}
+
+/// The test server always has a warning about its persistence.
+fn problems(job: &JobFixture) -> String {
+    job.fleet.exits(&["problems"], 3)
+}
