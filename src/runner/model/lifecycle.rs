@@ -29,7 +29,7 @@
 //! | waiting | fetched | held |
 //! | held | it succeeds, or [belongs to another group](belongs_to_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
-//! | held | about to start for the first time, but past its deadline | ended |
+//! | held | about to start for the first time, but past its deadline | ended, or dead if it may have started |
 //! | held | [`Transition::Acknowledge`] | ended |
 //! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
 //! | held | [`Transition::DeadLetter`] | dead |

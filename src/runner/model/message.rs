@@ -88,6 +88,13 @@ impl<'a> TaskMessage<'a> {
         object(field, "message of a task")
     }
 
+    /// Whether a message has a deadline within its first kilobyte. For other messages, this is much faster than parsing.
+    pub(crate) fn has_expiry(field: &'a [u8]) -> bool {
+        let head = &field[..field.len().min(1024)];
+        let head = str::from_utf8(head).map_or_else(|_| String::from_utf8_lossy(head), Cow::Borrowed);
+        head.contains("start_by_ms") && Self::parse(field).is_ok_and(|message| message.expires_at.is_some())
+    }
+
     /// The lock that is released when the task has ended.
     pub(crate) fn lock(&self) -> Option<UniqueLock> {
         if !self.unique || self.unique_lock_value.is_empty() {

@@ -62,8 +62,6 @@ pub(crate) struct TaskRun {
     pub(crate) timeout: Option<Duration>,
     /// It is the first run of a task with a deadline to start.
     pub(crate) could_expire: bool,
-    /// The server has a record of its start.
-    is_recorded: AtomicBool,
     /// Wakes the task when it should end. Most tasks never wait for that.
     end: OnceLock<Box<StopSignal>>,
     /// The task has returned.
@@ -79,7 +77,6 @@ impl TaskRun {
             began,
             timeout,
             could_expire: false,
-            is_recorded: AtomicBool::new(false),
             end: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
@@ -105,14 +102,6 @@ impl TaskRun {
     pub(crate) fn is_hung(&self, hung_after: Duration) -> bool {
         self.is_reported.load(Ordering::Relaxed)
             || self.timeout.is_none() && self.began.elapsed() > hung_after
-    }
-
-    pub(crate) fn is_recorded(&self) -> bool {
-        self.is_recorded.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_recorded(&self) {
-        self.is_recorded.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether this is the first call.

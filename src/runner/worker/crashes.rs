@@ -22,12 +22,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(5);
 /// When a suspect that got no turn is offered again. If it came back at once, it would keep new tasks from the workers.
 const OFFER_AFTER: Duration = Duration::from_secs(1);
 
-/// Counts the delivery of an entry that has come back. Returns whether the caller goes on with it.
+/// Counts the delivery of an entry that has come back, or can expire. Returns whether the caller goes on with it.
 pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
     let entry = fetched.entry();
-    if entry.deliveries <= 1 {
-        return true;
-    }
     if is_suspect(instance, fetched)
         && let Err(to) = wait_for_turn(instance, queue, fetched)
     {
@@ -45,8 +42,7 @@ pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &Fet
         }
         Ok(Holding::Lost | Holding::Foreign) => fetched.end_heartbeats(),
         Err(error) => {
-            let action =
-                format!("start the reclaimed task {} in queue {:?}", entry.task_id(), queue.store.name);
+            let action = format!("start the task {} in queue {:?}", entry.task_id(), queue.store.name);
             instance.report_unless(&instance.exiting, Error::call(action, error));
             instance.stopping.wait(FAILURE_PAUSE);
             instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);

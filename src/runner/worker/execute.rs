@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::admission::{FAILURE_PAUSE, admit, coalescing_key, is_limited};
 use super::confirm::confirm_for_start;
 use super::crashes::count_start;
-use super::expiry::{RECORD_AFTER, is_expired, record_starts};
+use super::expiry::{Expiry, check_expiry, record_start};
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
 use super::metrics::TaskOutcome;
@@ -89,16 +89,26 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     if queue.is_paused() || !is_confirmed {
         return instance.reassign(queue, fetched, NextInstance::AnyAtOnce);
     }
-    if !count_start(instance, queue, &fetched) {
-        return;
-    }
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
+    let deadline = message.as_ref().ok().and_then(|message| message.expires_at).filter(|_| !entry.has_run());
+    if (entry.deliveries > 1 || deadline.is_some()) && !count_start(instance, queue, &fetched) {
+        return;
+    }
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
     let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
-    let is_expired = message.as_ref().is_ok_and(|message| is_expired(instance, queue, &fetched, message));
+    let expiry =
+        deadline.map_or(Expiry::MayRun, |deadline| check_expiry(instance, queue, &fetched, deadline));
     let admitted = match (handler, &message) {
-        _ if is_expired => Ok(true),
+        _ if expiry == Expiry::Expired => Ok(true),
+        (_, Ok(message)) if expiry == Expiry::InDoubt => {
+            let what = format!(
+                "task {:?} ({}) is past its expiry, but may have started on an instance that is gone; a requeue runs it late",
+                message.task_name,
+                full_id(queue, entry)
+            );
+            Err((FailureKind::Permanent, Error::new(ErrorKind::Failed, what)))
+        }
         // Skipping the members of a cancelled batch must not use up their rate.
         _ if fetched.cancelled_at().is_some() && entry.tag().batch.is_some() => Ok(true),
         (Some(handler), Ok(message)) => admit(instance, queue, handler, message, &fetched),
@@ -116,12 +126,10 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         log::debug!("the task {} was cancelled before it began here", full_id(queue, entry));
         return instance.settle(queue, cancelled(fetched, lock));
     }
-    if is_expired {
+    if expiry == Expiry::Expired {
         handler.iter().for_each(|handler| handler.metrics.of(queue.index).record_expired());
         let (name, id) = (message.as_ref().map_or("", |it| &it.task_name), full_id(queue, entry));
-        let unless =
-            if entry.deliveries > 1 { ", or its process died before it had recorded the start" } else { "" };
-        let what = format!("task {name:?} ({id}) has expired, because it did not start in time{unless}");
+        let what = format!("task {name:?} ({id}) has expired, because it did not start in time");
         instance
             .callbacks
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
@@ -152,7 +160,7 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         instance.callbacks.report_of(handler.map(|handler| handler.task.name()), error);
         return fetched.end_heartbeats();
     }
-    // An entry that is handed back looks as if it had never started, and would expire.
+    // To e903b6a8, an entry that is handed back looks as if it had never started, and would expire.
     let failure = match (failure, message.and_then(|message| message.expires_at)) {
         (FailureKind::Interrupted(NextAttempt::ByBackoff), Some(_)) => {
             FailureKind::Interrupted(NextAttempt::Postponed(Duration::ZERO))
@@ -182,10 +190,8 @@ fn ended(
 ) -> Settlement {
     // An earlier run may have left a checkpoint.
     let may_have_saved = queue.has_records.load(Ordering::Relaxed) && entry.may_have_run();
-    let may_have_record =
-        entry.run().is_some_and(|run| run.could_expire && run.began.elapsed() >= RECORD_AFTER);
-    let has_workflow =
-        may_have_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
+    let has_record = entry.run().is_some_and(|run| run.could_expire);
+    let has_workflow = has_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
     let is_tracked = ending != Ending::Succeeded
         || has_workflow
         || queue.store.options.finished.is_some()
@@ -246,8 +252,6 @@ fn settle_failure(
         Transition::Abandon => {
             let delay = queue.store.options.reclaim_delay;
             report(error.and(&format!(", and is tried again after the reclaim delay ({delay:?})")));
-            record_starts(instance, queue, &mut instance.worker_connection(queue), [&fetched])
-                .unwrap_or_else(report);
             queue.leave_pending(&entry.id);
             return fetched.end_heartbeats();
         }
@@ -321,8 +325,12 @@ fn run_task<'a>(
     if let Some(interval) = message.heartbeat_interval() {
         fetched.batch.limit_heartbeat_interval(interval);
     }
+    let could_expire = message.expires_at.is_some() && !entry.has_run();
+    if could_expire {
+        record_start(instance, queue, fetched);
+    }
     let mut run = TaskRun::new(name, Instant::now(), handler.timeout());
-    run.could_expire = message.expires_at.is_some() && !entry.has_run();
+    run.could_expire = could_expire;
     let run = fetched.begin(run);
     let waited = time_in_queue(entry);
     let context = Context {

@@ -1,69 +1,75 @@
 //! Tasks with a deadline to start.
 //!
-//! A crash hides which fetched tasks had started. So a task with a deadline gets a record on the server once it has run
-//! for a while. After a crash, one without that record counts as not started.
+//! After a crash, the server must show which of the fetched tasks had started. So the first delivery of such a task counts
+//! only once a worker takes it, and its start is recorded before its handler runs. Older releases count at the fetch, and
+//! record late or never.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::clock::Instant;
-use crate::runner::error::Error;
-use crate::runner::model::{TaskMessage, millis};
-use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
-use crate::runner::store::{BoundedConnection, MAX_IDS};
+use crate::log;
+use crate::runner::model::{Entry, TaskMessage, millis};
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::{BoundedConnection, RunUpdate};
 
-/// Tasks that end sooner need no record.
-pub(super) const RECORD_AFTER: Duration = Duration::from_millis(250);
+/// What its deadline means for a fetched task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// It has no deadline, is in time, or has started before.
+    MayRun,
+    /// It is late, and has never started.
+    Expired,
+    /// It is late, and may have started. It must neither run nor vanish, so it fails permanently.
+    InDoubt,
+}
 
-/// Whether the task has missed its deadline to start. The server has to agree, since this machine's clock may be ahead.
-pub(super) fn is_expired(
+/// The server has to agree that a task is late, since this machine's clock may be ahead.
+pub(super) fn check_expiry(
     instance: &Instance,
     queue: &QueueState,
     fetched: &FetchedEntry,
-    message: &TaskMessage<'_>,
-) -> bool {
-    let entry = fetched.entry();
-    let Some(deadline) = message.expires_at.filter(|_| !entry.has_run()) else { return false };
+    deadline: u64,
+) -> Expiry {
     if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
-        return false;
+        return Expiry::MayRun;
     }
-    let (store, connection) = (&queue.store, &mut instance.worker_connection(queue));
-    store.server_millis(connection).is_ok_and(|now| now > deadline)
-        && !(fetched.may_have_run()
-            && store.has_run_record(connection, entry.task_id()).unwrap_or(entry.deliveries > 1))
+    let (entry, store, connection) = (fetched.entry(), &queue.store, &mut instance.worker_connection(queue));
+    if !store.server_millis(connection).is_ok_and(|now| now > deadline) {
+        return Expiry::MayRun;
+    }
+    if !fetched.may_have_run() {
+        return Expiry::Expired;
+    }
+    match store.has_run_record(connection, entry.task_id()) {
+        Ok(true) => Expiry::MayRun,
+        Ok(false) if entry.counts().crashes == 0 => Expiry::Expired,
+        Ok(false) | Err(_) => Expiry::InDoubt,
+    }
 }
 
-/// Records the starts of the tasks that have run for a while. Returns when to do so again.
-pub(super) fn record_long_runs(
-    instance: &Instance,
+/// Takes back the first deliveries of the tasks that can expire. Call it before any worker gets these entries.
+pub(super) fn uncount_expiring(
     queue: &QueueState,
     connection: &mut BoundedConnection,
-) -> Result<Instant, Error> {
-    // Read first, so that a worker can tell from the length of a run whether it may have a record.
-    let (now, running) = (Instant::now(), queue.fetched.running());
-    let due =
-        running.iter().filter(|fetched| fetched.run().is_some_and(|run| run.began + RECORD_AFTER <= now));
-    record_starts(instance, queue, connection, due).map(|()| now + 2 * RECORD_AFTER)
-}
-
-/// Records the starts of those tasks that could expire and have no record yet.
-pub(super) fn record_starts<'a>(
-    instance: &Instance,
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-    tasks: impl IntoIterator<Item = &'a FetchedEntry>,
-) -> Result<(), Error> {
-    let needs_record = |fetched: &&FetchedEntry| {
-        !fetched.is_foreign() && fetched.run().is_some_and(|run| run.could_expire && !run.is_recorded())
+    consumer: &str,
+    entries: &[Entry],
+) {
+    let can_expire = |entry: &&Entry| {
+        entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
     };
-    for part in Vec::from_iter(tasks.into_iter().filter(needs_record)).chunks(MAX_IDS) {
-        queue.store.save_starts(
-            connection,
-            part.iter().map(|fetched| (fetched.entry(), &*fetched.batch.consumer)),
-        )?;
-        instance.note_records(queue);
-        part.iter().filter_map(|fetched| fetched.run()).for_each(TaskRun::set_recorded);
+    let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
+    if let Err(error) = queue.store.uncount_deliveries(connection, consumer, &ids) {
+        // This matters only after a crash, which then leaves them in doubt.
+        log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
     }
-    Ok(())
+}
+
+/// The task runs even if this fails, since its counted delivery keeps it from being dropped.
+pub(super) fn record_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
+    let connection = &mut instance.worker_connection(queue);
+    match queue.store.save_run(connection, fetched.entry(), &fetched.batch.consumer, RunUpdate::Start) {
+        Ok(_) => instance.note_records(queue),
+        Err(error) => instance.report_unless(&instance.exiting, error),
+    }
 }

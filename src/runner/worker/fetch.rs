@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::expiry::uncount_expiring;
 use super::instance::Instance;
 use super::queue::QueueState;
 use super::reclaim::Reclaimer;
@@ -288,6 +289,7 @@ impl<'a> Fetcher<'a> {
                 true => queue.store.read_cancelled(&mut self.connection).unwrap_or_default(),
                 false => HashSet::new(),
             };
+            uncount_expiring(queue, &mut self.connection, &self.consumer, &entries);
             self.instance.accept(queue, &self.consumer, (entries, confirmation), &cancelled);
             self.turns.fetched(index, count);
         }

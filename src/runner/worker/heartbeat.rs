@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::confirm::confirm;
-use super::expiry::record_long_runs;
 use super::instance::Instance;
 use super::limits::{LimitUpkeep, run_timers};
 use super::queue::QueueState;
@@ -49,7 +48,6 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         .woken_by(Topic::TaskCancelled),
         chore(now, |(instance, queue, connection, upkeep)| Ok(upkeep.run(instance, queue, connection)?))
             .woken_by(Topic::LimitTimerSet),
-        chore(now, |(instance, queue, connection, _)| Ok(record_long_runs(instance, queue, connection)?)),
         chore(Instant::NEVER, |(_, queue, connection, _)| Ok(run_timers(queue, connection)?)),
     ];
     let limit_timer = chores.len() - 1;

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::confirm::confirm;
-use super::expiry::record_starts;
 use super::instance::Instance;
 use super::limits::{CHARGES_PER_CALL, charge_starts, set_timer};
 use super::queue::QueueState;
@@ -174,8 +173,6 @@ impl OperationContext<'_> {
         if error.kind() != ErrorKind::Permanent || is_denied(&error) && !self.is_flushing {
             return Err(error);
         }
-        record_starts(self.instance, self.queue, self.connection, items.iter().filter_map(T::entry))
-            .unwrap_or_else(|error| self.report(error));
         items.iter().filter_map(T::entry).for_each(|fetched| self.queue.leave_pending(fetched.id()));
         done(items);
         self.report(error);

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::expiry::uncount_expiring;
 use super::handler::Handler;
 use super::instance::Instance;
 use super::queue::QueueState;
@@ -242,6 +243,7 @@ fn read_claimed(
                     entries.into_iter().flatten().partition(|entry| entry.fields.is_empty());
                 deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
                 if !entries.is_empty() {
+                    uncount_expiring(queue, connection, consumer, &entries);
                     accepted = instance.accept(queue, consumer, (entries, confirmation), &cancelled);
                 }
             }
@@ -253,7 +255,8 @@ fn read_claimed(
                 }
                 let ClaimedEntry { id, deliveries, .. } = claimed.remove(0);
                 queue.leave_pending(&id);
-                let is_counted = queue.store.count_delivery(connection, consumer, &id, deliveries).is_ok();
+                let is_counted = deliveries <= 1
+                    || queue.store.count_delivery(connection, consumer, &id, deliveries).is_ok();
                 if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
                     give_up_unread(instance, queue, connection, consumer, &id, deliveries);
                 } else {

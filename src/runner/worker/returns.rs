@@ -2,7 +2,6 @@
 //! the reclaim delay.
 
 use super::confirm::confirm;
-use super::expiry::record_starts;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::clock::Instant;
@@ -124,7 +123,6 @@ pub(crate) fn return_running(
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
     let mut running = queue.fetched.running();
-    let recorded = record_starts(instance, queue, connection, &running);
     running.retain(|fetched| {
         !fetched.batch.is_lost(fetched.index)
             // For e903b6a8, only a counted delivery shows that it has started.
@@ -138,7 +136,7 @@ pub(crate) fn return_running(
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
         check(queue, "return entries to", consumer, returned)?;
     }
-    recorded
+    Ok(())
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,

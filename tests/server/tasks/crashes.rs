@@ -4,7 +4,7 @@ use std::env;
 use std::time::SystemTime;
 
 use rustix::process::{Signal, getpid, kill_process};
-use taskrunner::runner::Task;
+use taskrunner::runner::{DeadLetterFilter, Task};
 
 use super::*;
 use crate::support::{Gate, Process, Proxy, test_command};
@@ -105,25 +105,71 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
 
 #[test]
 fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> TaskResult {
-    let (bench, gate, (note, ran)) = (Bench::new("crashes"), Gate::new(), noting::<u32>());
-    let (client, proxy, held) = (bench.client().connect()?, Proxy::to(&bench.server), gate.clone());
-    let (task, deadline) = (Task::<u32>::new("note"), SystemTime::now() + Duration::from_secs(8));
-    let has_record = || !bench.server.command(&["KEYS", "*records*"]).list().is_empty();
-    assert!(task.prepare(&client).expires_at(deadline).send_many(0..20).iter().all(Result::is_ok));
+    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let (client, proxy) = (bench.client().connect()?, Arc::new(Proxy::to(&bench.server)));
+    let deadline = SystemTime::now() + Duration::from_secs(8);
+    // After quick tasks, an instance fetches many ahead.
+    assert!(task.prepare(&client).send_many([0; 500]).iter().all(Result::is_ok));
+    assert!(task.prepare(&client).expires_at(deadline).send_many(1..200).iter().all(Result::is_ok));
+    let (gate, network) = (Gate::new(), Arc::clone(&proxy));
+    let held = gate.clone();
+    let crash_at_once = move |_: &Context, number: u32| {
+        if number != 1 {
+            return Ok(());
+        }
+        network.refuse(true);
+        network.reset_all();
+        held.pass()
+    };
     let crashing = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).workers(1);
-    let _crashing = crashing.task(&task, move |_: &Context, _| held.pass()).start()?;
+    let _crashing = crashing.task(&task, crash_at_once).start()?;
+    let mut in_doubt = 0;
     gate.hold(|| {
-        wait_until(has_record);
-        proxy.refuse(true);
-        proxy.reset_all();
-        leave_all(&bench);
-        abandon(&bench, "");
         wait_until(|| SystemTime::now() > deadline + Duration::from_millis(2));
+        // The crash may have interrupted the last fetch.
+        in_doubt = deliveries(&bench).iter().rev().take_while(|count| **count == 1).count();
+        abandon(&bench, "");
         let _runner = bench.builder().task(&task, note).start().expect("it starts");
         bench.is_emptied();
         proxy.refuse(false);
     });
-    assert_eq!((Vec::from_iter(ran.try_iter()), has_record()), (vec![(0, 2)], false));
+    assert_eq!(Vec::from_iter(ran.try_iter().filter(|(number, _)| *number > 0)), [(1, 2)]);
+    assert!(bench.dead().len() <= in_doubt);
+    assert_eq!(bench.server.command(&["KEYS", "*records*"]).list(), []);
+    Ok(())
+}
+
+#[test]
+fn an_expiring_task_is_not_charged_while_it_waits_for_a_worker() -> TaskResult {
+    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<u32>::new("note"));
+    let (held, mut commands) = (gate.clone(), bench.server.monitor(CAP));
+    let runner = bench.builder().task(&task, move |_: &Context, _| held.pass()).start()?;
+    task.prepare(runner.client()).expires_at(SystemTime::now() + CAP).send(&1)?;
+    gate.hold(|| {
+        assert_eq!(deliveries(&bench), [1]);
+        bench.server.command(&["ECHO", "it has started"]);
+        let mut before = commands.by_ref().take_while(|line| !line.contains("it has started"));
+        assert!(before.any(|line| line.contains(r#""RETRYCOUNT" "0""#)));
+    });
+    Ok(())
+}
+
+#[test]
+fn an_expired_task_that_an_older_instance_may_have_started_becomes_a_dead_letter() -> TaskResult {
+    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let client = bench.client().connect()?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    let send = |number| task.prepare(&client).expires_at(SystemTime::now() - CAP).send(&number);
+    send(1)?;
+    leave_all(&bench);
+    send(2)?;
+    let _runner = bench.builder().task(&task, note).start()?;
+    bench.is_emptied();
+    let dead = bench.dead();
+    assert_eq!((dead.len(), ran.len()), (1, 0));
+    assert!(field(&dead[0], "error").contains("may have started"), "{dead:?}");
+    client.requeue(&DeadLetterFilter::all())?;
+    assert_eq!(ran.recv_timeout(CAP)?, (1, 1));
     Ok(())
 }
 
@@ -134,7 +180,7 @@ fn the_record_of_a_start_ends_with_its_task() -> TaskResult {
         (gate.clone(), || !bench.server.command(&["KEYS", "*records*"]).list().is_empty());
     let runner = bench.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
     task.prepare(runner.client()).expires_at(SystemTime::now() + CAP).send(&())?;
-    gate.hold(|| wait_until(has_record));
+    gate.hold(|| assert!(has_record()));
     bench.is_emptied();
     assert!(!has_record());
     Ok(())

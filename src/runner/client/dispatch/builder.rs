@@ -72,8 +72,7 @@ impl<'a, T> Dispatch<'a, T> {
     }
 
     /// Drops each task that has not started by this time. It ends as cancelled when a worker reaches it, and the worker
-    /// reports that. A task that has started keeps its retries, unless its process dies within the first second of
-    /// its first run.
+    /// reports that. A task that has started keeps its retries, and runs again after a crash.
     ///
     /// Defaults to never.
     pub fn expires_at(mut self, time: SystemTime) -> Self {

@@ -67,6 +67,7 @@ impl Context {
     fn save(&self, update: RunUpdate) -> Result<(), Error> {
         if let Some(test) = &mut self.workflow().test {
             match update {
+                RunUpdate::Start => {}
                 RunUpdate::Progress(progress) => test.saved.progress = Some(progress),
                 RunUpdate::Checkpoint(json) => test.saved.checkpoint = Some(json),
             }

@@ -1,4 +1,4 @@
--- Counts a delivery that `reclaim.lua` has left uncounted.
+-- Counts a delivery that `reclaim.lua` or `uncount_deliveries.lua` has left uncounted. A first one may be counted already.
 -- KEYS: stream.
 -- ARGV: group, consumer, the entry's id, the number of this delivery.
 -- Returns 'held', 'lost' or 'deleted'.
@@ -6,5 +6,5 @@ local stream = KEYS[1]
 local group, consumer, id, delivery = unpack(ARGV)
 
 local row = redis.call('XPENDING', stream, group, id, id, 1, consumer)[1]
-if not row or row[4] ~= delivery - 1 then return 'lost' end
+if not row or math.max(row[4], 1) ~= math.max(delivery - 1, 1) then return 'lost' end
 return redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', delivery, 'JUSTID')[1] and 'held' or 'deleted'

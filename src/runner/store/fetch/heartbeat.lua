@@ -21,9 +21,9 @@ local function check(id, deliveries, digest, has_started)
   if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
   local row = redis.call('XPENDING', key, group, id, id, 1)[1]
   if not row or row[2] ~= consumer or row[3] >= tonumber(returned_idle) then return 'lost' end
-  -- A delivery after the first is not counted until its task starts.
+  -- A delivery may not be counted until its task starts.
   local delivery = tonumber(deliveries) or row[4]
-  if row[4] ~= delivery and (has_started == '1' or row[4] ~= math.max(delivery - 1, 1)) then return 'lost' end
+  if row[4] ~= delivery and (has_started == '1' or row[4] ~= delivery - 1) then return 'lost' end
   return redis.call('XCLAIM', key, group, consumer, 0, id, 'JUSTID')[1] and 'held' or 'deleted'
 end
 

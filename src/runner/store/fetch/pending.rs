@@ -17,6 +17,7 @@ const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
+const UNCOUNT_DELIVERIES: Script = script!("fetch/uncount_deliveries");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
@@ -135,7 +136,20 @@ impl QueueStore {
         Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
     }
 
-    /// Counts the delivery of a claimed entry. A first delivery is counted already, and needs no call.
+    /// Takes back the first delivery of these entries, which the consumer keeps.
+    pub(crate) fn uncount_deliveries(
+        &self,
+        connection: &mut BoundedConnection,
+        consumer: &str,
+        ids: &[&str],
+    ) -> Result<(), CallError> {
+        ids.chunks(MAX_IDS).try_for_each(|ids| {
+            let mut eval = UNCOUNT_DELIVERIES.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer]);
+            connection.send(&self.keys.stream, eval.arg(ids)).map(drop)
+        })
+    }
+
+    /// Counts a delivery that was left uncounted or taken back.
     pub(crate) fn count_delivery(
         &self,
         connection: &mut BoundedConnection,
@@ -143,9 +157,6 @@ impl QueueStore {
         id: &str,
         delivery: u32,
     ) -> Result<Holding, CallError> {
-        if delivery <= 1 {
-            return Ok(Holding::Held);
-        }
         let mut eval = COUNT_DELIVERY.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer, id]);
         Holding::parse(&connection.send(&self.keys.stream, eval.arg(delivery))?).ok_or_else(malformed)
     }

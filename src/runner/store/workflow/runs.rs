@@ -1,6 +1,6 @@
 //! The progress and the checkpoint of a task that has not ended.
 
-use redis::{Cmd, Value, cmd};
+use redis::{Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
@@ -11,6 +11,8 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 pub(crate) enum RunUpdate {
+    /// Only makes sure that the record exists.
+    Start,
     Progress(Progress),
     /// As JSON.
     Checkpoint(String),
@@ -26,35 +28,17 @@ impl QueueStore {
         update: RunUpdate,
     ) -> Result<bool, Error> {
         let (line, what, value) = match update {
+            RunUpdate::Start => (0, "start", String::new()),
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
         let id = entry.task_id();
-        let reply = connection.send(&self.keys.stream, &self.save_command(entry, consumer, line, &value));
-        Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
-            == Value::Int(1))
-    }
-
-    /// Makes sure that each of these entries has a record, if its consumer still holds it.
-    pub(crate) fn save_starts<'a>(
-        &self,
-        connection: &mut BoundedConnection,
-        entries: impl Iterator<Item = (&'a Entry, &'a str)>,
-    ) -> Result<(), Error> {
-        let commands = entries.map(|(entry, consumer)| self.save_command(entry, consumer, 0, ""));
-        let saved = connection
-            .send_all(&self.keys.stream, commands)
-            .into_iter()
-            .try_for_each(|reply| reply.map(drop));
-        saved.map_err(|error| {
-            Error::call(format!("record the start of an expiring task in queue {:?}", self.name), error)
-        })
-    }
-
-    fn save_command(&self, entry: &Entry, consumer: &str, line: u8, value: &str) -> Cmd {
         let mut eval = self.keys.eval_records(SAVE_RUN, Some(&self.keys.stream));
         eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
-        eval.arg(RecordName::Run(entry.task_id()).to_string()).arg(line).arg(value).take()
+        eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value);
+        let reply = connection.send(&self.keys.stream, &eval);
+        Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
+            == Value::Int(1))
     }
 
     /// Whether a run of this task has saved anything.
