@@ -4,15 +4,10 @@
 -- fields (the message first) and its lane list.
 -- Returns each task's id, or 0 for the last ones if the replaced tasks have used up the script's budget.
 --#include "../includes/lists.lua"
+--#include "../includes/queue.lua"
 --#include "swap.lua"
 
-local queue = {
-  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
-  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
-}
+local queue = new_queue(KEYS, ARGV)
 local sent_keys, sent_window, tasks = slice(KEYS, 20), ARGV[6], cmsgpack.unpack(ARGV[7])
 
 local swapped = not sent_keys[1] and queue.retention == '' and swap_tasks(queue, tasks)

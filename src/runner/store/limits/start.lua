@@ -8,17 +8,12 @@
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/queue.lua"
 --#include "../settle/end.lua"
 --#include "opened.lua"
 --#include "records.lua"
 
-local queue = {
-  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
-  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
-}
+local queue = new_queue(KEYS, ARGV)
 local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 6, 14)
 local last_fields = slice(ARGV, 15)
 

@@ -8,18 +8,13 @@
 -- Returns whether the queue needs upkeep, and after a charge the µs until the limits' next timer.
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/queue.lua"
 --#include "../limits/hand_over.lua"
 --#include "../limits/opened.lua"
 --#include "../workflow/follow_ups.lua"
 --#include "end.lua"
 
-local queue = {
-  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
-  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
-}
+local queue = new_queue(KEYS, ARGV)
 local lock_keys = slice(KEYS, 20)
 local values, needs_memory, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', slice(ARGV, 8)
 

@@ -2,6 +2,7 @@
 -- KEYS: those of `queue`; then for delayed tasks their set, for failing ones their set and its index.
 -- ARGV: those of `queue`; then state, cursor (empty at first), whether other groups may need the stream's entries (1 or 0).
 -- Returns the next cursor (nil at the end), and the number of tasks.
+--#include "../includes/queue.lua"
 --#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/opened.lua"
@@ -9,13 +10,7 @@
 --#include "end.lua"
 --#include "places.lua"
 
-local queue = {
-  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
-  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
-}
+local queue = new_queue(KEYS, ARGV)
 local set, set_index = KEYS[20], KEYS[21]
 local state, cursor, keeps = ARGV[6], ARGV[7], ARGV[8] == '1'
 

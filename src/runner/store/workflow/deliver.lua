@@ -6,6 +6,7 @@
 --#include "../coalesce/rules.lua"
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/queue.lua"
 --#include "../limits/records.lua"
 --#include "../locks/rules.lua"
 --#include "../settle/end.lua"
@@ -13,13 +14,7 @@
 --#include "records.lua"
 --#include "tags.lua"
 
-local queue = {
-  stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  index = KEYS[8], cancelled = KEYS[9], records = KEYS[10], expiries = KEYS[11], outbox = KEYS[12], ended_locks = KEYS[13],
-  workflow_delayed = KEYS[14], retries = KEYS[15], retries_index = KEYS[16],
-  history = KEYS[17], finished = KEYS[18], finished_expiries = KEYS[19],
-  seed = ARGV[1], group = ARGV[2], deletes = ARGV[3] == '1', results = ARGV[4], retention = ARGV[5],
-}
+local queue = new_queue(KEYS, ARGV)
 local source, channel, lock, cancelled_at_source = unpack(ARGV, 6, 9)
 local messages = slice(ARGV, 10)
 

@@ -3,18 +3,13 @@
 -- ARGV: those of `fence` and `queue`; then for each, its member, and the follow-up as MessagePack.
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/queue.lua"
 --#include "../settle/end.lua"
 --#include "follow_ups.lua"
 --#include "tags.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
-local queue = {
-  stream = KEYS[3], limits = KEYS[4], lanes = KEYS[5], tasks = KEYS[6], held = KEYS[7], timers = KEYS[8], checks = KEYS[9],
-  index = KEYS[10], cancelled = KEYS[11], records = KEYS[12], expiries = KEYS[13], outbox = KEYS[14], ended_locks = KEYS[15],
-  workflow_delayed = KEYS[16], retries = KEYS[17], retries_index = KEYS[18],
-  history = KEYS[19], finished = KEYS[20], finished_expiries = KEYS[21],
-  seed = ARGV[4], group = ARGV[5], deletes = ARGV[6] == '1', results = ARGV[7], retention = ARGV[8],
-}
+local queue = new_queue(slice(KEYS, 3), slice(ARGV, 4, 8))
 local set, values = KEYS[22], slice(ARGV, 9)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
