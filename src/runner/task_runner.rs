@@ -46,6 +46,15 @@ use crate::election::{self, Elector, RedisStore};
 /// runner.stop(Duration::from_secs(30))?;
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
+///
+/// The compiler warns about a runner that is not kept, since it would stop at once:
+///
+/// ```compile_fail
+/// # #![deny(unused_must_use)]
+/// taskrunner::runner::TaskRunner::builder("redis://127.0.0.1/", "example").start()?;
+/// # Ok::<(), taskrunner::runner::Error>(())
+/// ```
+#[must_use = "dropping the task runner stops it; keep it in a variable for as long as it should run tasks"]
 pub struct TaskRunner {
     pub(super) instance: Arc<Instance>,
     pub(super) client: Client,
