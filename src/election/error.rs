@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::store::{CallError, ErrorClass};
 use crate::causes::with_causes;
+use crate::redis::{CallError, ErrorClass};
 use cause::Cause;
 
 /// What went wrong, where, and (in its message) what to do about it.
@@ -463,7 +463,7 @@ impl StdError for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::store::Outcome;
+    use crate::redis::Outcome;
 
     #[test]
     fn an_error_names_the_act_the_object_and_the_cause_once_each() {

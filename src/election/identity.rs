@@ -2,7 +2,7 @@
 
 use super::error::Error;
 use super::key::InstanceId;
-use super::store::strict::PARKED_PREFIX;
+use super::model::PARKED_PREFIX;
 
 /// The longest instance name, in bytes. Every answer about the leader contains it.
 const LONGEST_NAME: usize = 256;

@@ -26,12 +26,12 @@ use std::time::Duration;
 use super::error::Operation;
 use super::event::Reason;
 use super::key::InstanceId;
+use super::model::{Action, Answer, HeldLease, Strictness};
 use super::options::{RenewErrorPolicy, Timing};
 use super::status::Leader;
-use super::store::strict::Strictness;
-use super::store::{Action, Answer, CallError, ErrorClass, HeldLease, Outcome};
 use super::succession::Ranking;
 use crate::clock::Instant;
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// The first backoff after a failed attempt. It doubles with each further failure, up to `wait`.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);

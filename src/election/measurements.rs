@@ -5,8 +5,8 @@ use std::fmt::{self, Write};
 use std::time::Duration;
 
 use super::status::Status;
-use super::store::ErrorClass;
 use crate::log;
+use crate::redis::ErrorClass;
 
 /// The upper bounds of the round trips, in seconds.
 const ROUND_TRIPS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];

@@ -29,6 +29,7 @@ mod leadership;
 mod machine;
 mod measurements;
 mod metrics_page;
+mod model;
 pub(crate) mod names;
 mod observer;
 mod options;

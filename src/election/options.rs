@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::Error;
-use super::store::strict::Strictness;
+use super::model::Strictness;
 
 /// What the leader does when a renewal fails. If the store answers that the lease is lost, the leader always steps down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -214,7 +214,7 @@ impl Timing {
         (self.ttl / 6).clamp(Duration::from_millis(20), LONGEST_CALL)
     }
 
-    /// How long [`Action::Look`](super::store::Action::Look) may take. A renewal may soon need the same connection.
+    /// How long [`Action::Look`](super::model::Action::Look) may take. A renewal may soon need the same connection.
     pub(crate) fn look_limit(&self) -> Duration {
         self.call_limit.min(self.retry_limit())
     }

@@ -28,8 +28,6 @@
 //! This file does no I/O. It decides which script to call for an operation, and what its reply means.
 
 use std::collections::HashMap;
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Cmd;
@@ -37,89 +35,15 @@ use redis::Cmd;
 use super::{Action, Answer, CallError, ErrorClass, LeaseOperation, Outcome};
 use crate::clock::Instant;
 use crate::election::key::Group;
+pub(crate) use crate::election::model::{
+    CountedReplicas, DataSetId, PARKED_PREFIX, ScriptReply, Strictness, most_replicas,
+};
 use crate::election::succession::Rank;
-
-/// The value of a parked lease begins with this. The id of the instance that parked it follows.
-pub(crate) const PARKED_PREFIX: &str = "hold/";
 
 /// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
 const REPLICA_WAIT_PART: u32 = 8;
 /// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
 const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
-
-/// The checked settings of strict mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Strictness {
-    /// The configured number of replicas. The quorum is never based on fewer.
-    pub(crate) replicas: u32,
-    /// The longest ttl of any instance of the group, in whole milliseconds.
-    pub(crate) longest: Duration,
-}
-
-impl Strictness {
-    /// How many replicas must acknowledge a win or a renewal. With the primary they are more than half of all
-    /// servers.
-    pub(crate) fn quorum(&self) -> u32 {
-        self.replicas.div_ceil(2)
-    }
-
-    /// These settings with the replicas that the group has counted, if those are more.
-    pub(crate) fn with_counted(self, counted: Option<CountedReplicas>) -> Self {
-        Self { replicas: self.replicas.max(counted.map_or(0, |counted| counted.replicas)), ..self }
-    }
-
-    /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
-    /// ttls.
-    pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
-        self.replicas.max(other.replicas) <= most_replicas(self.replicas.min(other.replicas))
-            && ttl <= self.longest.min(other.longest)
-    }
-}
-
-/// How many replicas may be attached if this number is configured.
-///
-/// A primary that lacks the recorded count uses the configured quorum, which overlaps with a majority of one more server, but
-/// not of two more. A single server is no majority of two, so it could never stop counting an extra replica.
-pub(crate) fn most_replicas(configured: u32) -> u32 {
-    if configured == 0 { 0 } else { configured.saturating_add(1) }
-}
-
-/// What the term key records while a group counts more replicas than are configured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CountedReplicas {
-    pub(crate) replicas: u32,
-    /// Since when fewer are attached, by the server's clock. A reply has it only once that is the longest ttl ago.
-    pub(crate) missing_since: Option<Duration>,
-}
-
-/// The id of a server's data set: Redis' `master_replid`. If replicas are configured, a colon and `sync_full` follow,
-/// unless that is 0.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct DataSetId(Arc<str>);
-
-impl DataSetId {
-    pub(crate) fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`.
-    pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
-        let syncs: Option<&str> = stats.lines().find_map(|line| line.strip_prefix("sync_full:"));
-        self.0.split_once(':').map_or("0", |(_, known)| known) != syncs.unwrap_or("0")
-    }
-}
-
-impl From<&str> for DataSetId {
-    fn from(id: &str) -> Self {
-        Self(id.into())
-    }
-}
-
-impl fmt::Debug for DataSetId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
-    }
-}
 
 /// A call of one script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,23 +75,6 @@ pub(crate) struct StrictRenewal {
     pub(crate) replicas: u32,
     /// The data set in which this term's renewals have been acknowledged for the longest ttl, if there is one.
     pub(crate) data_set: Option<DataSetId>,
-}
-
-/// The reply of a script.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ScriptReply {
-    pub(crate) answer: Answer,
-    /// In strict mode, the data set in which the lease was won or renewed. For a parked lease, the data set to
-    /// confirm, if it is not recorded yet.
-    pub(crate) data_set: Option<DataSetId>,
-    /// With a data set, the replicas that the group counts there, if it has recorded any.
-    pub(crate) counted: Option<CountedReplicas>,
-}
-
-impl From<Answer> for ScriptReply {
-    fn from(answer: Answer) -> Self {
-        Self { answer, data_set: None, counted: None }
-    }
 }
 
 /// How long a batch waits for its acknowledgements by replicas.

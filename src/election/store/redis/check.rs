@@ -5,9 +5,11 @@ use std::slice::from_ref;
 
 use redis::{Cmd, cmd, from_redis_value};
 
+use super::listener::RedisListener;
 #[cfg(feature = "runner")]
 use super::record::term_key;
-use super::{CHECK, RedisListener, RedisSession, RedisStore, USAGE};
+use super::session::RedisSession;
+use super::{RedisStore, USAGE};
 use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::Group;
@@ -16,6 +18,8 @@ use crate::election::store::kept::LentSession;
 use crate::election::store::strict::{most_replicas, recount_advice};
 use crate::election::store::{Answer, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
+
+const CHECK: &str = script!("check.lua");
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///

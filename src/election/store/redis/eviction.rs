@@ -27,8 +27,8 @@ impl EvictionCheck {
             return command;
         }
         let (usual, first) = match call {
-            ScriptCall::Acquire { strict: None, .. } => (super::ACQUIRE, FIRST_ACQUIRE),
-            ScriptCall::Acquire { .. } => (super::ACQUIRE_STRICT, FIRST_ACQUIRE_STRICT),
+            ScriptCall::Acquire { strict: None, .. } => (super::codec::ACQUIRE, FIRST_ACQUIRE),
+            ScriptCall::Acquire { .. } => (super::codec::ACQUIRE_STRICT, FIRST_ACQUIRE_STRICT),
             _ => return command,
         };
         self.asking = Some(position);

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 
 use super::*;
 use crate::election::simulation::model::the_model_of_the_scripts_does_what_the_scripts_do;
-use crate::election::store::redis::PLANTED_BUG;
+use crate::election::store::redis::codec::PLANTED_BUG;
 
 /// Replaces a call of `redis.call`. In its Lua code, `call` is the real function, `arg` has the arguments (the command,
 /// the key and so on), and `fields` has the reply to HMGET by field name.

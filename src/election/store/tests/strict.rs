@@ -1,7 +1,7 @@
 //! Strict mode: when a win or a renewal counts, and when a lease is parked.
 
 use super::*;
-use crate::election::store::redis::command;
+use crate::election::store::redis::codec::command;
 use crate::election::store::strict::ScriptCall;
 use crate::election::store::{Finding, StrictHolder};
 use crate::server::wait::wait_until;

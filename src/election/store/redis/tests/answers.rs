@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use redis::{PushKind, Value};
 
+use super::super::codec::parse_reply;
 use super::super::listener::read_notification;
-use super::super::parse_reply;
 use crate::cases::cases;
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};

@@ -1,6 +1,6 @@
 -- What strict mode reads of the server.
 
--- Returns the id of the server's data set, as `DataSetId` in store/strict.rs describes it, and how many replicas are
+-- Returns the id of the server's data set, as `DataSetId` in model/strictness.rs describes it, and how many replicas are
 -- attached. Returns an error if the server does not tell the id, or if it has too many replicas.
 local function read_data_set(replicas)
   local info = redis.pcall('INFO', 'replication')
@@ -14,7 +14,7 @@ local function read_data_set(replicas)
   for replica in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)') do
     if not attached[replica] then attached[replica], count = true, count + 1 end
   end
-  -- The rule of `most_replicas` in store/strict.rs.
+  -- The rule of `most_replicas` in model/strictness.rs.
   local most = replicas == '0' and 0 or replicas + 1
   if count > most then
     return redis.error_reply('INVALID this server has ' .. count .. ' replicas, but strict mode is configured for '

@@ -1,10 +1,8 @@
-//! The stores that keep leases: the operations on a lease, and their results.
+//! The stores that keep leases, and the sessions that reach them.
 //!
-//! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
-//! effect.
+//! This folder executes the operations of `model`. It starts no thread, and never decides when to acquire or renew.
 
 mod kept;
-
 pub(crate) mod membership;
 mod memory;
 pub(crate) mod record;
@@ -16,7 +14,6 @@ pub(crate) mod strict;
 mod tests;
 
 use std::io;
-use std::time::Duration;
 
 use kept::{IdleSessions, LentSession};
 #[cfg(test)]
@@ -26,10 +23,9 @@ pub use memory::{MemoryStore, Switch};
 pub use redis::Tls;
 pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
-use strict::Strictness;
 
-use super::key::{Group, InstanceId};
-use super::succession::Rank;
+use super::key::Group;
+pub(crate) use super::model::{Action, Answer, EndReason, HeldLease, LeaseOperation, StrictHolder};
 pub use crate::redis::Credentials;
 pub(crate) use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
 
@@ -159,121 +155,4 @@ pub enum ListenerEvent {
     },
     /// No notification arrived before the deadline.
     Nothing,
-}
-
-/// An operation of one instance on the lease of its group.
-#[derive(Clone, Debug, PartialEq)]
-pub struct LeaseOperation {
-    pub(crate) group: Group,
-    pub(crate) id: InstanceId,
-    /// In whole milliseconds. An instance must always send the same ttl, because other instances may shorten its lease
-    /// to the ttl that it was won with.
-    pub(crate) ttl: Duration,
-    pub(crate) action: Action,
-    /// For a release or a failure: why the term ended.
-    pub(crate) reason: Option<EndReason>,
-    pub(crate) strict: Option<Strictness>,
-}
-
-/// Why a term ended, as the record has it.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct EndReason {
-    pub(crate) name: &'static str,
-    /// Empty for a release.
-    pub(crate) error: String,
-}
-
-impl LeaseOperation {
-    /// The name of the reason, and the error.
-    fn end_reason(&self) -> (&str, &str) {
-        self.reason.as_ref().map_or((record::UNUSED, ""), |reason| (reason.name, &reason.error))
-    }
-}
-
-/// What a [`LeaseOperation`] does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
-    /// Win the lease if nobody holds it, or if this instance's id holds it. Otherwise, or while the lease is reserved for
-    /// a better standby, record it as a standby.
-    Acquire {
-        /// The number of this attempt. Each attempt of an instance has a larger one.
-        attempt: u64,
-        /// The highest token that this instance has seen. The new token is larger.
-        floor: u64,
-        /// The longest time until this instance's next attempt, without the jitter.
-        wait: Duration,
-        rank: Rank,
-    },
-    /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
-    Renew { token: u64 },
-    /// Delete the lease and notify the followers, if this id holds the lease with this token.
-    Release { token: u64 },
-    /// Read who holds the lease.
-    Look,
-    /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
-    /// successor, or is empty.
-    Resign,
-    /// Record why the term with this token has failed, unless a later one has begun.
-    RecordFailure { token: u64 },
-}
-
-/// The answer of a store to a [`LeaseOperation`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    /// To an acquire: this instance has won the lease and begins a new term.
-    Won {
-        /// The token of the new term.
-        token: u64,
-        /// The token minus the server's time in microseconds. Zero if the token is not larger.
-        ahead: Duration,
-    },
-    /// To a renew: the lease has its full ttl again.
-    Renewed {
-        /// How long the lease would have lasted without the renewal.
-        left: Duration,
-        /// Whether somebody has asked this term's leader to step down.
-        resign: bool,
-    },
-    /// To a release: the lease was deleted.
-    Released,
-    /// The same, but only the successor has been notified. A session notifies the others, and answers `Released`.
-    HandedOver,
-    /// To every action: it had no effect, because of this lease. The lease may have this instance's id, with another
-    /// token.
-    Held(HeldLease),
-    /// To every action but an acquire: it had no effect, because nobody holds the lease.
-    Vacant,
-    /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
-    /// failure: a later term has begun.
-    Outdated,
-    /// To a failure: it was recorded.
-    Recorded,
-}
-
-/// A lease that an instance holds, or that strict mode has [parked](Self::is_parked).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldLease {
-    /// The lease's value: the holder's id, or the mark of a parked lease.
-    pub(crate) holder: InstanceId,
-    /// The holder's token. A Go instance has none.
-    pub(crate) token: Option<u64>,
-    /// How long the lease lasts if it is not renewed. `None` if it has no expiry, which no instance of ours writes.
-    pub(crate) remaining: Option<Duration>,
-    /// The holder's settings, if it is strict.
-    pub(crate) strict: Option<StrictHolder>,
-}
-
-/// The settings of a lease holder in strict mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StrictHolder {
-    pub(crate) settings: Strictness,
-    pub(crate) ttl: Duration,
-}
-
-impl HeldLease {
-    /// Whether strict mode has parked the lease, so that nobody leads until it expires. See [`strict`]. A free lease
-    /// that is reserved for a better standby looks the same.
-    pub(crate) fn is_parked(&self) -> bool {
-        self.holder.as_str().starts_with(strict::PARKED_PREFIX)
-    }
 }

@@ -1,0 +1,90 @@
+//! What a store answers.
+//!
+//! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
+//! effect.
+
+use std::time::Duration;
+
+use super::strictness::{CountedReplicas, DataSetId, Strictness};
+use crate::election::key::InstanceId;
+
+/// The value of a parked lease begins with this. The id of the instance that parked it follows.
+pub(crate) const PARKED_PREFIX: &str = "hold/";
+
+/// The answer of a store to an operation.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    /// To an acquire: this instance has won the lease and begins a new term.
+    Won {
+        /// The token of the new term.
+        token: u64,
+        /// The token minus the server's time in microseconds. Zero if the token is not larger.
+        ahead: Duration,
+    },
+    /// To a renew: the lease has its full ttl again.
+    Renewed {
+        /// How long the lease would have lasted without the renewal.
+        left: Duration,
+        /// Whether somebody has asked this term's leader to step down.
+        resign: bool,
+    },
+    /// To a release: the lease was deleted.
+    Released,
+    /// The same, but only the successor has been notified. A session notifies the others, and answers `Released`.
+    HandedOver,
+    /// To every action: it had no effect, because of this lease. The lease may have this instance's id, with another
+    /// token.
+    Held(HeldLease),
+    /// To every action but an acquire: it had no effect, because nobody holds the lease.
+    Vacant,
+    /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
+    /// failure: a later term has begun.
+    Outdated,
+    /// To a failure: it was recorded.
+    Recorded,
+}
+
+/// A lease that an instance holds, or that strict mode has [parked](Self::is_parked).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldLease {
+    /// The lease's value: the holder's id, or the mark of a parked lease.
+    pub(crate) holder: InstanceId,
+    /// The holder's token. A Go instance has none.
+    pub(crate) token: Option<u64>,
+    /// How long the lease lasts if it is not renewed. `None` if it has no expiry, which no instance of ours writes.
+    pub(crate) remaining: Option<Duration>,
+    /// The holder's settings, if it is strict.
+    pub(crate) strict: Option<StrictHolder>,
+}
+
+/// The settings of a lease holder in strict mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StrictHolder {
+    pub(crate) settings: Strictness,
+    pub(crate) ttl: Duration,
+}
+
+impl HeldLease {
+    /// Whether strict mode has parked the lease, so that nobody leads until it expires. A free lease
+    /// that is reserved for a better standby looks the same.
+    pub(crate) fn is_parked(&self) -> bool {
+        self.holder.as_str().starts_with(PARKED_PREFIX)
+    }
+}
+
+/// The reply of a script.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ScriptReply {
+    pub(crate) answer: Answer,
+    /// In strict mode, the data set in which the lease was won or renewed. For a parked lease, the data set to
+    /// confirm, if it is not recorded yet.
+    pub(crate) data_set: Option<DataSetId>,
+    /// With a data set, the replicas that the group counts there, if it has recorded any.
+    pub(crate) counted: Option<CountedReplicas>,
+}
+
+impl From<Answer> for ScriptReply {
+    fn from(answer: Answer) -> Self {
+        Self { answer, data_set: None, counted: None }
+    }
+}

@@ -1,0 +1,79 @@
+//! The values of strict mode. `store/strict.rs` has its rules.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The checked settings of strict mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Strictness {
+    /// The configured number of replicas. The quorum is never based on fewer.
+    pub(crate) replicas: u32,
+    /// The longest ttl of any instance of the group, in whole milliseconds.
+    pub(crate) longest: Duration,
+}
+
+impl Strictness {
+    /// How many replicas must acknowledge a win or a renewal. With the primary they are more than half of all
+    /// servers.
+    pub(crate) fn quorum(&self) -> u32 {
+        self.replicas.div_ceil(2)
+    }
+
+    /// These settings with the replicas that the group has counted, if those are more.
+    pub(crate) fn with_counted(self, counted: Option<CountedReplicas>) -> Self {
+        Self { replicas: self.replicas.max(counted.map_or(0, |counted| counted.replicas)), ..self }
+    }
+
+    /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
+    /// ttls.
+    pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
+        self.replicas.max(other.replicas) <= most_replicas(self.replicas.min(other.replicas))
+            && ttl <= self.longest.min(other.longest)
+    }
+}
+
+/// How many replicas may be attached if this number is configured.
+///
+/// A primary that lacks the recorded count uses the configured quorum, which overlaps with a majority of one more server, but
+/// not of two more. A single server is no majority of two, so it could never stop counting an extra replica.
+pub(crate) fn most_replicas(configured: u32) -> u32 {
+    if configured == 0 { 0 } else { configured.saturating_add(1) }
+}
+
+/// What the term key records while a group counts more replicas than are configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CountedReplicas {
+    pub(crate) replicas: u32,
+    /// Since when fewer are attached, by the server's clock. A reply has it only once that is the longest ttl ago.
+    pub(crate) missing_since: Option<Duration>,
+}
+
+/// The id of a server's data set: Redis' `master_replid`. If replicas are configured, a colon and `sync_full` follow,
+/// unless that is 0.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct DataSetId(Arc<str>);
+
+impl DataSetId {
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`.
+    pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
+        let syncs: Option<&str> = stats.lines().find_map(|line| line.strip_prefix("sync_full:"));
+        self.0.split_once(':').map_or("0", |(_, known)| known) != syncs.unwrap_or("0")
+    }
+}
+
+impl From<&str> for DataSetId {
+    fn from(id: &str) -> Self {
+        Self(id.into())
+    }
+}
+
+impl fmt::Debug for DataSetId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.0, f)
+    }
+}

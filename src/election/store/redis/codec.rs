@@ -1,0 +1,256 @@
+//! Turns an operation into a script's command, and the script's reply into an answer. No I/O.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+
+use crate::election::key::InstanceId;
+use crate::election::model::{
+    Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply, StrictHolder,
+    Strictness,
+};
+use crate::election::store::strict::{ScriptCall, StrictRenewal};
+use crate::election::term::parse_token;
+use crate::log;
+use crate::redis::{CallError, Reply, shortened};
+
+pub(super) const ACQUIRE: &str = script!("acquire.lua");
+pub(super) const ACQUIRE_STRICT: &str = script!("acquire_strict.lua");
+pub(super) const RENEW: &str = script!("renew.lua");
+pub(super) const RENEW_STRICT: &str = script!("renew_strict.lua");
+pub(super) const RELEASE: &str = script!("release.lua");
+pub(super) const ANNOUNCE: &str = script!("announce.lua");
+pub(super) const LOOK: &str = script!("look.lua");
+pub(super) const RESIGN: &str = script!("resign.lua");
+pub(super) const RECORD_FAILURE: &str = script!("record_failure.lua");
+pub(super) const CONFIRM_PARKED: &str = script!("confirm_parked.lua");
+pub(super) const FORGET_REPLICA: &str = script!("forget_replica.lua");
+
+#[cfg(test)]
+thread_local! {
+    /// Lua code that this thread puts before each script. With it, a test plants a bug in the scripts.
+    pub(crate) static PLANTED_BUG: std::cell::RefCell<String> = const { std::cell::RefCell::new(String::new()) };
+}
+
+/// The command that calls a script in the name of an operation's instance.
+///
+/// `EVAL` sends the whole script. So one round trip is enough even after a restart or a failover, when the server has
+/// forgotten its scripts, and the user needs no right to load scripts.
+pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
+    let script = match call {
+        ScriptCall::Acquire { strict: None, .. } => ACQUIRE,
+        ScriptCall::Acquire { .. } => ACQUIRE_STRICT,
+        ScriptCall::Renew { strict: None, .. } => RENEW,
+        ScriptCall::Renew { .. } => RENEW_STRICT,
+        ScriptCall::Release { .. } => RELEASE,
+        ScriptCall::Announce { .. } => ANNOUNCE,
+        ScriptCall::Look => LOOK,
+        ScriptCall::Resign => RESIGN,
+        ScriptCall::RecordFailure { .. } => RECORD_FAILURE,
+        ScriptCall::ConfirmParked { .. } => CONFIRM_PARKED,
+        ScriptCall::ForgetReplica { .. } => FORGET_REPLICA,
+    };
+    #[cfg(test)]
+    let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
+    let mut command = redis::cmd("EVAL");
+    command.arg(script).arg(2).arg(operation.group.lease()).arg(operation.group.term());
+    let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
+    match call {
+        ScriptCall::Acquire { attempt, floor, wait, rank, strict } => {
+            command.arg(id).arg(ttl).arg(floor).arg(attempt);
+            if let Some(strict) = strict {
+                command.arg(millis(strict.longest)).arg(strict.replicas);
+            }
+            // The mark tells empty metadata from none.
+            command
+                .arg(rank.to_string())
+                .arg(millis(*wait))
+                .arg(operation.id.metadata().map_or_else(String::new, |text| format!("={text}")));
+            command.arg(operation.group.name()).arg(operation.group.kind().as_str());
+        }
+        ScriptCall::Renew { token, strict } => {
+            command.arg(id).arg(token).arg(ttl);
+            if let Some(StrictRenewal { replicas, data_set }) = strict {
+                command.arg(replicas).arg(data_set.as_ref().map_or("", DataSetId::as_str));
+            }
+        }
+        ScriptCall::Release { token, notify } => {
+            command.arg(id).arg(token).arg(u8::from(*notify)).arg(operation.end_reason().0);
+        }
+        ScriptCall::RecordFailure { token } => {
+            command.arg(id).arg(token).arg(operation.end_reason());
+        }
+        ScriptCall::Announce { token } => _ = command.arg(token),
+        ScriptCall::Resign => _ = command.arg(id),
+        ScriptCall::Look => {}
+        ScriptCall::ForgetReplica { missing_since, configured } => {
+            command.arg(millis(*missing_since)).arg(configured);
+        }
+        ScriptCall::ConfirmParked { data_set, strict } => {
+            command.arg(id).arg(data_set.as_str()).arg(millis(strict.longest)).arg(strict.replicas);
+        }
+    }
+    command
+}
+
+/// Reads the reply to a script call. `None` if the script never replies that.
+pub(super) fn read_reply(
+    operation: &LeaseOperation,
+    call: &ScriptCall,
+    reply: Reply,
+) -> Option<Result<ScriptReply, CallError>> {
+    match reply {
+        Ok(reply) => parse_reply(operation, call, &reply).map(Ok),
+        Err(error) => Some(Err(explain_wrong_type(operation, error))),
+    }
+}
+
+/// If a key has the wrong type, says which one must be deleted.
+fn explain_wrong_type(operation: &LeaseOperation, error: CallError) -> CallError {
+    if !error.to_string().contains("WRONGTYPE") {
+        return error;
+    }
+    let (lease, term) = (operation.group.lease(), operation.group.term());
+    let message = format!(
+        "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
+    );
+    CallError::new(error.outcome(), error.class(), message).with_source(error)
+}
+
+/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
+pub(super) fn replica_count(reply: &Value) -> u32 {
+    match reply {
+        Value::Int(count) => u32::try_from(*count).unwrap_or(0),
+        _ => 0,
+    }
+}
+
+/// Parses the reply to a script call. `None` if the script never replies that.
+pub(super) fn parse_reply(
+    operation: &LeaseOperation,
+    call: &ScriptCall,
+    reply: &Value,
+) -> Option<ScriptReply> {
+    let Value::Array(items) = reply else { return None };
+    let (word, rest) = items.split_first()?;
+    match (call, text(word)?, rest) {
+        (ScriptCall::Acquire { floor, strict, .. }, "won", [token, time, data_set @ ..]) => {
+            let (token, time) = (parse_token(text(token)?)?, parse_token(text(time)?)?);
+            // Even if the server has lost its data, the script returns a larger token than this instance has seen.
+            (token > *floor).then_some(())?;
+            let ahead = Duration::from_micros(token.saturating_sub(time));
+            with_data_set(Answer::Won { token, ahead }, data_set, strict.is_some())
+        }
+        (ScriptCall::Acquire { strict: Some(_), .. }, "parked", [holder, left, data_set @ ..]) => {
+            let held = parse_lease(operation, holder, left)?;
+            let is_own = held.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
+            is_own.then_some(())?;
+            with_data_set(Answer::Held(held), data_set, !data_set.is_empty())
+        }
+        (
+            ScriptCall::Acquire { .. } | ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. },
+            "ghost",
+            [],
+        ) => Some(Answer::Outdated.into()),
+        (ScriptCall::Renew { strict, .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
+            // If somebody removed the expiry, the lease has got one again.
+            let left = parse_remaining(left)?.unwrap_or(operation.ttl);
+            with_data_set(Answer::Renewed { left, resign: word == "resign" }, data_set, strict.is_some())
+        }
+        (ScriptCall::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
+        (ScriptCall::Release { .. } | ScriptCall::Announce { .. }, "released", []) => {
+            Some(Answer::Released.into())
+        }
+        (ScriptCall::Release { .. }, "released", [error]) => {
+            let (group, error) = (operation.group.name(), shortened(text(error)?));
+            log::warn!(
+                "group {group:?}: the lease was released, but PUBLISH failed, so followers notice it later: {error}"
+            );
+            Some(Answer::Released.into())
+        }
+        (ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. }, "recorded", []) => {
+            Some(Answer::Recorded.into())
+        }
+        (ScriptCall::Acquire { .. }, "vacant", []) => None,
+        (_, "vacant", []) => Some(Answer::Vacant.into()),
+        (_, "held", [holder, left, token, rest @ ..]) => {
+            let (strict, metadata) = match rest {
+                [strict @ .., Value::Array(metadata)] => (strict, metadata.first().and_then(text)),
+                strict => (strict, None),
+            };
+            let mut held = parse_lease(operation, holder, left)?;
+            held.holder = held.holder.with_metadata(metadata);
+            let strict = match strict {
+                [] => None,
+                [replicas, longest, ttl] => parse_strict_holder(replicas, longest, ttl),
+                _ => return None,
+            };
+            // The token of a Go instance is empty. Anything else that is no token counts as missing, too.
+            let token = text(token).and_then(parse_token);
+            Some(Answer::Held(HeldLease { token, strict, ..held }).into())
+        }
+        _ => None,
+    }
+}
+
+/// Parses the lease's value and its PTTL.
+fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<HeldLease> {
+    let Value::BulkString(holder) = holder else { return None };
+    let own_id = operation.id.as_str().as_bytes();
+    // Any value is possible here, and a long one is shortened. Only the own id must stay complete.
+    let holder = match holder.strip_prefix(PARKED_PREFIX.as_bytes()) {
+        _ if holder == own_id => operation.id.clone(),
+        Some(id) if id == own_id => InstanceId::from(&*format!("{PARKED_PREFIX}{}", operation.id)),
+        _ => InstanceId::from(&*shortened(&String::from_utf8_lossy(holder))),
+    };
+    Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
+}
+
+/// Parses the holder's strict settings. `None` if they are missing or not numbers.
+fn parse_strict_holder(replicas: &Value, longest: &Value, ttl: &Value) -> Option<StrictHolder> {
+    let duration = |millis: &Value| text(millis)?.parse().ok().map(Duration::from_millis);
+    let settings: Strictness =
+        Strictness { replicas: text(replicas)?.parse().ok()?, longest: duration(longest)? };
+    Some(StrictHolder { settings, ttl: duration(ttl)? })
+}
+
+/// Adds the data set at the end of a reply to its answer, with the replicas counted there. `None` if the reply is invalid.
+fn with_data_set(answer: Answer, rest: &[Value], is_expected: bool) -> Option<ScriptReply> {
+    let (id, counted): (&Value, Option<CountedReplicas>) = match rest {
+        [] if !is_expected => return Some(answer.into()),
+        [Value::Array(items)] if is_expected => (items.first()?, Some(parse_counted(&items[1..])?)),
+        [id] if is_expected => (id, None),
+        _ => return None,
+    };
+    Some(ScriptReply { answer, data_set: Some(DataSetId::from(text(id)?)), counted })
+}
+
+fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
+    let [Value::Int(replicas), rest @ ..] = items else { return None };
+    let missing_since: Option<Duration> = match rest {
+        [] => None,
+        [Value::Int(millis)] => Some(Duration::from_millis(u64::try_from(*millis).ok()?)),
+        _ => return None,
+    };
+    Some(CountedReplicas { replicas: u32::try_from(*replicas).ok()?, missing_since })
+}
+
+pub(super) fn text(value: &Value) -> Option<&str> {
+    match value {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    }
+}
+
+/// Parses the reply to `PTTL`: milliseconds, or -1 for a key without expiry. The outer `None` means that it is invalid.
+fn parse_remaining(value: &Value) -> Option<Option<Duration>> {
+    match value {
+        Value::Int(-1) => Some(None),
+        Value::Int(millis) => Some(Some(Duration::from_millis(u64::try_from(*millis).ok()?))),
+        _ => None,
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,54 @@
+//! The TLS settings of a store.
+
+use crate::election::error::Error;
+use crate::redis::TlsSettings;
+
+/// TLS settings: which certificate authorities to trust, and which client certificate to send.
+///
+/// Defaults to the certificate authorities that the system trusts, and no client certificate. TLS 1.3 and 1.2 are
+/// supported, and each connection checks the server's certificate unless the URL opts out.
+///
+/// # Examples
+///
+/// ```no_run
+/// use taskrunner::election::{RedisStore, Tls};
+///
+/// let tls = Tls::default()
+///     .with_ca(std::fs::read("ca.pem")?)?
+///     .with_client_certificate(std::fs::read("client.pem")?, std::fs::read("client.key")?)?;
+/// let store = RedisStore::open("rediss://leases.internal")?.with_tls(tls);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Tls(pub(super) TlsSettings);
+
+impl Tls {
+    /// Trusts the certificate authorities in this PEM text instead of those of the system.
+    ///
+    /// A server's own certificate pins that server: exactly this certificate is accepted under any host name, until it
+    /// expires. Further calls add more certificates. This overrides `#insecure` in the URL.
+    ///
+    /// # Errors
+    ///
+    /// A [`Permanent`](crate::election::ErrorKind::Permanent) error if the text has no certificate, or one that cannot
+    /// be read.
+    pub fn with_ca(self, pem: impl AsRef<[u8]>) -> Result<Self, Error> {
+        self.0.with_ca(pem.as_ref()).map(Self).map_err(Error::options)
+    }
+
+    /// Sends this certificate to servers that ask for one. The arguments are its chain and its private key, as PEM
+    /// text.
+    ///
+    /// # Errors
+    ///
+    /// A [`Permanent`](crate::election::ErrorKind::Permanent) error if one of them is missing or cannot be read (a key
+    /// with a password cannot), or if they do not belong together. It quotes nothing of the key.
+    pub fn with_client_certificate(
+        self,
+        certificate_pem: impl AsRef<[u8]>,
+        key_pem: impl AsRef<[u8]>,
+    ) -> Result<Self, Error> {
+        let tls = self.0.with_client_certificate(certificate_pem.as_ref(), key_pem.as_ref());
+        tls.map(Self).map_err(Error::options)
+    }
+}
