@@ -769,7 +769,7 @@ impl Machine {
             Action::Release { .. } => self.release_answered(now, result, out),
             Action::Look => self.look_answered(now, in_flight.sent_at, result, out),
             // The machine never sends these.
-            Action::Resign | Action::RecordFailure { .. } => {}
+            _ => {}
         }
     }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::error::{Error, ErrorKind, Operation};
-use super::key::{Group, InstanceId};
+use super::key::Group;
+pub(crate) use super::model::look;
 use super::store::{Action, Answer, CallError, IntoLeaseStore, LeaseOperation, lend_session};
 use crate::clock::Instant;
 use crate::redis::Deadline;
@@ -194,12 +195,6 @@ pub fn resign_to(
         }
         leader => Ok(leader),
     }
-}
-
-/// The operation that reads who holds a lease.
-pub(crate) fn look(group: &Group) -> LeaseOperation {
-    let (id, ttl) = (InstanceId::default(), Duration::ZERO);
-    LeaseOperation { group: group.clone(), id, ttl, action: Action::Look, strict: None, reason: None }
 }
 
 /// Reads the answer to [`look`].

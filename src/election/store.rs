@@ -25,9 +25,9 @@ pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
 
 use super::key::Group;
-pub(crate) use super::model::{Action, Answer, EndReason, HeldLease, LeaseOperation, StrictHolder};
+pub(crate) use super::model::{Action, Answer, EndReason, LeaseOperation};
 pub use crate::redis::Credentials;
-pub(crate) use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
+pub(crate) use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Waker};
 
 /// A store that keeps leases: [`RedisStore`] or [`MemoryStore`].
 ///

@@ -12,8 +12,9 @@ use super::server::{Ask, Server};
 use super::world::run;
 use crate::election::key::InstanceId;
 use crate::election::machine::{Effect, Input, Moment};
-use crate::election::store::strict::{CountedReplicas, ScriptCall, ScriptReply};
-use crate::election::store::{Action, Answer, CallError, Lease};
+use crate::election::model::{Action, Answer, CountedReplicas, LeaseOperation, ScriptReply};
+use crate::election::store::Lease;
+use crate::redis::CallError;
 
 /// A mistake that the code could make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,14 +192,9 @@ impl Bug {
     }
 
     /// The follow-up call that an instance sends after this reply, whatever the replicas have acknowledged.
-    pub(super) fn follow_up(
-        self,
-        said: &Result<ScriptReply, CallError>,
-        configured: u32,
-    ) -> Option<ScriptCall> {
+    pub(super) fn follow_up(self, said: &Result<ScriptReply, CallError>) -> Option<Action> {
         let missing_since: Duration = said.as_ref().ok()?.counted?.missing_since?;
-        (self == Self::ReplicaForgottenWithoutQuorum)
-            .then_some(ScriptCall::ForgetReplica { missing_since, configured })
+        (self == Self::ReplicaForgottenWithoutQuorum).then_some(Action::ForgetReplica { missing_since })
     }
 
     /// Executes a request on the server.
@@ -218,10 +214,10 @@ impl Bug {
         self.meddle_before(server, now, id, ttl, &mut call);
         let mut said = server.execute(now, id, ttl, &Ask::Ours(call.clone()))?;
         let (lease, term) = (&mut server.keys.lease, &mut server.keys.term);
-        match (self, &call, &mut said.answer) {
+        match (self, call.action, &mut said.answer) {
             (
                 Self::RefusedRenewalCounts,
-                ScriptCall::Renew { .. },
+                Action::Renew { .. },
                 answer @ (Answer::Held(_) | Answer::Vacant),
             ) => {
                 *answer = Answer::Renewed { left: ttl, resign: false };
@@ -239,18 +235,17 @@ impl Bug {
                     (term.token, *token) = (last.token, last.token);
                 }
             }
-            (Self::HoldNotRestarted, ScriptCall::ConfirmParked { .. }, _)
-            | (Self::RenewalRecordsNoEnd, ScriptCall::Renew { .. }, _) => {
+            (Self::HoldNotRestarted, Action::ConfirmParked, _)
+            | (Self::RenewalRecordsNoEnd, Action::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {
                     term.until = before.until;
                 }
-                if let (Some(before), Some(lease), ScriptCall::ConfirmParked { .. }) =
-                    (before.lease, lease, &call)
+                if let (Some(before), Some(lease), Action::ConfirmParked) = (before.lease, lease, call.action)
                 {
                     lease.expires = before.expires;
                 }
             }
-            (Self::HoldMakesDataSetKnown, ScriptCall::Acquire { .. }, Answer::Held(holding))
+            (Self::HoldMakesDataSetKnown, Action::Acquire { .. }, Answer::Held(holding))
                 if holding.is_parked() =>
             {
                 term.iter_mut().for_each(|term| term.data_set = Some(server.lineage.clone()));
@@ -267,41 +262,38 @@ impl Bug {
         now: Nanos,
         id: &InstanceId,
         ttl: Duration,
-        call: &mut ScriptCall,
+        call: &mut LeaseOperation,
     ) {
         let (here, expires) = (Some(server.lineage.clone()), Some(server.time(now) + ttl));
         let (lease, term) = (&mut server.keys.lease, &mut server.keys.term);
-        match (self, call) {
-            (Self::AcquireTakesAnyLease, ScriptCall::Acquire { .. })
-            | (Self::ReleaseIgnoresHolder, ScriptCall::Release { .. }) => *lease = None,
-            (Self::RenewalCreatesLease, ScriptCall::Renew { .. }) => {
+        match (self, &mut call.action) {
+            (Self::AcquireTakesAnyLease, Action::Acquire { .. })
+            | (Self::ReleaseIgnoresHolder, Action::Release { .. }) => *lease = None,
+            (Self::RenewalCreatesLease, Action::Renew { .. }) => {
                 lease.get_or_insert_with(|| Lease { holder: id.clone(), expires });
             }
-            (Self::ReleaseIgnoresToken, ScriptCall::Release { token, .. }) => {
+            (Self::ReleaseIgnoresToken, Action::Release { token, .. }) => {
                 *token = term.as_ref().filter(|term| term.holder == *id).map_or(*token, |term| term.token);
             }
-            (Self::OvertakenAttemptWins, ScriptCall::Acquire { .. }) => {
+            (Self::OvertakenAttemptWins, Action::Acquire { .. }) => {
                 term.iter_mut().for_each(|term| term.attempt = 0);
             }
-            (Self::LastTokenForgotten, ScriptCall::Acquire { .. }) if lease.is_none() => {
+            (Self::LastTokenForgotten, Action::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.token = 0);
             }
-            (Self::UnknownDataSetTrusted, ScriptCall::Acquire { strict: Some(_), .. }) => {
+            (Self::UnknownDataSetTrusted, Action::Acquire { .. }) if call.strict.is_some() => {
                 term.get_or_insert_default().data_set = here;
             }
-            (Self::EarlyLossIsAWin, ScriptCall::Acquire { .. }) if lease.is_none() => {
+            (Self::EarlyLossIsAWin, Action::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
             }
-            (
-                Self::HoldLastsForOwnTtl,
-                ScriptCall::Acquire { strict: Some(strict), .. } | ScriptCall::ConfirmParked { strict, .. },
-            ) => {
-                strict.longest = ttl;
+            (Self::HoldLastsForOwnTtl, Action::Acquire { .. } | Action::ConfirmParked) => {
+                call.strict.iter_mut().for_each(|strict| strict.longest = ttl);
                 let known = term.as_mut().and_then(|term| term.strict.as_mut());
                 known.into_iter().for_each(|known| known.longest = ttl);
             }
-            (Self::FirstRenewalMakesDataSetKnown, ScriptCall::Renew { strict: Some(acknowledged), .. }) => {
-                acknowledged.data_set = here;
+            (Self::FirstRenewalMakesDataSetKnown, Action::Renew { .. }) => {
+                call.data_set = here;
             }
             _ => {}
         }

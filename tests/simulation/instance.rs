@@ -7,8 +7,8 @@ use crate::clock::Instant;
 use crate::election::event::Reason;
 use crate::election::key::{Group, InstanceId};
 use crate::election::machine::Machine;
+use crate::election::model::{Action, LeaseOperation};
 use crate::election::store::strict::{Evaluation, StrictState};
-use crate::election::store::{Action, LeaseOperation};
 
 /// One instance. Each of its lives is a new process with a new id.
 #[derive(Debug)]
@@ -187,6 +187,7 @@ impl Instance {
             action,
             strict: timing.strict,
             reason: None,
+            data_set: None,
         }
     }
 

@@ -8,13 +8,12 @@ use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
+use crate::election::model::{Action, Answer, CountedReplicas, DataSetId, LeaseOperation, Strictness};
 use crate::election::store::sealed::Open;
-use crate::election::store::strict::{CountedReplicas, DataSetId, StrictState, Strictness, after_follow_up};
-use crate::election::store::{
-    Action, Answer, CallError, Deadline, ErrorClass, GroupKeys, Lease, LeaseOperation, RedisStore, Session,
-    StoredTerm,
-};
+use crate::election::store::strict::StrictState;
+use crate::election::store::{GroupKeys, Lease, RedisStore, Session, StoredTerm};
 use crate::election::succession::Rank;
+use crate::redis::{CallError, Deadline, ErrorClass};
 use crate::server::wait::wait_until;
 use crate::server::{Admin, Reply, Server};
 
@@ -95,19 +94,23 @@ impl<'a> Pair<'a> {
     /// Executes an operation on both. The answers must be the same.
     fn act(&mut self, Manner { id, ttl, strict }: Manner<'_>, action: Action) -> Result<Answer, CallError> {
         let id = if action == Action::Resign { &InstanceId::default() } else { id };
-        let operation =
-            LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, action, strict, reason: None };
+        let operation = LeaseOperation {
+            group: self.group.clone(),
+            id: id.clone(),
+            ttl,
+            action,
+            strict,
+            reason: None,
+            data_set: None,
+        };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let real = self.session.execute(std::slice::from_ref(&operation), &budget).remove(0);
         let (now, time) = (self.set_clock(), Instant::now());
         let acknowledged: u32 = self.model.replicas;
-        let mut ask = |call| self.model.execute(now, id, ttl, &Ask::Ours(call));
-        let said = ask(self.strict_state.script_call(&operation, time));
-        let concluded = self.strict_state.evaluate(&operation, said, &Ok(acknowledged), time);
-        let model = match concluded.follow_up {
-            Some(call) => after_follow_up(concluded.result, ask(call)),
-            None => concluded.result,
-        };
+        let call =
+            |operation: &LeaseOperation| self.model.execute(now, id, ttl, &Ask::Ours(operation.clone()));
+        let model = self.strict_state.execute(&operation, acknowledged, time, call);
+        let model = model.map(|answer| if answer == Answer::HandedOver { Answer::Released } else { answer });
         let same = match (&real, &model) {
             (
                 Ok(Answer::Renewed { left: a, resign: real }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::bugs::Bug;
 use super::chance::Seed;
 use crate::election::options::{Options, RenewErrorPolicy, Strict, Timing};
-use crate::election::store::ErrorClass;
+use crate::redis::ErrorClass;
 
 /// Virtual nanoseconds since the world began.
 pub(super) type Nanos = u64;

@@ -2,8 +2,8 @@
 
 use super::plan::{Nanos, Sides};
 use super::server::Server;
+use crate::election::model::DataSetId;
 use crate::election::store::GroupKeys;
-use crate::election::store::strict::DataSetId;
 
 /// The primary and its replicas.
 #[derive(Debug)]

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use super::plan::{MS, Nanos};
 use crate::election::key::InstanceId;
-use crate::election::store::strict::{DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply};
-use crate::election::store::{
-    Answer, CallError, ErrorClass, GroupKeys, Lease, Outcome, ServerState, StoredTerm,
-};
+use crate::election::model::{Answer, DataSetId, LeaseOperation, PARKED_PREFIX, ScriptReply};
+use crate::election::store::{GroupKeys, Lease, ServerState, StoredTerm};
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// The server's wall clock at the beginning of a world, some time in 2026.
 const BEGIN: Nanos = 1_790_000_000_000 * MS;
@@ -42,9 +41,9 @@ pub(super) fn is_parked(holder: &InstanceId) -> bool {
 }
 
 /// A request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Ask {
-    Ours(ScriptCall),
+    Ours(LeaseOperation),
     Go(GoAsk),
 }
 
@@ -140,7 +139,7 @@ impl Server {
                     replicas: self.replicas,
                     wake: Some(&wake),
                 };
-                self.keys.execute(id, ttl, call, state)
+                self.keys.execute(call, state)
             }
             Ask::Go(ask) => {
                 let lease = Some(Lease { holder: id.clone(), expires: Some(time + ttl) });

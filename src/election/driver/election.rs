@@ -473,7 +473,15 @@ impl Election {
 
     fn operation(&self, action: Action, reason: Option<EndReason>) -> LeaseOperation {
         let (group, id) = (self.group.clone(), self.id.clone());
-        LeaseOperation { group, id, ttl: self.timing.ttl, action, strict: self.timing.strict, reason }
+        LeaseOperation {
+            group,
+            id,
+            ttl: self.timing.ttl,
+            action,
+            strict: self.timing.strict,
+            reason,
+            data_set: None,
+        }
     }
 
     /// If the job has ended this term, counts that and returns the order that records it. The release cannot do so,

@@ -8,9 +8,10 @@ use proptest::sample::select;
 
 use super::*;
 use crate::cases::cases;
+use crate::election::model::HeldLease;
 use crate::election::options::Options;
-use crate::election::store::{ErrorClass, HeldLease, Outcome};
 use crate::election::term::LONGEST_TOKEN;
+use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

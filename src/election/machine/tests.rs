@@ -4,7 +4,8 @@ mod regressions;
 mod strict;
 
 use super::*;
-use crate::election::store::{ErrorClass, HeldLease, Outcome};
+use crate::election::model::HeldLease;
+use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -110,7 +111,7 @@ fn shown(output: &Effect) -> String {
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::Look => "look".into(),
-            Action::Resign | Action::RecordFailure { .. } => {
+            _ => {
                 panic!("an election never does this")
             }
         },

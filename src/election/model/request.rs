@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::strictness::Strictness;
+use super::strictness::{DataSetId, Strictness};
 use crate::election::key::{Group, InstanceId};
 use crate::election::succession::Rank;
 
@@ -21,6 +21,8 @@ pub struct LeaseOperation {
     /// For a release or a failure: why the term ended.
     pub(crate) reason: Option<EndReason>,
     pub(crate) strict: Option<Strictness>,
+    /// Set by strict mode: a data set that the script may record as known.
+    pub(crate) data_set: Option<DataSetId>,
 }
 
 /// Why a term ended, as the record has it.
@@ -32,6 +34,16 @@ pub(crate) struct EndReason {
 }
 
 impl LeaseOperation {
+    /// Another action of the same instance on the same lease.
+    pub(crate) fn followed_by(&self, action: Action) -> Self {
+        Self { action, ..self.clone() }
+    }
+
+    /// Whether this is a release that notifies followers. The membership record announces released shards, many at once.
+    pub(crate) fn notifies(&self) -> bool {
+        matches!(self.action, Action::Release { .. }) && !self.group.is_shard()
+    }
+
     /// The name of the reason, and the error.
     pub(crate) fn end_reason(&self) -> (&str, &str) {
         self.reason.as_ref().map_or((UNUSED, ""), |reason| (reason.name, &reason.error))
@@ -63,4 +75,28 @@ pub(crate) enum Action {
     Resign,
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64 },
+
+    // A session sends the remaining actions itself, as follow-ups.
+    /// Notify all followers of a release, once the successor has had its head start.
+    Announce { token: u64 },
+    /// Strict mode: release a win that too few replicas have acknowledged, and notify nobody.
+    Withdraw { token: u64 },
+    /// Strict mode: record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
+    ConfirmParked,
+    /// Strict mode: count one replica fewer, if one has been missing since this time.
+    ForgetReplica { missing_since: Duration },
+}
+
+/// The operation that reads who holds a lease.
+pub(crate) fn look(group: &Group) -> LeaseOperation {
+    let (id, ttl) = (InstanceId::default(), Duration::ZERO);
+    LeaseOperation {
+        group: group.clone(),
+        id,
+        ttl,
+        action: Action::Look,
+        strict: None,
+        reason: None,
+        data_set: None,
+    }
 }

@@ -12,10 +12,11 @@ use std::{fmt, io};
 
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
 use super::record::RecordSession;
-use super::strict::{DataSetId, ScriptCall, ScriptReply, StrictState, after_follow_up};
-use super::{Answer, LeaseOperation, LeaseStore, Listener, ListenerEvent, Session, sealed};
+use super::strict::StrictState;
+use super::{LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
+use crate::election::model::{Action, Answer, DataSetId, LeaseOperation, ScriptReply};
 use crate::election::term::LONGEST_TOKEN;
 use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
@@ -222,7 +223,7 @@ impl MemoryState {
         affected.for_each(|listener| listener.waker.wake());
     }
 
-    fn execute(&mut self, operation: &LeaseOperation, call: &ScriptCall) -> Result<ScriptReply, CallError> {
+    fn execute(&mut self, operation: &LeaseOperation) -> Result<ScriptReply, CallError> {
         let now = self.now();
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_us = u64::try_from(time.as_micros()).unwrap_or(LONGEST_TOKEN);
@@ -237,16 +238,15 @@ impl MemoryState {
         let wake = (!operation.group.is_shard()).then_some(&wake as _);
         // All leases of a process are in one data set.
         let server = ServerState { now, time_us, data_set: &DataSetId::default(), replicas: 0, wake };
-        let reply = keys.execute(&operation.id, operation.ttl, call, server);
-        if let Ok(reply) = &reply {
-            self.records.note(operation, &reply.answer, time_us);
+        let reply = keys.execute(operation, server)?;
+        self.records.note(operation, &reply.answer, time_us);
+        match (operation.action, &reply.answer) {
+            (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
+                self.listeners.iter().for_each(|listener| listener.push(lease, token, None));
+                Ok(Answer::Released.into())
+            }
+            _ => Ok(reply),
         }
-        if let ScriptCall::Release { token, notify: true } | ScriptCall::Announce { token } = call
-            && reply.as_ref().is_ok_and(|reply| reply.answer == Answer::Released)
-        {
-            self.listeners.iter().for_each(|listener| listener.push(lease, *token, None));
-        }
-        reply
     }
 }
 
@@ -257,9 +257,6 @@ struct MemorySession {
 
 impl Session for MemorySession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
-        // There are no replicas here, so no acknowledgement can be missing.
-        const ACKNOWLEDGED: Result<u32, CallError> = Ok(u32::MAX);
-
         let mut state = self.store.lock();
         let now = Instant::now();
         let execute = |operation: &LeaseOperation| {
@@ -267,12 +264,8 @@ impl Session for MemorySession {
             if self.store.connection.is_cut() {
                 return Err(MemoryConnection::error());
             }
-            let reply = state.execute(operation, &self.strict_state.script_call(operation, now));
-            let evaluation = self.strict_state.evaluate(operation, reply, &ACKNOWLEDGED, now);
-            match evaluation.follow_up {
-                Some(call) => after_follow_up(evaluation.result, state.execute(operation, &call)),
-                None => evaluation.result,
-            }
+            // There are no replicas here, so no acknowledgement can be missing.
+            self.strict_state.execute(operation, u32::MAX, now, |operation| state.execute(operation))
         };
         batch.iter().map(execute).collect()
     }

@@ -25,57 +25,21 @@
 //!
 //! A lease that vanishes before its expiry is parked, too, for the rest of its time.
 //!
-//! This file does no I/O. It decides which script to call for an operation, and what its reply means.
+//! This file does no I/O. It decides what a reply means, and `redis/session/strict.rs` waits for the replicas.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use redis::Cmd;
-
-use super::{Action, Answer, CallError, ErrorClass, LeaseOperation, Outcome};
 use crate::clock::Instant;
 use crate::election::key::Group;
-pub(crate) use crate::election::model::{
-    CountedReplicas, DataSetId, PARKED_PREFIX, ScriptReply, Strictness, most_replicas,
-};
-use crate::election::succession::Rank;
+use crate::election::model::{Action, Answer, DataSetId, LeaseOperation, ScriptReply};
+pub(crate) use crate::election::model::{PARKED_PREFIX, Strictness};
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
 const REPLICA_WAIT_PART: u32 = 8;
 /// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
 const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
-
-/// A call of one script.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ScriptCall {
-    /// Win the lease, or park it.
-    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, strict: Option<Strictness> },
-    /// Set the lease's expiry again.
-    Renew { token: u64, strict: Option<StrictRenewal> },
-    /// Delete the lease. With `notify`, wake the successor, or all followers if there is none.
-    Release { token: u64, notify: bool },
-    /// Notify all followers of a release.
-    Announce { token: u64 },
-    /// Read who holds the lease.
-    Look,
-    /// Ask the leader to step down.
-    Resign,
-    /// Record a failed term.
-    RecordFailure { token: u64 },
-    /// Record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
-    ConfirmParked { data_set: DataSetId, strict: Strictness },
-    /// Count one replica fewer, if one has been missing since this time.
-    ForgetReplica { missing_since: Duration, configured: u32 },
-}
-
-/// What strict mode adds to a renewal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StrictRenewal {
-    /// How many replicas are configured.
-    pub(crate) replicas: u32,
-    /// The data set in which this term's renewals have been acknowledged for the longest ttl, if there is one.
-    pub(crate) data_set: Option<DataSetId>,
-}
 
 /// How long a batch waits for its acknowledgements by replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,11 +51,6 @@ pub(crate) struct ReplicaWait {
 }
 
 impl ReplicaWait {
-    pub(crate) fn command(&self) -> Cmd {
-        let limit = u64::try_from(self.limit.as_millis()).unwrap_or(u64::MAX);
-        redis::cmd("WAIT").arg(self.replicas).arg(limit).take()
-    }
-
     /// This wait, for at least the quorum of the replicas that a script has counted.
     pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
         let quorum: u32 = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
@@ -114,8 +73,7 @@ impl ReplicaWait {
     }
 }
 
-/// What one session remembers for strict mode. It chooses the script calls, and evaluates their replies. For operations
-/// that are not strict it remembers nothing, and returns each reply as it is.
+/// What one session remembers for strict mode. It leaves operations that are not strict, and their replies, as they are.
 #[derive(Debug, Default)]
 pub(crate) struct StrictState {
     /// By lease key.
@@ -135,34 +93,35 @@ struct AcknowledgedRenewals {
 #[derive(Clone, Debug)]
 pub(crate) struct Evaluation {
     pub(crate) result: Result<Answer, CallError>,
-    /// A second script call that this reply makes necessary. See [`after_follow_up`].
-    pub(crate) follow_up: Option<ScriptCall>,
+    /// A second operation that this reply makes necessary. See [`after_follow_up`].
+    pub(crate) follow_up: Option<LeaseOperation>,
 }
 
 impl StrictState {
-    /// The script call for an operation.
-    pub(crate) fn script_call(&self, operation: &LeaseOperation, now: Instant) -> ScriptCall {
-        match operation.action {
-            Action::Acquire { attempt, floor, wait, rank } => {
-                ScriptCall::Acquire { attempt, floor, wait, rank, strict: operation.strict }
-            }
-            Action::Renew { token } => {
-                // When the first of these renewals reached the data set, another instance may have held a lease in an
-                // earlier one. That lease has expired after the longest ttl. Only then may the data set be recorded.
-                let strict = operation.strict.map(|strict| {
-                    let is_proof =
-                        |it: &&AcknowledgedRenewals| it.token == token && now >= it.since + strict.longest;
-                    let renewals = self.renewals.get(operation.group.lease()).filter(is_proof);
-                    let data_set = renewals.map(|renewals| renewals.data_set.clone());
-                    StrictRenewal { replicas: strict.replicas, data_set }
-                });
-                ScriptCall::Renew { token, strict }
-            }
-            // The membership record announces released shards, many in one notification.
-            Action::Release { token } => ScriptCall::Release { token, notify: !operation.group.is_shard() },
-            Action::Look => ScriptCall::Look,
-            Action::Resign => ScriptCall::Resign,
-            Action::RecordFailure { token } => ScriptCall::RecordFailure { token },
+    /// The operation to send. A renewal names its data set once that has acknowledged the term for the longest ttl.
+    pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
+        // When the first of these renewals reached the data set, another instance may have held a lease in an earlier one.
+        let is_proof = |it: &&AcknowledgedRenewals| {
+            operation.action == Action::Renew { token: it.token }
+                && operation.strict.is_some_and(|strict| now >= it.since + strict.longest)
+        };
+        let renewals = self.renewals.get(operation.group.lease()).filter(is_proof);
+        LeaseOperation { data_set: renewals.map(|it| it.data_set.clone()), ..operation.clone() }
+    }
+
+    /// Executes an operation and its follow-up on a store in this process, where this many replicas acknowledge at once.
+    pub(crate) fn execute(
+        &mut self,
+        operation: &LeaseOperation,
+        acknowledged: u32,
+        now: Instant,
+        mut call: impl FnMut(&LeaseOperation) -> Result<ScriptReply, CallError>,
+    ) -> Result<Answer, CallError> {
+        let reply = call(&self.prepare(operation, now));
+        let Evaluation { result, follow_up } = self.evaluate(operation, reply, &Ok(acknowledged), now);
+        match follow_up {
+            Some(follow_up) => after_follow_up(result, call(&follow_up)),
+            None => result,
         }
     }
 
@@ -175,27 +134,24 @@ impl StrictState {
         now: Instant,
     ) -> Evaluation {
         let done = |result| Evaluation { result, follow_up: None };
+        // A look does not end the sequence of renewals.
+        let Some(strict) = operation.strict.filter(|_| operation.action != Action::Look) else {
+            return done(reply.map(|reply| reply.answer));
+        };
         let renewals = self.renewals.remove(operation.group.lease());
         let ScriptReply { answer, data_set, counted } = match reply {
             Ok(reply) => reply,
             Err(error) => return done(Err(error)),
         };
-        if let (Answer::HandedOver, Action::Release { token }) = (&answer, operation.action) {
-            return Evaluation {
-                result: Ok(Answer::Released),
-                follow_up: Some(ScriptCall::Announce { token }),
-            };
-        }
-        let Some(strict) = operation.strict else { return done(Ok(answer)) };
-        let forget: Option<ScriptCall> = counted
+        let forget = counted
             .and_then(|counted| counted.missing_since)
-            .map(|missing_since| ScriptCall::ForgetReplica { missing_since, configured: strict.replicas });
+            .map(|missing_since| operation.followed_by(Action::ForgetReplica { missing_since }));
         match (&answer, too_few_replicas(operation, strict.with_counted(counted), acknowledged)) {
             (Answer::Won { .. }, None) => Evaluation { result: Ok(answer), follow_up: forget },
             (Answer::Won { token, .. }, Some(error)) => {
                 // Nobody leads with this lease, so it must not keep others out. The followers are not notified,
                 // because they would not get more acknowledgements.
-                let follow_up = Some(ScriptCall::Release { token: *token, notify: false });
+                let follow_up = Some(operation.followed_by(Action::Withdraw { token: *token }));
                 Evaluation { result: Err(error), follow_up }
             }
             (Answer::Renewed { .. }, Some(error)) => done(Err(error)),
@@ -213,17 +169,12 @@ impl StrictState {
             (Answer::Held(_), Some(error)) if data_set.is_some() => {
                 done(Err(error.with_outcome(Outcome::Refused)))
             }
-            (Answer::Held(_), None) if matches!(operation.action, Action::Acquire { .. }) => {
-                let follow_up = data_set.map(|data_set| ScriptCall::ConfirmParked { data_set, strict });
+            (Answer::Held(_), None) if data_set.is_some() => {
+                let follow_up =
+                    Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) });
                 Evaluation { result: Ok(answer), follow_up }
             }
-            _ => {
-                // A look does not end the sequence of renewals.
-                if let (Action::Look, Some(renewals)) = (operation.action, renewals) {
-                    self.renewals.insert(operation.group.lease().to_owned(), renewals);
-                }
-                done(Ok(answer))
-            }
+            _ => done(Ok(answer)),
         }
     }
 }
@@ -234,15 +185,12 @@ pub(crate) fn after_follow_up(
     reply: Result<ScriptReply, CallError>,
 ) -> Result<Answer, CallError> {
     match (result, reply) {
-        // Without the announcement, the followers learn of the successor with their next attempt.
-        (Ok(Answer::Released), _) => Ok(Answer::Released),
-        // If the missing replica is still counted, the next renewal tries again.
-        (Ok(answer @ (Answer::Won { .. } | Answer::Renewed { .. })), _) => Ok(answer),
         // The lease was parked once more, and lasts longer now.
-        (Ok(_), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
-        (Ok(answer), Ok(_)) => Ok(answer),
+        (Ok(Answer::Held(_)), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
         // The lease stays parked until it can be confirmed. The user must know why nobody leads.
-        (Ok(_), Err(error)) => Err(error.with_outcome(Outcome::Refused)),
+        (Ok(Answer::Held(_)), Err(error)) => Err(error.with_outcome(Outcome::Refused)),
+        // If a missing replica is still counted, the next renewal tries again.
+        (Ok(answer), _) => Ok(answer),
         // The win was released, or the lease was gone already. So this instance surely holds nothing.
         (Err(error), Ok(_)) => Err(error.with_outcome(Outcome::Refused)),
         (Err(error), Err(_)) => Err(error),
@@ -287,7 +235,8 @@ fn too_few_replicas(
 mod tests {
     use super::*;
     use crate::election::key::InstanceId;
-    use crate::election::store::HeldLease;
+    use crate::election::model::HeldLease;
+    use crate::election::succession::Rank;
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);
@@ -298,7 +247,15 @@ mod tests {
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {
         let strict = replicas.into().map(|replicas| Strictness { replicas, longest: 9_000 * MS });
         let group = Group::new("example").expect("a good name");
-        LeaseOperation { group, id: InstanceId::from("me"), ttl, action, strict, reason: None }
+        LeaseOperation {
+            group,
+            id: InstanceId::from("me"),
+            ttl,
+            action,
+            strict,
+            reason: None,
+            data_set: None,
+        }
     }
 
     #[test]
@@ -346,7 +303,7 @@ mod tests {
             let reply = reply(answer.clone(), "here");
             let evaluation = StrictState::default().evaluate(&operation, reply, &acknowledged, START);
             let is_released =
-                matches!(evaluation.follow_up, Some(ScriptCall::Release { token: 7, notify: false }));
+                evaluation.follow_up.is_some_and(|it| it.action == Action::Withdraw { token: 7 });
             assert_eq!(is_released, !succeeds && action == ACQUIRE, "{action:?} {acknowledged:?}");
             match evaluation.result {
                 Ok(result) => assert!(succeeds && result == answer, "{action:?} {acknowledged:?}"),
@@ -365,10 +322,7 @@ mod tests {
         let renew = |token| operation(Action::Renew { token }, 2, 5_000 * MS);
         let renewed = |data_set| reply(Answer::Renewed { left: MS, resign: false }, data_set);
         let at = |millis| START + MS * millis;
-        let named = |state: &StrictState, token, millis| match state.script_call(&renew(token), at(millis)) {
-            ScriptCall::Renew { strict: Some(StrictRenewal { data_set, .. }), .. } => data_set,
-            call => panic!("{call:?}"),
-        };
+        let named = |state: &StrictState, token, millis| state.prepare(&renew(token), at(millis)).data_set;
         assert_eq!(named(&state, 7, 0), None);
         state.evaluate(&renew(7), renewed("here"), &Ok(0), at(0));
         assert_eq!(named(&state, 7, 20_000), None, "no replica acknowledged it");
@@ -392,8 +346,10 @@ mod tests {
             let holder = InstanceId::from("hold/me");
             Answer::Held(HeldLease { holder, token: None, remaining: Some(remaining), strict: None })
         };
-        let strict = Strictness { replicas: 2, longest: 9_000 * MS };
-        let confirm = ScriptCall::ConfirmParked { data_set: "here".into(), strict };
+        let confirm = LeaseOperation {
+            data_set: Some("here".into()),
+            ..operation(Action::ConfirmParked, 2, 5_000 * MS)
+        };
         for (data_set, acknowledged, follow_up) in [
             ("here", Ok(1), Some(confirm)),
             ("here", Ok(0), None),

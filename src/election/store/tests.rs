@@ -9,15 +9,13 @@ use std::thread;
 use std::time::Duration;
 
 use super::sealed::Open;
-use super::strict::Strictness;
-use super::{
-    Action, Answer, CallError, Deadline, ErrorClass, HeldLease, LeaseOperation, Listener, ListenerEvent,
-    MemoryStore, Outcome, RedisStore, Session,
-};
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
+use crate::election::model::{Action, Answer, HeldLease, LeaseOperation, Strictness};
+use crate::election::store::{Listener, ListenerEvent, MemoryStore, RedisStore, Session};
 use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 use crate::server::wait::CAP;
 use crate::server::{Reply, Server};
 
@@ -69,6 +67,7 @@ impl TestInstance {
             ttl: self.ttl,
             action,
             reason: None,
+            data_set: None,
             strict: self.strict,
         }
     }

@@ -2,20 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::super::chance::Seed;
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::clock::Instant;
 use crate::election::event::Reason;
-use crate::election::key::InstanceId;
+use crate::election::key::{Group, InstanceId};
 use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment};
+use crate::election::model::{Action, DataSetId, LeaseOperation, look};
 use crate::election::options::{Options, RenewErrorPolicy, Timing};
 use crate::election::shards::balancer::{Balancer, ShardOrder};
 use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
-use crate::election::store::strict::{DataSetId, ScriptCall};
-use crate::election::store::{Action, CallError, ErrorClass, GroupKeys, Outcome, ServerState};
+use crate::election::store::{GroupKeys, ServerState};
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const TTL: Duration = Duration::from_secs(5);
@@ -479,14 +480,6 @@ impl Fleet {
         let timeout = CallError::new(Outcome::Unknown, ErrorClass::Transient, "timed out");
         self.input_at(until, &address, Input::Answer { op, result: Err(timeout) });
         let who = address.0;
-        let call = match action {
-            Action::Acquire { attempt, floor, wait, rank } => {
-                ScriptCall::Acquire { attempt, floor, wait, rank, strict: None }
-            }
-            Action::Renew { token } => ScriptCall::Renew { token, strict: None },
-            Action::Release { token } => ScriptCall::Release { token, notify: false },
-            other => panic!("a shard has sent {other:?}"),
-        };
         if self.now < self.instances[who].leases_cut_until || self.unacquirable == Some(&*address.1) {
             return;
         }
@@ -501,11 +494,16 @@ impl Fleet {
                 replicas: 0,
                 wake: None,
             };
-            let result = keys.execute(&fleet.instances[who].id, TTL, &call, server).map(|reply| reply.answer);
+            let id = fleet.instances[who].id.clone();
+            let operation = LeaseOperation { id, ttl: TTL, action, ..look(&SHARD) };
+            let result = keys.execute(&operation, server).map(|reply| reply.answer);
             fleet.transmit(who, Some(who), move |fleet| fleet.handle(&address, Input::Answer { op, result }));
         });
     }
 }
+
+/// The keys of each shard are separate here, so its name does not matter.
+static SHARD: LazyLock<Group> = LazyLock::new(|| Group::new("simulated").expect("a good name").shard("any"));
 
 /// An instance, a shard, and the number of its election.
 type Address = (usize, Arc<str>, u64);

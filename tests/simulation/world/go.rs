@@ -7,8 +7,8 @@ use super::super::plan::{Nanos, nanos};
 use super::super::server::{Ask, GoAsk};
 use super::{Event, GO, Packet, SOON, World};
 use crate::election::key::InstanceId;
-use crate::election::store::strict::ScriptReply;
-use crate::election::store::{Answer, CallError};
+use crate::election::model::{Answer, ScriptReply};
+use crate::redis::CallError;
 
 /// The Go version's instance.
 #[derive(Debug)]

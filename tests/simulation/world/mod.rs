@@ -21,8 +21,10 @@ use super::replicas::Servers;
 use super::server::Ask;
 use crate::election::key::InstanceId;
 use crate::election::machine::Input;
-use crate::election::store::strict::{ReplicaWait, ScriptReply};
-use crate::election::store::{CallError, ErrorClass, GroupKeys, Outcome};
+use crate::election::model::ScriptReply;
+use crate::election::store::GroupKeys;
+use crate::election::store::strict::ReplicaWait;
+use crate::redis::{CallError, ErrorClass, Outcome};
 use go::Go;
 use replication::Waiting;
 

@@ -7,9 +7,10 @@ use super::super::plan::{Conditions, MS, Nanos, PacketFaults, nanos};
 use super::super::server::{Ask, GoAsk};
 use super::{Event, GO, Packet, SOON, World, passing};
 use crate::election::machine::Input;
-use crate::election::store::strict::{ReplicaWait, ScriptCall, ScriptReply, after_follow_up};
-use crate::election::store::{Answer, CallError, Outcome};
+use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
+use crate::election::store::strict::{ReplicaWait, after_follow_up};
 use crate::election::succession::HEAD_START;
+use crate::redis::{CallError, Outcome};
 
 /// Marks the number of a second request, which follows from the answer to the first.
 const FOLLOWS: u64 = 1 << 40;
@@ -37,12 +38,12 @@ impl<C: Chance> World<'_, C> {
             return self.answered(who, op, Err(passing(Outcome::NotSent)));
         }
         let operation = it.operation(request.action);
-        let call = it.strict_state.script_call(&operation, it.local(now));
+        let call = it.strict_state.prepare(&operation, it.local(now));
         self.transmit(who, op, call, ReplicaWait::for_batch(&[operation]));
     }
 
     /// Sends a call to the server that the instance takes for the primary.
-    fn transmit(&mut self, who: usize, op: u64, call: ScriptCall, wait: Option<ReplicaWait>) {
+    fn transmit(&mut self, who: usize, op: u64, call: LeaseOperation, wait: Option<ReplicaWait>) {
         let now = self.now;
         let it = &self.instances[who];
         let (ttl, id, life, node) = (it.ttl(), it.id.clone(), it.life, it.asks);
@@ -53,7 +54,7 @@ impl<C: Chance> World<'_, C> {
             if self.plan.conditions == Conditions::Calm { PacketFaults::default() } else { packet_faults };
         let Delivery { mut request, mut reply, copy } =
             self.chance.delivery(who, number, packet_faults, nanos(ttl));
-        if matches!(call, ScriptCall::Announce { .. }) {
+        if matches!(call.action, Action::Announce { .. }) {
             request = request.map(|takes| takes + nanos(HEAD_START));
         }
         self.through(who, number, &mut request, hole_out.max(self.cut_until(who, node)));
@@ -98,7 +99,10 @@ impl<C: Chance> World<'_, C> {
         self.checker.figures.commands += 1;
         self.servers.nodes[node].server.replicas = self.servers.listed_by(node);
         let cause = match packet.ask {
-            Ask::Ours(ScriptCall::Release { .. }) | Ask::Go(GoAsk::Release) => Cause::Released,
+            Ask::Ours(LeaseOperation {
+                action: Action::Release { .. } | Action::Withdraw { .. }, ..
+            })
+            | Ask::Go(GoAsk::Release) => Cause::Released,
             _ => Cause::Renewed,
         };
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
@@ -117,11 +121,12 @@ impl<C: Chance> World<'_, C> {
             let own = std::mem::take(&mut standbys.entries);
             standbys.entries = hidden.into_iter().flatten().filter(|it| it.id != *id).chain(own).collect();
         });
-        self.note(|| format!("server {node}: {} {:?} -> {result:?}", packet.who, packet.ask));
-        if let (
-            Ask::Ours(ScriptCall::Release { token, notify: true } | ScriptCall::Announce { token }),
-            Ok(ScriptReply { answer: Answer::Released, .. }),
-        ) = (&packet.ask, &result)
+        self.note(|| match &packet.ask {
+            Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.action),
+            Ask::Go(ask) => format!("server {node}: Go {ask:?} -> {result:?}"),
+        });
+        if let (Ask::Ours(call), Ok(ScriptReply { answer: Answer::Released, .. })) = (&packet.ask, &result)
+            && let Action::Release { token } | Action::Announce { token } = &call.action
         {
             (0..self.instances.len())
                 .for_each(|who| self.notify(who, node, Input::ReleaseNotified { token: *token }));
@@ -186,12 +191,15 @@ impl<C: Chance> World<'_, C> {
         }
         let acknowledged = self.plan.bug.map_or(acknowledged, |bug| bug.acknowledged(&result, acknowledged));
         let operation = it.operation(request.action);
-        let forget: Option<ScriptCall> =
-            self.plan.bug.and_then(|bug| bug.follow_up(&result, self.plan.replicas as u32));
+        let forget = self.plan.bug.and_then(|bug| bug.follow_up(&result));
         let mut concluded =
             it.strict_state.evaluate(&operation, result, &Ok(acknowledged), it.local(self.now));
-        if forget.is_some() {
-            concluded.follow_up = forget;
+        if let (Action::Release { token }, Ok(Answer::HandedOver)) = (request.action, &concluded.result) {
+            concluded.result = Ok(Answer::Released);
+            concluded.follow_up = Some(operation.followed_by(Action::Announce { token }));
+        }
+        if let Some(forget) = forget {
+            concluded.follow_up = Some(operation.followed_by(forget));
         }
         match concluded.follow_up.take() {
             None => self.answered(who, op, concluded.result),

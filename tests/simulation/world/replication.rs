@@ -4,8 +4,10 @@ use super::super::chance::Chance;
 use super::super::plan::{FaultKind, MS, Nanos, OldPrimary};
 use super::{Event, Packet, World};
 use crate::election::machine::Input;
-use crate::election::store::strict::{ReplicaWait, ScriptReply};
-use crate::election::store::{CallError, GroupKeys};
+use crate::election::model::ScriptReply;
+use crate::election::store::GroupKeys;
+use crate::election::store::strict::ReplicaWait;
+use crate::redis::CallError;
 
 /// An executed request whose reply waits until replicas acknowledge it.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use crate::clock::Instant;
 use crate::election::event::Reason;
 use crate::election::key::InstanceId;
 use crate::election::machine::{Effect, Input, Machine, Moment};
-use crate::election::store::{Action, Answer};
+use crate::election::model::{Action, Answer};
 
 impl<C: Chance> World<'_, C> {
     /// Delays an event while the instance's driver stands still.

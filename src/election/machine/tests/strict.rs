@@ -1,8 +1,7 @@
 //! What strict changes for the machine: holds, and a lease that is gone before its time.
 
 use super::*;
-use crate::election::store::StrictHolder;
-use crate::election::store::strict::Strictness;
+use crate::election::model::{StrictHolder, Strictness};
 
 const LONGEST: Duration = Duration::from_millis(3000);
 const STRICT: Timing = Timing { strict: Some(Strictness { replicas: 2, longest: LONGEST }), ..TIMING };

@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use super::super::strict::{
-    CountedReplicas, DataSetId, PARKED_PREFIX, ScriptCall, ScriptReply, Strictness, most_replicas,
-};
-use super::super::{Answer, CallError, ErrorClass, HeldLease, Outcome, StrictHolder};
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::key::InstanceId;
+use crate::election::model::{
+    Action, Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply,
+    StrictHolder, Strictness, most_replicas,
+};
 use crate::election::succession::RESERVED_RETRY;
 use crate::election::term::{LONGEST_TOKEN, next_token};
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// For a standby's lifetime, a lease without an expiry counts as this long.
 const LONGEST_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -76,25 +77,25 @@ impl GroupKeys {
     /// Does what the script does. Call [`expire`](Self::expire) first.
     pub(crate) fn execute(
         &mut self,
-        id: &InstanceId,
-        ttl: Duration,
-        call: &ScriptCall,
+        operation: &LeaseOperation,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         let time = Duration::from_micros(server.time_us);
-        match call {
-            ScriptCall::Acquire { attempt, floor, wait, rank, strict } => {
-                let mut caller = StoredStandby { id: id.clone(), rank: *rank, seen: time, lifetime: ttl };
-                let reply = self.acquire(&caller, ttl, *attempt, *floor, *strict, server)?;
+        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
+        let names_this_data_set = operation.data_set.as_ref() == Some(server.data_set);
+        match operation.action {
+            Action::Acquire { attempt, floor, wait, rank } => {
+                let mut caller = StoredStandby { id: id.clone(), rank, seen: time, lifetime: ttl };
+                let reply = self.acquire(&caller, ttl, attempt, floor, strict, server)?;
                 if let (Answer::Held(lease), Some(_)) = (&reply.answer, server.wake) {
-                    caller.lifetime += lease.remaining.unwrap_or(LONGEST_LEASE).min(*wait);
+                    caller.lifetime += lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
                     self.standbys.register(caller);
                 }
                 return Ok(reply);
             }
-            ScriptCall::Renew { token, strict } if self.is_held(id, *token) => {
+            Action::Renew { token } if self.is_held(id, token) => {
                 strict.iter().try_for_each(|strict| server.check_replicas(strict.replicas))?;
-                let resign = self.resign == Some(*token);
+                let resign = self.resign == Some(token);
                 let (lease, term) = self.lease_and_term();
                 // If somebody removed the expiry, the lease gets one again.
                 let left = remaining(lease, server.now).unwrap_or(ttl);
@@ -102,8 +103,8 @@ impl GroupKeys {
                 lease.expires = Some(expires);
                 let Some(renewal) = strict else { return Ok(Answer::Renewed { left, resign }.into()) };
                 term.until = Some(expires);
-                if renewal.data_set.as_ref() == Some(server.data_set) {
-                    term.data_set = renewal.data_set.clone();
+                if names_this_data_set {
+                    term.data_set = Some(server.data_set.clone());
                 }
                 let data_set = Some(server.data_set.clone());
                 let longest: Duration = term.strict.map_or(ttl, |strict| strict.longest);
@@ -111,9 +112,9 @@ impl GroupKeys {
                     term.count_replicas(Strictness { replicas: renewal.replicas, longest }, server);
                 return Ok(ScriptReply { answer: Answer::Renewed { left, resign }, data_set, counted });
             }
-            ScriptCall::Release { token, notify } => {
-                let is_held = self.is_held(id, *token);
-                let is_its_term = |term: &&mut StoredTerm| term.token == *token && term.holder == *id;
+            Action::Release { token } | Action::Withdraw { token } => {
+                let is_held = self.is_held(id, token);
+                let is_its_term = |term: &&mut StoredTerm| term.token == token && term.holder == *id;
                 if let Some(term) = self.term.as_mut().filter(is_its_term)
                     && (is_held || self.lease.is_none())
                 {
@@ -123,34 +124,35 @@ impl GroupKeys {
                 if is_held {
                     self.lease = None;
                     self.standbys.term_released();
-                    let wake = server.wake.filter(|_| *notify);
+                    let wake = server.wake.filter(|_| operation.notifies());
                     let has_successor =
-                        wake.is_some_and(|wake| self.standbys.wake_successor(*token, time, wake));
+                        wake.is_some_and(|wake| self.standbys.wake_successor(token, time, wake));
                     return Ok(if has_successor { Answer::HandedOver } else { Answer::Released }.into());
                 }
             }
-            ScriptCall::Announce { .. } => return Ok(Answer::Released.into()),
-            ScriptCall::ConfirmParked { data_set, strict }
-                if self.is_parked_by(id) && data_set == server.data_set =>
-            {
+            Action::Announce { .. } => return Ok(Answer::Released.into()),
+            Action::ConfirmParked if self.is_parked_by(id) && names_this_data_set => {
+                let strict = strict.expect("only strict mode parks a lease");
                 server.check_replicas(strict.replicas)?;
                 let (lease, term) = self.lease_and_term();
-                let expires = Some(server.now.saturating_add(term.longest_ttl(*strict)));
-                (lease.expires, term.until, term.data_set) = (expires, expires, Some(data_set.clone()));
+                let expires = Some(server.now.saturating_add(term.longest_ttl(strict)));
+                (lease.expires, term.until, term.data_set) =
+                    (expires, expires, Some(server.data_set.clone()));
             }
-            ScriptCall::ForgetReplica { missing_since, configured } => {
-                let is_missing = |it: &mut CountedReplicas| it.missing_since == Some(*missing_since);
+            Action::ForgetReplica { missing_since } => {
+                let configured = strict.map_or(0, |strict| strict.replicas);
+                let is_missing = |it: &mut CountedReplicas| it.missing_since == Some(missing_since);
                 if let Some(term) = &mut self.term
                     && let Some(counted) = term.counted.take_if(is_missing)
                 {
                     let replicas: u32 = counted.replicas - 1;
                     term.counted =
-                        (replicas > *configured).then_some(CountedReplicas { replicas, missing_since: None });
+                        (replicas > configured).then_some(CountedReplicas { replicas, missing_since: None });
                     return Ok(Answer::Recorded.into());
                 }
                 return Ok(Answer::Outdated.into());
             }
-            ScriptCall::Resign => {
+            Action::Resign => {
                 let answer = self.look(server.now);
                 if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
                     (self.resign, self.standbys.requested) =
@@ -158,13 +160,13 @@ impl GroupKeys {
                 }
                 return Ok(answer.into());
             }
-            ScriptCall::RecordFailure { token } => {
+            Action::RecordFailure { token } => {
                 let is_latest =
-                    self.term.as_ref().is_some_and(|term| term.token == *token && term.holder == *id);
+                    self.term.as_ref().is_some_and(|term| term.token == token && term.holder == *id);
                 self.standbys.has_failed |= is_latest;
                 return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
             }
-            ScriptCall::Renew { .. } | ScriptCall::ConfirmParked { .. } | ScriptCall::Look => {}
+            Action::Renew { .. } | Action::ConfirmParked | Action::Look => {}
         }
         Ok(self.look(server.now).into())
     }

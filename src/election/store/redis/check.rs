@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::slice::from_ref;
+use std::time::Duration;
 
 use redis::{Cmd, cmd, from_redis_value};
 
@@ -13,13 +14,14 @@ use super::{RedisStore, USAGE};
 use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::Group;
-use crate::election::status::{INSPECT_LIMIT, look};
+use crate::election::model::{Answer, look, most_replicas};
 use crate::election::store::kept::LentSession;
-use crate::election::store::strict::{most_replicas, recount_advice};
-use crate::election::store::{Answer, Listener, Session};
+use crate::election::store::strict::recount_advice;
+use crate::election::store::{Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 
 const CHECK: &str = script!("check.lua");
+const CHECK_LIMIT: Duration = Duration::from_secs(2);
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///
@@ -82,7 +84,7 @@ impl RedisStore {
         let (connection, subscription) =
             self.endpoint.connection_and_subscription(&USAGE).map_err(Error::session)?;
         let (mut session, mut listener) = (RedisSession::new(connection), RedisListener::new(subscription));
-        let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &session.waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
 
         let (lacking, can_publish, info): (Vec<String>, bool, String) =
@@ -144,7 +146,7 @@ impl RedisStore {
     pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
         let mut session = self.lend_check_session()?;
-        let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &session.waker());
         let info = session.info(group.lease(), &deadline);
         let info = info.map_err(|error| Error::reading("check the server of", group.name(), error))?;
         Ok([write_problems(&info), session.judge_for(&group, &info, &deadline)].concat())
@@ -157,17 +159,17 @@ impl RedisStore {
         let (group, mut session) = (Group::new(group)?, self.lend_check_session()?);
         let waker = session.waker();
         let within = |limit| Deadline::new(Instant::now() + limit, &waker);
-        let own = session.info(group.lease(), &within(INSPECT_LIMIT));
+        let own = session.info(group.lease(), &within(CHECK_LIMIT));
         let mut infos =
             vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
         if self.is_cluster() {
             let routes = crate::election::store::lend_records(self).map_err(Error::session)?.routes();
-            let end = Instant::now() + INSPECT_LIMIT;
+            let end = Instant::now() + CHECK_LIMIT;
             let routes = routes.iter().take_while(|_| Instant::now() < end);
             // One node that hangs must leave time for the others.
-            infos.extend(routes.filter_map(|key| session.info(key, &within(INSPECT_LIMIT / 2)).ok()));
+            infos.extend(routes.filter_map(|key| session.info(key, &within(CHECK_LIMIT / 2)).ok()));
         }
-        let deadline = within(INSPECT_LIMIT);
+        let deadline = within(CHECK_LIMIT);
         let matters = infos.iter().any(|info| judge(info, true) != judge(info, false));
         let mut modes = leases.iter().filter_map(|lease| session.uses_strict_mode(lease, &deadline));
         let is_strict = matters && modes.next() == Some(true) && modes.all(|is_strict| is_strict);
@@ -190,7 +192,7 @@ impl RedisStore {
         groups: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Vec<Finding> {
         let Ok(mut session) = self.lend_check_session() else { return Vec::new() };
-        let deadline: Deadline = Deadline::new(Instant::now() + INSPECT_LIMIT / 2, &session.waker());
+        let deadline: Deadline = Deadline::new(Instant::now() + CHECK_LIMIT / 2, &session.waker());
         let check = |(name, shard): (&str, Option<&str>)| -> Option<Finding> {
             let group: Group = Group::new(name).ok()?;
             let group: Group = shard.map(|shard| group.shard(shard)).unwrap_or(group);
@@ -261,10 +263,7 @@ impl RedisSession {
 
     /// Sends one command to the server that has this key.
     fn call(&mut self, key: &str, command: &Cmd, deadline: &Deadline) -> Reply {
-        let mut request = Request::about(key);
-        request.add(command);
-        let (mut replies, _) = self.connection.call_and_wait(&request, None, deadline);
-        replies.pop().expect("one reply for each command")
+        self.connection.call(&Request::one(key, command), deadline).pop().expect("one reply for each command")
     }
 }
 

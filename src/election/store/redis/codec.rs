@@ -6,25 +6,12 @@ use redis::{Cmd, Value};
 
 use crate::election::key::InstanceId;
 use crate::election::model::{
-    Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply, StrictHolder,
-    Strictness,
+    Action, Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply,
+    StrictHolder, Strictness,
 };
-use crate::election::store::strict::{ScriptCall, StrictRenewal};
 use crate::election::term::parse_token;
 use crate::log;
 use crate::redis::{CallError, Reply, shortened};
-
-pub(super) const ACQUIRE: &str = script!("acquire.lua");
-pub(super) const ACQUIRE_STRICT: &str = script!("acquire_strict.lua");
-pub(super) const RENEW: &str = script!("renew.lua");
-pub(super) const RENEW_STRICT: &str = script!("renew_strict.lua");
-pub(super) const RELEASE: &str = script!("release.lua");
-pub(super) const ANNOUNCE: &str = script!("announce.lua");
-pub(super) const LOOK: &str = script!("look.lua");
-pub(super) const RESIGN: &str = script!("resign.lua");
-pub(super) const RECORD_FAILURE: &str = script!("record_failure.lua");
-pub(super) const CONFIRM_PARKED: &str = script!("confirm_parked.lua");
-pub(super) const FORGET_REPLICA: &str = script!("forget_replica.lua");
 
 #[cfg(test)]
 thread_local! {
@@ -32,75 +19,69 @@ thread_local! {
     pub(crate) static PLANTED_BUG: std::cell::RefCell<String> = const { std::cell::RefCell::new(String::new()) };
 }
 
-/// The command that calls a script in the name of an operation's instance.
+/// The script for an operation. With `reads_policy`, an acquire also reads the server's eviction policy.
+fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
+    match (operation.action, operation.strict) {
+        (Action::Acquire { .. }, None) if reads_policy => script!("first_acquire.lua"),
+        (Action::Acquire { .. }, None) => script!("acquire.lua"),
+        (Action::Renew { .. }, None) => script!("renew.lua"),
+        (Action::Release { .. } | Action::Withdraw { .. }, _) => script!("release.lua"),
+        (Action::Announce { .. }, _) => script!("announce.lua"),
+        (Action::Look, _) => script!("look.lua"),
+        (Action::Resign, _) => script!("resign.lua"),
+        (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
+
+        (Action::Acquire { .. }, Some(_)) if reads_policy => script!("first_acquire_strict.lua"),
+        (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
+        (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
+        (Action::ConfirmParked, _) => script!("confirm_parked.lua"),
+        (Action::ForgetReplica { .. }, _) => script!("forget_replica.lua"),
+    }
+}
+
+/// The command that calls an operation's script.
 ///
 /// `EVAL` sends the whole script. So one round trip is enough even after a restart or a failover, when the server has
 /// forgotten its scripts, and the user needs no right to load scripts.
-pub(crate) fn command(operation: &LeaseOperation, call: &ScriptCall) -> Cmd {
-    let script = match call {
-        ScriptCall::Acquire { strict: None, .. } => ACQUIRE,
-        ScriptCall::Acquire { .. } => ACQUIRE_STRICT,
-        ScriptCall::Renew { strict: None, .. } => RENEW,
-        ScriptCall::Renew { .. } => RENEW_STRICT,
-        ScriptCall::Release { .. } => RELEASE,
-        ScriptCall::Announce { .. } => ANNOUNCE,
-        ScriptCall::Look => LOOK,
-        ScriptCall::Resign => RESIGN,
-        ScriptCall::RecordFailure { .. } => RECORD_FAILURE,
-        ScriptCall::ConfirmParked { .. } => CONFIRM_PARKED,
-        ScriptCall::ForgetReplica { .. } => FORGET_REPLICA,
-    };
+pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
+    let script = script_of(operation, reads_policy);
     #[cfg(test)]
     let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
-    let mut command = redis::cmd("EVAL");
-    command.arg(script).arg(2).arg(operation.group.lease()).arg(operation.group.term());
+    let LeaseOperation { group, strict, .. } = operation;
     let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
-    match call {
-        ScriptCall::Acquire { attempt, floor, wait, rank, strict } => {
-            command.arg(id).arg(ttl).arg(floor).arg(attempt);
-            if let Some(strict) = strict {
-                command.arg(millis(strict.longest)).arg(strict.replicas);
-            }
+    // Without strict mode these three are `None`, which adds no argument.
+    let longest = strict.map(|strict| millis(strict.longest));
+    let replicas = strict.map(|strict| strict.replicas);
+    let data_set = strict.map(|_| operation.data_set.as_ref().map_or("", DataSetId::as_str));
+
+    let mut command = redis::cmd("EVAL");
+    command.arg(script).arg(2).arg(group.lease()).arg(group.term());
+    match operation.action {
+        Action::Acquire { attempt, floor, wait, rank } => {
             // The mark tells empty metadata from none.
-            command
-                .arg(rank.to_string())
-                .arg(millis(*wait))
-                .arg(operation.id.metadata().map_or_else(String::new, |text| format!("={text}")));
-            command.arg(operation.group.name()).arg(operation.group.kind().as_str());
+            let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
+            command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(longest).arg(replicas);
+            command.arg(rank.to_string()).arg(millis(wait)).arg(metadata);
+            command.arg(group.name()).arg(group.kind().as_str())
         }
-        ScriptCall::Renew { token, strict } => {
-            command.arg(id).arg(token).arg(ttl);
-            if let Some(StrictRenewal { replicas, data_set }) = strict {
-                command.arg(replicas).arg(data_set.as_ref().map_or("", DataSetId::as_str));
-            }
+        Action::Renew { token } => command.arg(id).arg(token).arg(ttl).arg(replicas).arg(data_set),
+        Action::Release { token } | Action::Withdraw { token } => {
+            command.arg(id).arg(token).arg(u8::from(operation.notifies())).arg(operation.end_reason().0)
         }
-        ScriptCall::Release { token, notify } => {
-            command.arg(id).arg(token).arg(u8::from(*notify)).arg(operation.end_reason().0);
-        }
-        ScriptCall::RecordFailure { token } => {
-            command.arg(id).arg(token).arg(operation.end_reason());
-        }
-        ScriptCall::Announce { token } => _ = command.arg(token),
-        ScriptCall::Resign => _ = command.arg(id),
-        ScriptCall::Look => {}
-        ScriptCall::ForgetReplica { missing_since, configured } => {
-            command.arg(millis(*missing_since)).arg(configured);
-        }
-        ScriptCall::ConfirmParked { data_set, strict } => {
-            command.arg(id).arg(data_set.as_str()).arg(millis(strict.longest)).arg(strict.replicas);
-        }
-    }
+        Action::Announce { token } => command.arg(token),
+        Action::Look => &mut command,
+        Action::Resign => command.arg(id),
+        Action::RecordFailure { token } => command.arg(id).arg(token).arg(operation.end_reason()),
+        Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest).arg(replicas),
+        Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
+    };
     command
 }
 
-/// Reads the reply to a script call. `None` if the script never replies that.
-pub(super) fn read_reply(
-    operation: &LeaseOperation,
-    call: &ScriptCall,
-    reply: Reply,
-) -> Option<Result<ScriptReply, CallError>> {
+/// Reads the reply to an operation. `None` if its script never replies that.
+pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Result<ScriptReply, CallError>> {
     match reply {
-        Ok(reply) => parse_reply(operation, call, &reply).map(Ok),
+        Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => Some(Err(explain_wrong_type(operation, error))),
     }
 }
@@ -117,61 +98,48 @@ fn explain_wrong_type(operation: &LeaseOperation, error: CallError) -> CallError
     CallError::new(error.outcome(), error.class(), message).with_source(error)
 }
 
-/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
-pub(super) fn replica_count(reply: &Value) -> u32 {
-    match reply {
-        Value::Int(count) => u32::try_from(*count).unwrap_or(0),
-        _ => 0,
-    }
-}
-
 /// Parses the reply to a script call. `None` if the script never replies that.
-pub(super) fn parse_reply(
-    operation: &LeaseOperation,
-    call: &ScriptCall,
-    reply: &Value,
-) -> Option<ScriptReply> {
+pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<ScriptReply> {
     let Value::Array(items) = reply else { return None };
     let (word, rest) = items.split_first()?;
-    match (call, text(word)?, rest) {
-        (ScriptCall::Acquire { floor, strict, .. }, "won", [token, time, data_set @ ..]) => {
+    let is_strict = operation.strict.is_some();
+    match (operation.action, text(word)?, rest) {
+        (Action::Acquire { floor, .. }, "won", [token, time, data_set @ ..]) => {
             let (token, time) = (parse_token(text(token)?)?, parse_token(text(time)?)?);
             // Even if the server has lost its data, the script returns a larger token than this instance has seen.
-            (token > *floor).then_some(())?;
+            (token > floor).then_some(())?;
             let ahead = Duration::from_micros(token.saturating_sub(time));
-            with_data_set(Answer::Won { token, ahead }, data_set, strict.is_some())
+            with_data_set(Answer::Won { token, ahead }, data_set, is_strict)
         }
-        (ScriptCall::Acquire { strict: Some(_), .. }, "parked", [holder, left, data_set @ ..]) => {
+        (Action::Acquire { .. }, "parked", [holder, left, data_set @ ..]) if is_strict => {
             let held = parse_lease(operation, holder, left)?;
             let is_own = held.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
             is_own.then_some(())?;
             with_data_set(Answer::Held(held), data_set, !data_set.is_empty())
         }
         (
-            ScriptCall::Acquire { .. } | ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. },
+            Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. },
             "ghost",
             [],
         ) => Some(Answer::Outdated.into()),
-        (ScriptCall::Renew { strict, .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
+        (Action::Renew { .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
             // If somebody removed the expiry, the lease has got one again.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
-            with_data_set(Answer::Renewed { left, resign: word == "resign" }, data_set, strict.is_some())
+            with_data_set(Answer::Renewed { left, resign: word == "resign" }, data_set, is_strict)
         }
-        (ScriptCall::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
-        (ScriptCall::Release { .. } | ScriptCall::Announce { .. }, "released", []) => {
-            Some(Answer::Released.into())
-        }
-        (ScriptCall::Release { .. }, "released", [error]) => {
+        (Action::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
+        (Action::Release { .. } | Action::Withdraw { .. }, "released", []) => Some(Answer::Released.into()),
+        (Action::Release { .. }, "released", [error]) => {
             let (group, error) = (operation.group.name(), shortened(text(error)?));
             log::warn!(
                 "group {group:?}: the lease was released, but PUBLISH failed, so followers notice it later: {error}"
             );
             Some(Answer::Released.into())
         }
-        (ScriptCall::RecordFailure { .. } | ScriptCall::ForgetReplica { .. }, "recorded", []) => {
+        (Action::RecordFailure { .. } | Action::ForgetReplica { .. }, "recorded", []) => {
             Some(Answer::Recorded.into())
         }
-        (ScriptCall::Acquire { .. }, "vacant", []) => None,
+        (Action::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
         (_, "held", [holder, left, token, rest @ ..]) => {
             let (strict, metadata) = match rest {
@@ -251,6 +219,6 @@ fn parse_remaining(value: &Value) -> Option<Option<Duration>> {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

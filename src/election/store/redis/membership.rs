@@ -31,9 +31,7 @@ impl MembershipSession for RedisMembership {
                 command.arg(request.texts.get(digest).map_or("", |text| &**text));
             }
         }
-        let mut call = Request::about(&key);
-        call.add(&command);
-        let (mut replies, _) = self.0.call_and_wait(&call, None, &Deadline::new(until, &self.0.waker()));
+        let mut replies = self.0.call(&Request::one(&key, &command), &Deadline::new(until, &self.0.waker()));
         let reply = replies.pop().transpose().map_err(|error| explain_wrong_type(&key, error))?;
         reply.as_ref().and_then(parse_reply).ok_or_else(|| {
             self.0.disconnect();

@@ -1,166 +1,44 @@
 //! Executes operations on a Redis server.
 
-use redis::Value;
+mod strict;
 
-use super::codec::{command, read_reply, replica_count};
-use super::eviction::EvictionCheck;
-use crate::clock::Instant;
-use crate::election::model::{Answer, DataSetId, LeaseOperation, ScriptReply};
+use redis::Cmd;
+
+use super::codec::{command, read_reply};
+use super::eviction::take_policy;
+use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
 use crate::election::store::Session;
-use crate::election::store::strict::{Evaluation, ReplicaWait, ScriptCall, StrictState, after_follow_up};
 use crate::election::succession::HEAD_START;
-use crate::log;
-use crate::redis::{CallError, Connection, Deadline, ErrorClass, Lookups, Outcome, Request, Waker};
+use crate::redis::{CallError, Connection, Deadline, Lookups, Outcome, Reply, Request, Waker};
+
+type Replies = Vec<Result<ScriptReply, CallError>>;
 
 #[derive(Debug)]
 pub(super) struct RedisSession {
     pub(super) connection: Connection,
-    strict_state: StrictState,
-    eviction: EvictionCheck,
-    /// The data set in which this session last parked a lease, and when.
-    last_parked: Option<(DataSetId, Instant)>,
-}
-
-impl RedisSession {
-    pub(super) fn new(connection: Connection) -> Self {
-        Self {
-            connection,
-            strict_state: StrictState::default(),
-            eviction: EvictionCheck::default(),
-            last_parked: None,
-        }
-    }
-
-    /// Sends the follow-up calls, and updates the results.
-    fn follow_up(&mut self, batch: &[LeaseOperation], evaluations: &mut [Evaluation], deadline: &Deadline) {
-        let calls = batch.iter().zip(evaluations).filter_map(|(operation, evaluation)| {
-            let call = evaluation.follow_up.take()?;
-            Some((operation, call, &mut evaluation.result))
-        });
-        let calls: Vec<_> = calls.collect();
-        let Some((first, ..)) = calls.first() else { return };
-        calls.iter().for_each(|(operation, call, _)| self.warn_if_parked_again(operation, call));
-        let mut request = Request::about(first.group.lease());
-        calls.iter().for_each(|(operation, call, _)| request.add(&command(operation, call)));
-        if calls.iter().any(|(_, call, _)| matches!(call, ScriptCall::Announce { .. })) {
-            // If the deadline passes, the call says so.
-            deadline.pause(HEAD_START).ok();
-        }
-        // Over a new connection they could reach another server, where they would be wrong.
-        let Some(replies) = self.connection.call_again(&request, deadline) else { return };
-        for ((operation, call, result), reply) in calls.into_iter().zip(replies) {
-            // Without them others only wait for longer.
-            if !reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent) {
-                let reply = read_reply(operation, &call, reply);
-                let reply = reply.unwrap_or_else(|| Err(self.connection.unexpected_reply()));
-                *result = after_follow_up(result.clone(), reply);
-            }
-        }
-    }
-
-    /// A parked lease is no error, but nobody leads while the data set's id keeps changing.
-    fn warn_if_parked_again(&mut self, operation: &LeaseOperation, call: &ScriptCall) {
-        let ScriptCall::ConfirmParked { data_set, strict } = call else { return };
-        let now: Instant = Instant::now();
-        let last: Option<(DataSetId, Instant)> = self.last_parked.replace((data_set.clone(), now));
-        if last.is_some_and(|(last, at)| last != *data_set && now < at + strict.longest * 10) {
-            log::warn!(
-                "group {:?}: strict mode has parked the lease again, after another restart, failover or full sync; if a \
-                 replica keeps restarting its sync, repair or detach it",
-                operation.group.name()
-            );
-        }
-    }
-
-    /// Fails if the acknowledgements of the last call may come from a replica that has just left another primary.
-    fn check_syncs(
-        &mut self,
-        lease: &str,
-        data_set: &DataSetId,
-        deadline: &Deadline,
-    ) -> Result<(), CallError> {
-        let stats: Option<Value> =
-            self.connection.ask_again(lease, redis::cmd("INFO").arg("stats"), deadline).transpose()?;
-        let cause: &str = match stats.and_then(|stats| redis::from_redis_value::<String>(stats).ok()) {
-            Some(stats) if !data_set.is_outdated_by(&stats) => return Ok(()),
-            Some(_) => "a replica began a full sync meanwhile",
-            None => "the server could not be asked whether a replica began a full sync meanwhile",
-        };
-        Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, cause))
-    }
+    /// The first acquire also reads the eviction policy, so that this costs no round trip.
+    has_read_policy: bool,
+    strict: strict::StrictMode,
 }
 
 impl Session for RedisSession {
-    /// One exchange with the server, which in strict mode waits for replicas. A handover and strict mode can need follow-up
-    /// calls.
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
-        let Some(first) = batch.first() else { return Vec::new() };
-        let now = Instant::now();
-        let calls: Vec<_> =
-            batch.iter().map(|operation| self.strict_state.script_call(operation, now)).collect();
-        let mut request = Request::about(first.group.lease());
-        for (operation, call) in batch.iter().zip(&calls) {
-            request.add(&self.eviction.extend(request.len(), call, command(operation, call)));
-        }
-        let wait = ReplicaWait::for_batch(batch);
-        let wait_command = wait.as_ref().map(ReplicaWait::command);
-        let (mut replies, wait_reply) =
-            self.connection.call_and_wait(&request, wait_command.as_ref(), deadline);
-        self.eviction.read(first.group.name(), &mut replies);
-
-        let mut parsed: Vec<Result<ScriptReply, CallError>> = Vec::with_capacity(batch.len());
-        let mut is_mixed_up = false;
-        for ((operation, call), reply) in batch.iter().zip(&calls).zip(replies) {
-            // After an unexpected reply nobody knows what the next ones are about.
-            let reply =
-                Some(reply).filter(|_| !is_mixed_up).and_then(|reply| read_reply(operation, call, reply));
-            is_mixed_up |= reply.is_none();
-            parsed.push(reply.unwrap_or_else(|| Err(self.connection.unexpected_reply())));
-        }
-        if is_mixed_up {
-            self.connection.disconnect();
-        }
-
-        let mut acknowledged = wait_reply.map_or(Ok(0), |reply| reply.map(|reply| replica_count(&reply)));
-        // The first WAIT was for the configured quorum. Only the replies tell whether the group counts more replicas.
-        let awaited: u32 = wait.map_or(0, |wait| wait.replicas);
-        let wait: Option<ReplicaWait> =
-            wait.map(|wait| parsed.iter().flatten().fold(wait, ReplicaWait::raised_by));
-        if let (Some(wait), Ok(count)) = (wait, &acknowledged)
-            && (awaited..wait.replicas).contains(count)
-            && let Some(reply) = self.connection.ask_again(first.group.lease(), &wait.command(), deadline)
-        {
-            acknowledged = reply.map(|reply| replica_count(&reply));
-        }
-        let is_win = |reply: &ScriptReply| matches!(reply.answer, Answer::Won { .. });
-        let won_in: Option<&DataSetId> =
-            parsed.iter().flatten().filter(|it| is_win(it)).find_map(|it| it.data_set.as_ref());
-        let for_wins: Result<u32, CallError> = match (&acknowledged, won_in) {
-            (&Ok(count @ 1..), Some(data_set)) => {
-                self.check_syncs(first.group.lease(), data_set, deadline).map(|()| count)
+        let mut results = if batch.iter().all(|operation| operation.strict.is_none()) {
+            let (replies, _) = self.exchange(batch, None, deadline);
+            replies.into_iter().map(|reply| Ok(reply?.answer)).collect()
+        } else {
+            self.exchange_with_quorum(batch, deadline)
+        };
+        for (operation, result) in batch.iter().zip(&mut results) {
+            if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
+                self.announce(&operation.followed_by(Action::Announce { token }), deadline);
+                *result = Ok(Answer::Released);
             }
-            _ => acknowledged.clone(),
-        };
-        let now = Instant::now();
-        let evaluate = |(operation, reply): (_, Result<ScriptReply, CallError>)| {
-            let count: &Result<u32, CallError> =
-                if reply.as_ref().is_ok_and(is_win) { &for_wins } else { &acknowledged };
-            self.strict_state.evaluate(operation, reply, count, now)
-        };
-        let mut evaluations: Vec<Evaluation> = batch.iter().zip(parsed).map(evaluate).collect();
-        self.follow_up(batch, &mut evaluations, deadline);
-        // A primary that was replaced may answer that a lease is lost, or have too few replicas. A new connection
-        // checks whether the server is still the primary.
-        let is_doubtful = |(call, evaluation): (&ScriptCall, &Evaluation)| match &evaluation.result {
-            Ok(Answer::Held(_) | Answer::Vacant) => matches!(call, ScriptCall::Renew { .. }),
-            Ok(_) => false,
-            Err(error) => error.outcome() == Outcome::Unknown,
-        };
-        let lacks_replicas = wait.is_some_and(|wait| !acknowledged.is_ok_and(|count| count >= wait.replicas));
-        if lacks_replicas || calls.iter().zip(&evaluations).any(is_doubtful) {
+        }
+        if batch.iter().zip(&results).any(|(operation, result)| is_doubtful(operation, result)) {
             self.connection.disconnect();
         }
-        evaluations.into_iter().map(|evaluation| evaluation.result).collect()
+        results
     }
 
     fn waker(&self) -> Waker {
@@ -169,5 +47,60 @@ impl Session for RedisSession {
 
     fn lookups(&self) -> Lookups {
         self.connection.lookups()
+    }
+}
+
+impl RedisSession {
+    pub(super) fn new(connection: Connection) -> Self {
+        Self { connection, has_read_policy: false, strict: strict::StrictMode::default() }
+    }
+
+    /// Calls the scripts in one round trip. A `WAIT` can follow them, whose reply is the second result.
+    fn exchange(
+        &mut self,
+        batch: &[LeaseOperation],
+        wait: Option<&Cmd>,
+        deadline: &Deadline,
+    ) -> (Replies, Option<Reply>) {
+        let Some(first) = batch.first() else { return (Vec::new(), None) };
+        let first_acquire = batch.iter().position(|it| matches!(it.action, Action::Acquire { .. }));
+        let reads_policy = first_acquire.filter(|_| !self.has_read_policy);
+        let mut request = Request::about(first.group.lease());
+        for (position, operation) in batch.iter().enumerate() {
+            request.add(&command(operation, reads_policy == Some(position)));
+        }
+        let (mut replies, wait_reply) = self.connection.call_and_wait(&request, wait, deadline);
+        if let Some(Ok(reply)) = reads_policy.map(|position| &mut replies[position]) {
+            self.has_read_policy = true;
+            take_policy(first.group.name(), reply);
+        }
+        (self.read_replies(batch, replies), wait_reply)
+    }
+
+    fn read_replies(&mut self, batch: &[LeaseOperation], replies: Vec<Reply>) -> Replies {
+        let mut read: Replies =
+            batch.iter().zip(replies).map_while(|(operation, reply)| read_reply(operation, reply)).collect();
+        // After an unexpected reply nobody knows what the next ones are about.
+        if read.len() < batch.len() {
+            read.resize(batch.len(), Err(self.connection.unexpected_reply()));
+            self.connection.disconnect();
+        }
+        read
+    }
+
+    /// If this fails, the followers learn of the successor with their next attempt.
+    fn announce(&mut self, announcement: &LeaseOperation, deadline: &Deadline) {
+        deadline.pause(HEAD_START).ok();
+        let request = Request::one(announcement.group.lease(), &command(announcement, false));
+        self.connection.call_again(&request, deadline);
+    }
+}
+
+/// A primary that was replaced may answer that a lease is lost. A new connection checks whether it is still the primary.
+fn is_doubtful(operation: &LeaseOperation, result: &Result<Answer, CallError>) -> bool {
+    match result {
+        Ok(Answer::Held(_) | Answer::Vacant) => matches!(operation.action, Action::Renew { .. }),
+        Ok(_) => false,
+        Err(error) => error.outcome() == Outcome::Unknown,
     }
 }

@@ -13,14 +13,12 @@ use crossbeam_channel::unbounded;
 use redis::Value;
 
 use super::codec::*;
-use super::eviction::EvictionCheck;
 use super::*;
 use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
 use crate::election::model::*;
 use crate::election::store::ListenerEvent;
 use crate::election::store::sealed::Open;
-use crate::election::store::strict::{ScriptCall, StrictRenewal, StrictState};
 use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, serve};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 use crate::rounds::rounds;
@@ -34,6 +32,7 @@ fn operation(action: Action) -> LeaseOperation {
         action,
         strict: None,
         reason: None,
+        data_set: None,
     }
 }
 

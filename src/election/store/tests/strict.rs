@@ -1,9 +1,9 @@
 //! Strict mode: when a win or a renewal counts, and when a lease is parked.
 
 use super::*;
+use crate::election::model::StrictHolder;
+use crate::election::store::Finding;
 use crate::election::store::redis::codec::command;
-use crate::election::store::strict::ScriptCall;
-use crate::election::store::{Finding, StrictHolder};
 use crate::server::wait::wait_until;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
@@ -230,9 +230,9 @@ pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_se
     let here = data_set(&server);
     let (lease, term) = (a.group.lease(), a.group.term());
     let confirm = |data_set: &str| {
-        let call =
-            ScriptCall::ConfirmParked { data_set: data_set.into(), strict: a.strict.expect("it is strict") };
-        let packed = command(&a.operation(Action::Look), &call).get_packed_command();
+        let confirm =
+            LeaseOperation { data_set: Some(data_set.into()), ..a.operation(Action::ConfirmParked) };
+        let packed = command(&confirm, false).get_packed_command();
         let Ok(redis::Value::Array(words)) = redis::parse_redis_value(&packed) else { panic!("a command") };
         let words = words.iter().map(|word| match word {
             redis::Value::BulkString(word) => String::from_utf8(word.clone()).expect("text"),

@@ -10,10 +10,9 @@ use redis::{PushKind, Value};
 use super::super::codec::parse_reply;
 use super::super::listener::read_notification;
 use crate::cases::cases;
-use crate::clock::Instant;
 use crate::election::key::{Group, InstanceId};
-use crate::election::store::strict::StrictState;
-use crate::election::store::{Action, Answer, LeaseOperation, ListenerEvent};
+use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::store::ListenerEvent;
 use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
 use crate::redis::tests::message as read_message;
@@ -162,9 +161,8 @@ proptest! {
     #[test]
     fn an_operation_succeeds_only_with_the_exact_reply(reply in reply(), action in action()) {
         let ttl = Duration::from_secs(5);
-        let operation = LeaseOperation { group: group(), id: InstanceId::from("me"), ttl, action, strict: None, reason: None };
-        let call = StrictState::default().script_call(&operation, Instant::now());
-        let answer = |reply: &Value| parse_reply(&operation, &call, reply).map(|reply| reply.answer);
+        let operation = LeaseOperation { group: group(), id: InstanceId::from("me"), ttl, action, strict: None, reason: None, data_set: None };
+        let answer = |reply: &Value| parse_reply(&operation, reply).map(|reply| reply.answer);
         let is_success = |answer: &Answer| {
             matches!(answer, Answer::Won { .. } | Answer::Renewed { .. } | Answer::Released)
         };
@@ -178,7 +176,7 @@ proptest! {
             Action::Renew { .. } => vec![bulk("renewed"), Value::Int(0)],
             Action::Release { .. } => vec![bulk("released")],
             Action::Look => vec![bulk("vacant")],
-            Action::Resign | Action::RecordFailure { .. } => unreachable!("no case has these"),
+            _ => unreachable!("no case has these"),
         };
         let answer = answer(&Value::Array(exact));
         prop_assert!(action == Action::Look || answer.as_ref().is_some_and(is_success));

@@ -18,8 +18,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let operation = |action| LeaseOperation { ttl: Duration::from_secs(3600), ..operation(action) };
     let acquire =
         operation(Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO, rank: Rank::DEFAULT });
-    let bytes =
-        command(&acquire, &StrictState::default().script_call(&acquire, Instant::now())).get_packed_command();
+    let bytes = command(&acquire, false).get_packed_command();
     let send = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).expect("the server listens");
         stream.set_read_timeout(Some(CAP)).expect("a timeout");
@@ -40,8 +39,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let token = admin.command(&["HGET", term, "token"]).text().parse().expect("a token is a number");
     // A renewal that is cut does not change the expiry.
     assert_eq!(admin.command(&["PEXPIRE", lease, "7200000"]), Reply::Int(1));
-    let call = ScriptCall::Renew { token, strict: None };
-    let bytes = command(&operation(Action::Renew { token }), &call).get_packed_command();
+    let bytes = command(&operation(Action::Renew { token }), false).get_packed_command();
     for length in cuts(&bytes) {
         send(&bytes[..length]);
     }

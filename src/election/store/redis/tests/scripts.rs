@@ -1,7 +1,7 @@
 //! The commands that call the scripts, and the scripts' replies.
 
 use super::*;
-use crate::election::store::Action;
+use crate::election::model::Action;
 use crate::election::succession::Rank;
 use crate::election::term::LONGEST_TOKEN;
 
@@ -14,7 +14,7 @@ const RELEASES: Action = Action::Release { token: 42 };
 fn operation(action: Action) -> LeaseOperation {
     let group = Group::new("example").expect("a good name");
     let (id, ttl) = (InstanceId::from("me"), Duration::from_millis(5_000));
-    LeaseOperation { group, id, ttl, action, strict: None, reason: None }
+    LeaseOperation { group, id, ttl, action, strict: None, reason: None, data_set: None }
 }
 
 fn strict(action: Action) -> LeaseOperation {
@@ -22,50 +22,42 @@ fn strict(action: Action) -> LeaseOperation {
     LeaseOperation { strict, ..operation(action) }
 }
 
-fn read_call(operation: &LeaseOperation, call: &ScriptCall, reply: &str) -> Option<ScriptReply> {
+fn read_call(operation: &LeaseOperation, reply: &str) -> Option<ScriptReply> {
     let reply = redis::parse_redis_value(reply.as_bytes()).expect("a well-formed reply");
-    parse_reply(operation, call, &reply)
+    parse_reply(operation, &reply)
 }
 
 fn read(action: Action, reply: &str) -> Option<Answer> {
     let operation = operation(action);
-    let parsed =
-        read_call(&operation, &StrictState::default().script_call(&operation, Instant::now()), reply)?;
+    let parsed = read_call(&operation, reply)?;
     assert_eq!(parsed.data_set, None, "only strict mode needs it");
     Some(parsed.answer)
 }
 
 #[test]
 fn the_arguments_are_in_the_order_of_the_scripts() {
-    let call = |operation: LeaseOperation| {
-        (StrictState::default().script_call(&operation, Instant::now()), operation)
-    };
-    let renewal = StrictRenewal { replicas: 3, data_set: Some("abc".into()) };
-    let renew_acknowledged = ScriptCall::Renew { token: 42, strict: Some(renewal) };
-    let release_win = ScriptCall::Release { token: 42, notify: false };
-    let strictness = strict(ACQUIRES).strict.expect("it is strict");
-    let confirm = ScriptCall::ConfirmParked { data_set: "abc".into(), strict: strictness };
-    for ((call, operation), script, arguments) in [
+    let in_data_set = |action| LeaseOperation { data_set: Some("abc".into()), ..strict(action) };
+    for (operation, script, arguments) in [
         (
-            call(operation(ACQUIRES)),
-            ACQUIRE,
+            operation(ACQUIRES),
+            script!("acquire.lua"),
             &["me", "5000", "41", "7", RANK, "6000", "", "example", "election"][..],
         ),
-        (call(operation(RENEWS)), RENEW, &["me", "42", "5000"]),
-        (call(operation(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
-        (call(operation(Action::Look)), LOOK, &[]),
+        (operation(RENEWS), script!("renew.lua"), &["me", "42", "5000"]),
+        (operation(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
+        (operation(Action::Look), script!("look.lua"), &[]),
         (
-            call(strict(ACQUIRES)),
-            ACQUIRE_STRICT,
+            strict(ACQUIRES),
+            script!("acquire_strict.lua"),
             &["me", "5000", "41", "7", "7000", "3", RANK, "6000", "", "example", "election"],
         ),
-        (call(strict(RENEWS)), RENEW_STRICT, &["me", "42", "5000", "3", ""]),
-        (call(strict(RELEASES)), RELEASE, &["me", "42", "1", "unused"]),
-        ((renew_acknowledged, strict(RENEWS)), RENEW_STRICT, &["me", "42", "5000", "3", "abc"]),
-        ((release_win, strict(ACQUIRES)), RELEASE, &["me", "42", "0", "unused"]),
-        ((confirm, strict(ACQUIRES)), CONFIRM_PARKED, &["me", "abc", "7000", "3"]),
+        (strict(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", ""]),
+        (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
+        (in_data_set(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", "abc"]),
+        (strict(Action::Withdraw { token: 42 }), script!("release.lua"), &["me", "42", "0", "unused"]),
+        (in_data_set(Action::ConfirmParked), script!("confirm_parked.lua"), &["me", "abc", "7000", "3"]),
     ] {
-        let packed = command(&operation, &call).get_packed_command();
+        let packed = command(&operation, false).get_packed_command();
         let keys = [operation.group.lease(), operation.group.term()];
         let expected = [&["EVAL", script, "2"][..], &keys, arguments].concat();
         let value = redis::parse_redis_value(&packed).expect("a packed command");
@@ -178,8 +170,7 @@ fn in_strict_mode_a_reply_names_the_data_set() {
         ),
     ] {
         let operation = strict(action);
-        let parsed =
-            read_call(&operation, &StrictState::default().script_call(&operation, Instant::now()), reply);
+        let parsed = read_call(&operation, reply);
         let expected = expected.map(|(answer, data_set)| ScriptReply {
             answer,
             data_set: data_set.clone(),
@@ -264,9 +255,7 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
         let words = [Value::BulkString(b"held".to_vec()), Value::BulkString(holder.into())];
         let rest = [Value::Int(5), Value::BulkString(Vec::new())];
         let reply = Value::Array(words.into_iter().chain(rest).collect());
-        let Some(ScriptReply { answer: Answer::Held(lease), .. }) =
-            parse_reply(&operation, &ScriptCall::Look, &reply)
-        else {
+        let Some(ScriptReply { answer: Answer::Held(lease), .. }) = parse_reply(&operation, &reply) else {
             panic!("it is held")
         };
         assert_eq!(lease.holder == id, is_own);
@@ -276,19 +265,8 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 
 #[test]
 fn whole_commands_stay_small() {
-    let calls = [
-        (
-            ACQUIRES,
-            ScriptCall::Acquire { attempt: 7, floor: 41, wait: WAIT, rank: Rank::DEFAULT, strict: None },
-            10_200,
-        ),
-        (RENEWS, ScriptCall::Renew { token: 42, strict: None }, 1400),
-        (RELEASES, ScriptCall::Release { token: 42, notify: true }, 4600),
-        (Action::Look, ScriptCall::Look, 900),
-    ];
-    for (action, call, limit) in calls {
-        let first = EvictionCheck::default().extend(0, &call, command(&operation(action), &call));
-        let bytes = first.get_packed_command().len();
+    for (action, limit) in [(ACQUIRES, 10_200), (RENEWS, 1400), (RELEASES, 4600), (Action::Look, 900)] {
+        let bytes = command(&operation(action), true).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }
 }
