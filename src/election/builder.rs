@@ -409,7 +409,7 @@ impl Builder {
             senders,
             leader_work.clone(),
         );
-        driver.add(election.candidate(self.is_candidate).priority(self.priority))?;
+        driver.add(election.candidate(self.is_candidate).priority(self.priority));
         driver.close();
         let threads = ElectorThreads { driver: Some(driver), callbacks: callback_threads };
         Ok(Elector {

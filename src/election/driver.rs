@@ -73,7 +73,7 @@ const LAG_CHECK: Duration = Duration::from_millis(100);
 
 /// What wakes the driver's thread.
 pub(crate) enum Message {
-    Add(Box<NewElection>),
+    Add(Box<Election>),
     /// No further election will come: end with the last one.
     Close,
     Command(ElectionId, Command),
@@ -83,12 +83,9 @@ pub(crate) enum Message {
     Ping(Sender<()>),
     /// Listen on this group's channel. Without the permission, try again after this time.
     Watch(Group, Duration, Box<Watcher>),
-    /// The results of the batch that this I/O thread executed.
-    Answers {
-        io: ElectionId,
-        results: Vec<Result<Answer, CallError>>,
-    },
-    /// An I/O thread has panicked.
+    /// The results of the batch that the I/O thread executed.
+    Answers(Vec<Result<Answer, CallError>>),
+    /// The I/O thread has panicked.
     IoCrashed,
     /// What the listener received, or why release notifications are not received any more.
     Listener(Result<ListenerEvent, CallError>),
@@ -115,16 +112,8 @@ impl DriverHandle {
     }
 }
 
-pub(crate) struct NewElection {
-    election: Election,
-    /// Its own, if the store spreads groups over servers.
-    io: Option<IoThread>,
-}
-
 /// Owns the threads.
 pub(crate) struct Driver {
-    elector: ElectorId,
-    store: Box<dyn LeaseStore>,
     inbox: Inbox<Message>,
     /// Joins the others before it ends.
     thread: Thread,
@@ -140,14 +129,14 @@ impl Driver {
         let others = Arc::default();
         let (session, listener) = store.open_with_listener().map_err(Error::session)?;
         let lookups = session.lookups();
-        let io = IoThread::start(elector, 0, session, &inbox, &others)?;
+        let io = IoThread::start(elector, session, &inbox, &others)?;
         let of_listener = inbox.clone();
         let report = move |event| of_listener.send(Message::Listener(event)).is_ok();
         let listener = ListenerThread::start(elector, listener, report, &others)?;
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-driver", move || {
             Loop::new(messages, io, listener).run();
         })?;
-        Ok(Self { elector, store, inbox, thread, others, lookups })
+        Ok(Self { inbox, thread, others, lookups })
     }
 
     /// How many threads run until [`join`](Self::join) succeeds.
@@ -188,19 +177,10 @@ impl Driver {
         self.close();
     }
 
-    /// Begins an election. Only the first one cannot fail, since its threads run already.
-    pub(crate) fn add(&self, election: Election) -> Result<(), Error> {
-        let number = election.number();
-        let io = match self.store.spreads_groups() && number != 0 && !election.group().is_shard() {
-            true => {
-                let session = self.store.open().map_err(Error::session)?;
-                Some(IoThread::start(self.elector, number, session, &self.inbox, &self.others)?)
-            }
-            false => None,
-        };
+    /// Begins an election.
+    pub(crate) fn add(&self, election: Election) {
         // If the driver has ended, everybody learns it from what is dropped here.
-        self.inbox.send(Message::Add(Box::new(NewElection { election, io }))).ok();
-        Ok(())
+        self.inbox.send(Message::Add(Box::new(election))).ok();
     }
 
     /// Makes the driver believe that an I/O thread has panicked.
@@ -237,7 +217,6 @@ struct IoThread {
 impl IoThread {
     fn start(
         elector: ElectorId,
-        number: ElectionId,
         mut session: Box<dyn Session>,
         inbox: &Inbox<Message>,
         count: &Arc<AtomicUsize>,
@@ -250,7 +229,7 @@ impl IoThread {
             let crash = CrashReport(answers);
             for (operations, deadline) in work {
                 let results = session.execute(&operations, &deadline);
-                if crash.0.send(Message::Answers { io: number, results }).is_err() {
+                if crash.0.send(Message::Answers(results)).is_err() {
                     return;
                 }
             }
@@ -299,10 +278,7 @@ enum Purpose {
 /// The driver's thread.
 struct Loop {
     messages: Messages<Message>,
-    /// By the number of the first election that uses it.
-    io: BTreeMap<ElectionId, IoThread>,
-    /// The I/O threads of elections that have stopped. Each ends with the batch that it executes.
-    ending: Vec<Thread>,
+    io: IoThread,
     listener: ListenerThread,
     is_listening: bool,
     watcher: Option<Box<Watcher>>,
@@ -312,7 +288,7 @@ struct Loop {
     alarms: BTreeSet<(Instant, ElectionId)>,
     /// The elections with a subscriber that is behind.
     lagging: BTreeSet<ElectionId>,
-    /// What is sent to the store as soon as its I/O thread is free.
+    /// What is sent to the store as soon as the I/O thread is free.
     waiting: Vec<QueuedOperation>,
     is_closed: bool,
 }
@@ -321,8 +297,7 @@ impl Loop {
     fn new(messages: Messages<Message>, io: IoThread, listener: ListenerThread) -> Self {
         Self {
             messages,
-            io: BTreeMap::from([(0, io)]),
-            ending: Vec::new(),
+            io,
             listener,
             is_listening: false,
             watcher: None,
@@ -352,9 +327,9 @@ impl Loop {
         drop(self.messages);
         drop(self.waiting);
         // Without a sender of batches a thread ends. The deadline of its last batch is near.
-        let threads: Vec<_> = self.io.into_values().map(|io| io.thread).chain(self.ending).collect();
+        drop(self.io.batches);
         self.listener.end();
-        threads.into_iter().for_each(Thread::join);
+        self.io.thread.join();
     }
 
     /// How long there is nothing to do.
@@ -367,14 +342,12 @@ impl Loop {
     /// Handles one message; false if the threads must end.
     fn handle_message(&mut self, message: Message) -> bool {
         match message {
-            Message::Add(new) => {
-                let NewElection { election, io } = *new;
+            Message::Add(election) => {
                 let number = election.number();
                 if self.watcher.is_none() {
                     self.listener.add(election.group(), election.wait());
                 }
-                self.io.extend(io.map(|io| (number, io)));
-                self.elections.insert(number, Box::new(election));
+                self.elections.insert(number, election);
                 self.alarms.insert((Instant::now(), number));
             }
             Message::Close => self.is_closed = true,
@@ -403,9 +376,8 @@ impl Loop {
                     self.call(number, input);
                 }
             }
-            Message::Answers { io, results } => {
-                let queued = self.io.get_mut(&io).and_then(|io| io.current.take());
-                let queued = queued.map_or_else(Vec::new, |(queued, _)| queued);
+            Message::Answers(results) => {
+                let queued = self.io.current.take().map_or_else(Vec::new, |(queued, _)| queued);
                 for (operation, result) in queued.into_iter().zip(results) {
                     self.answer(operation, result);
                 }
@@ -502,13 +474,6 @@ impl Loop {
                 self.listener.remove(election.group());
             }
             self.elections.remove(&number);
-            // The first one may serve elections that have none of their own.
-            if number != 0
-                && let Some(io) = self.io.remove(&number)
-            {
-                self.ending.retain(|thread| !thread.has_ended());
-                self.ending.push(io.thread);
-            }
         } else {
             self.alarms.insert((election.wake_at(), number));
         }
@@ -543,8 +508,9 @@ impl Loop {
         if let Some(operation) = self.waiting.iter_mut().find(is_it) {
             operation.until = operation.until.min(until);
         }
-        for (queued, deadline) in self.io.values_mut().filter_map(|io| io.current.as_mut()) {
-            let Some(operation) = queued.iter_mut().find(is_it) else { continue };
+        if let Some((queued, deadline)) = &mut self.io.current
+            && let Some(operation) = queued.iter_mut().find(is_it)
+        {
             operation.until = operation.until.min(until);
             // A batch ends with the last of its operations.
             if let Some(last) = queued.iter().map(|it| it.until).max() {
@@ -553,9 +519,9 @@ impl Loop {
         }
     }
 
-    /// Gives the I/O threads that are free what has been waiting for them.
+    /// Gives the waiting operations to the I/O thread, if it is free.
     fn dispatch(&mut self) {
-        if self.io.values().all(|io| io.current.is_some()) {
+        if self.io.current.is_some() {
             return;
         }
         // Nothing is sent in the name of a stopped election. A waiting caller learns that from the drop.
@@ -565,21 +531,9 @@ impl Loop {
             self.waiting.sort_by_key(|it| !matches!(it.operation.action, Action::Renew { .. }));
         }
         let now = Instant::now();
-        let mut late = Vec::new();
-        let mut batches: BTreeMap<ElectionId, Vec<QueuedOperation>> = BTreeMap::new();
-        for operation in std::mem::take(&mut self.waiting) {
-            let io = if self.io.contains_key(&operation.election) { operation.election } else { 0 };
-            let is_full = batches.get(&io).is_some_and(|batch| batch.len() == LARGEST_BATCH);
-            if is_full || self.io[&io].current.is_some() {
-                self.waiting.push(operation);
-            } else if operation.until <= now {
-                late.push(operation);
-            } else {
-                batches.entry(io).or_default().push(operation);
-            }
-        }
-        for (io, queued) in batches {
-            self.io.get_mut(&io).expect("it has just been looked at").execute(queued);
+        let late: Vec<_> = self.waiting.extract_if(.., |operation| operation.until <= now).collect();
+        if let count @ 1.. = self.waiting.len().min(LARGEST_BATCH) {
+            self.io.execute(self.waiting.drain(..count).collect());
         }
         if !late.is_empty() {
             for operation in late {

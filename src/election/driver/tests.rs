@@ -1,7 +1,6 @@
 //! The threads over stores that hang, die or refuse, and many elections over one connection.
 
 mod cluster;
-mod spread;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -272,7 +271,7 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     let start = |number: u64| {
         let group = Group::new(&format!("group {number}")).expect("a good name");
         let (election, shared, _) = election(&driver, number, group, timing);
-        driver.add(election).expect("a thread");
+        driver.add(election);
         shared
     };
     let busy = start(0);
@@ -412,7 +411,7 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
                 server.command(&["SET", group.term(), "not a hash"]);
             }
             let (election, shared, receivers) = election(&driver, number, group, timing);
-            driver.add(election).expect("a thread");
+            driver.add(election);
             (shared, receivers)
         })
         .collect();

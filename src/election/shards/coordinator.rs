@@ -290,11 +290,7 @@ impl Coordinator {
             leader_work.clone(),
         );
         self.state.lock().elections.insert(name, ShardElection { shared, commands, leader_work });
-        if let Err(error) =
-            self.driver.add(election.shard(self.started_at.elapsed(), self.warnings.clone(), report))
-        {
-            self.report(error);
-        }
+        self.driver.add(election.shard(self.started_at.elapsed(), self.warnings.clone(), report));
     }
 
     fn report(&self, error: Error) {

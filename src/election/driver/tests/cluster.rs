@@ -56,44 +56,6 @@ fn elector(store: &RedisStore, group: &str) -> Elector {
         .expect("good options")
 }
 
-#[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
-fn a_frozen_node_holds_up_no_groups_but_its_own() {
-    let cluster = Cluster::start();
-    assert_eq!(GROUPS.map(|group| cluster.slot_of(group).0), [0, 1], "one group at each node");
-    let driver = start_driver(&cluster.store());
-    let timing = Options { ttl: SAFE_TTL, wait: Duration::from_millis(100), ..Options::default() };
-    let timing = timing.check().expect("good options");
-    let elections = [0, 1].map(|number| {
-        let group = Group::new(GROUPS[number]).expect("a good name");
-        let (election, shared, receivers) = election(&driver, number as u64, group, timing);
-        driver.add(election).expect("a thread");
-        (shared, receivers)
-    });
-    driver.close();
-    for (shared, _) in &elections {
-        shared.wait(Some(CAP)).expect("leads");
-    }
-    assert_eq!(driver.threads(), 3 + 1, "the second group has an I/O thread of its own");
-    let [(moving, of_moving), (held, of_held)] = &elections;
-    cluster.nodes[1].freeze();
-    let demotion = of_held.demote.recv_timeout(CAP).expect("its lease cannot be renewed");
-    // If an early renewal has used up the connection, the regular one fails at connecting, before the deadline.
-    assert!(matches!(demotion.reason, Reason::Expired | Reason::RenewError), "{demotion:?}");
-    let renewals = moving.status().counters.renewals;
-    wait_until(|| moving.status().counters.renewals > renewals);
-    assert!(moving.is_leader() && of_moving.demote.is_empty() && of_moving.error.is_empty());
-    cluster.nodes[1].thaw();
-    held.wait(Some(CAP)).expect("leads again");
-    assert!(of_moving.demote.is_empty() && of_moving.error.is_empty());
-    (0..2).for_each(|number| driver.commands(number).send(Command::Stop));
-    driver.ended().recv_timeout(CAP).expect_err("nothing is sent");
-    driver.join();
-    for (shared, _) in &elections {
-        shared.outcome().expect("stopped").expect("released");
-    }
-}
-
 fn ok(node: &Server, command: &[&str]) {
     assert_eq!(node.command(command), Reply::Text("OK".into()), "{command:?}");
 }
