@@ -162,9 +162,10 @@ impl Leadership {
 
     /// Gives up this term, unless it has ended, and does not contend for one `wait`.
     ///
-    /// Returns at once. [`lost`](Self::lost) disconnects when the term has ended.
+    /// The term is invalid on every thread when this returns. The call does not wait for the release.
     pub fn step_down(&self) {
         (self.shared.step_down)(self.token);
+        self.shared.give_up(self.token);
     }
 
     /// Reports that your job has failed, so that another instance takes it over. Call it from any thread.
@@ -173,7 +174,7 @@ impl Leadership {
     /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
     /// one `wait`. The start of the error's text is stored in Redis, so keep secrets out of it.
     ///
-    /// Returns at once; [`lost`](Self::lost) disconnects when the term has ended. If it has ended already, this does
+    /// The term is invalid on every thread when this returns, which it does at once. If it has ended already, this does
     /// nothing, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too.
     ///
     /// # Examples
@@ -195,7 +196,7 @@ impl Leadership {
     }
 
     /// A term for unit tests of leader work. It needs no elector, store or thread, and lasts until
-    /// [`step_down`](Self::step_down) or [`fail`](Self::fail), which end it before returning.
+    /// [`step_down`](Self::step_down) or [`fail`](Self::fail).
     ///
     /// # Examples
     ///
@@ -259,6 +260,7 @@ impl Leadership {
             Some(link) => (link.fail)(self.token, error),
             None => self.step_down(),
         }
+        self.shared.give_up(self.token);
     }
 
     /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.

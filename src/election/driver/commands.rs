@@ -102,7 +102,7 @@ impl Commands {
         let (terms, looks, failures) = (self.clone(), self.clone(), self.clone());
         let look = Box::new(move |done| looks.send(Command::Look { done }));
         let fail = Box::new(move |token, error| failures.send_surely(Command::Fail { token, error }));
-        let shared = SharedState::new(move |token| terms.send(Command::EndTerm { token }));
+        let shared = SharedState::new(move |token| terms.send_surely(Command::EndTerm { token }));
         Arc::new(shared.with_link(DriverLink { group, look, fail, common }))
     }
 }

@@ -304,3 +304,17 @@ fn a_guard_is_refused_or_seen_by_the_step_that_ends_its_term() {
         assert_eq!(is_woken.is_set(), was_guarded);
     });
 }
+
+#[test]
+fn no_renewal_brings_back_a_term_that_was_given_up() {
+    explore("giving up", || {
+        let (shared, leadership) = led();
+        let user = thread::spawn(move || {
+            leadership.step_down();
+            assert!(!leadership.is_valid() && has_fired(&leadership));
+        });
+        assert!(shared.renew_term(at(0), at(20)), "the driver must not take it for expired");
+        join([user]);
+        assert!(!shared.is_leader());
+    });
+}

@@ -78,13 +78,15 @@ pub(super) struct ProvenTerm {
     pub(super) token: u64,
     pub(super) since: Instant,
     pub(super) deadline: Instant,
+    /// When the user gave the term up. The driver ends it soon after.
+    given_up_at: Option<Instant>,
     /// The job's last sign of life. In the future while it sleeps.
     pub(super) alive_at: Instant,
     /// Whether silence counts as a hang, if there is a heartbeat.
     pub(super) is_watched: bool,
     /// The wakers of [`Leadership::ended`], by future. They are user code, so none is cloned, called or dropped under the lock.
     wakers: BTreeMap<u64, Waker>,
-    /// Dropping the sender notifies [`Leadership::lost`]. That must happen after `term` was set to `None`.
+    /// Dropping the sender notifies [`Leadership::lost`]. The term must be invalid by then.
     pub(super) lost: (Sender<()>, Receiver<()>),
 }
 
@@ -109,11 +111,24 @@ impl Guards {
 impl ProvenTerm {
     pub(super) fn new(token: u64, deadline: Instant) -> Self {
         let (since, wakers) = (Instant::now(), BTreeMap::new());
-        Self { token, since, deadline, alive_at: since, is_watched: false, wakers, lost: bounded(0) }
+        Self {
+            token,
+            since,
+            deadline,
+            given_up_at: None,
+            alive_at: since,
+            is_watched: false,
+            wakers,
+            lost: bounded(0),
+        }
+    }
+
+    fn ends_at(&self) -> Instant {
+        self.given_up_at.unwrap_or(self.deadline)
     }
 
     fn remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.ends_at().saturating_duration_since(Instant::now())
     }
 }
 
@@ -145,7 +160,7 @@ impl ElectorState {
     }
 
     fn valid_term(&self) -> Option<&ProvenTerm> {
-        self.term.as_ref().filter(|term| Instant::now() < term.deadline)
+        self.term.as_ref().filter(|term| Instant::now() < term.ends_at())
     }
 }
 
@@ -258,16 +273,27 @@ impl SharedState {
         self.lock().term.as_ref().map(|term| term.deadline)
     }
 
+    /// Makes a term invalid on every thread. The driver must already have been asked to end it.
+    pub(super) fn give_up(&self, token: u64) {
+        let mut state = self.lock();
+        let now = Instant::now();
+        let Some(term) = state.term_with(token).filter(|term| now < term.ends_at()) else { return };
+        term.given_up_at = Some(now);
+        // Disconnects the channel that the job holds.
+        term.lost = bounded(0);
+        (state.has_ended_early, state.status.role) = (true, Role::Releasing);
+    }
+
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
     pub(crate) fn end_term(&self) -> Instant {
         let mut state = self.lock();
-        state.has_ended_early = state.valid_term().is_some();
+        state.has_ended_early |= state.valid_term().is_some();
         let now = Instant::now();
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;
         let term = state.term.take();
         drop(state);
-        let ended_at = term.as_ref().map_or(now, |term| term.deadline.min(now));
+        let ended_at = term.as_ref().map_or(now, |term| term.ends_at().min(now));
         self.announce_end(term);
         ended_at
     }
