@@ -174,18 +174,24 @@ impl Options {
             return refuse(format!("heartbeat ({max_silence:?}) must be at least {SHORTEST_SILENCE:?}"));
         }
         let safety_margin = self.safety_margin.unwrap_or(ttl / 20);
+        let advice = || match ttl_for(self.safety_margin, self.jitter, ttl) {
+            Some(ttl) => format!("a ttl of {ttl:?} would work"),
+            None => "no ttl fits this safety margin and jitter".to_owned(),
+        };
         if safety_margin < ttl / 50 || safety_margin > ttl / 4 {
             return refuse(format!(
-                "safety margin ({safety_margin:?}) must be from a fiftieth ({:?}) to a quarter ({:?}) of ttl ({ttl:?})",
+                "safety margin ({safety_margin:?}) must be from a fiftieth ({:?}) to a quarter ({:?}) of ttl ({ttl:?}); {}",
                 ttl / 50,
                 ttl / 4,
+                advice(),
             ));
         }
         if self.jitter.saturating_add(safety_margin) > ttl / 4 {
             return refuse(format!(
-                "jitter ({:?}) and safety margin ({safety_margin:?}) together must be at most a quarter ({:?}) of ttl ({ttl:?})",
+                "jitter ({:?}) and safety margin ({safety_margin:?}) together must be at most a quarter ({:?}) of ttl ({ttl:?}); {}",
                 self.jitter,
                 ttl / 4,
+                advice(),
             ));
         }
         Ok(Timing {
@@ -228,6 +234,17 @@ impl Timing {
     pub(crate) fn release_limit(&self) -> Duration {
         self.call_limit * 2
     }
+}
+
+/// The ttl closest to `near` that allows this jitter and safety margin, or the default margin.
+pub(crate) fn ttl_for(safety_margin: Option<Duration>, jitter: Duration, near: Duration) -> Option<Duration> {
+    let (shortest, longest) = match safety_margin {
+        Some(margin) => (margin.saturating_add(jitter).saturating_mul(4), margin.saturating_mul(50)),
+        None => (jitter.saturating_mul(5), LONGEST_TTL),
+    };
+    let shortest = whole_millis(shortest.saturating_add(Duration::from_nanos(999_999))).max(SHORTEST_TTL);
+    let longest = whole_millis(longest).min(LONGEST_TTL);
+    (shortest <= longest).then(|| near.clamp(shortest, longest))
 }
 
 fn refuse(message: String) -> Result<Timing, Error> {
@@ -327,6 +344,19 @@ mod tests {
             for part in *parts {
                 assert!(error.to_string().contains(part), "{error} lacks {part:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_refused_safety_margin_or_jitter_names_a_ttl_that_works() {
+        let cases =
+            [(Some(3000), 5, 12_020), (Some(1250), 5, 5020), (Some(20), 5, 1000), (None, 2000, 10_000)];
+        for (margin, jitter, ttl) in cases {
+            let (safety_margin, jitter, ttl) = (margin.map(|it| it * MS), jitter * MS, ttl * MS);
+            let options = Options { safety_margin, jitter, ..Options::default() };
+            let error = options.check().expect_err("the default ttl does not fit").to_string();
+            assert!(error.ends_with(&format!("a ttl of {ttl:?} would work")), "{error}");
+            Options { ttl, ..options }.check().expect("the named ttl fits");
         }
     }
 
