@@ -13,6 +13,7 @@ pub(crate) fn main() {
     let signal = termination();
     let elector = Elector::builder(format!("redis://127.0.0.1:{port}"), group)
         .on_promote(|_| announce_promotion())
+        .on_demote(|_| {})
         // The parent fails on an unexpected line.
         .on_error(|error| println!("error: {error}"))
         .start()

@@ -1,63 +1,34 @@
 //! Configures and starts an elector.
 
 use std::fmt;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
-
-use super::driver::{
-    CallbackGuard, Command, Driver, Election, ElectionCallbacks, ElectorId, EventSenders, LeaderWork,
-    PromotionSignal, ReportCallbacks, Reports, SUBSCRIPTION_CAPACITY, Thread, ThreadRole, WorkFunction,
-    WorkResult,
-};
-use super::elector::{Elector, ElectorThreads};
+use super::driver::{CallbackWait, EventSenders, WorkResult};
+use super::elector::Elector;
 use super::error::Error;
 use super::event::Demotion;
-use super::identity::Identity;
 use super::key::Group;
 use super::kind::GroupKind;
-use super::leadership::{CommonState, Leadership};
-use super::options::{Options, RenewErrorPolicy, Strict};
+use super::leadership::Leadership;
+use super::options::{RenewErrorPolicy, Strict};
+use super::runtime::{Runtime, Settings, Started};
 use super::status::Leader;
 use super::store::LeaseStore;
-
-/// The number of the only election that an elector's driver runs.
-const ELECTION: u64 = 0;
 
 /// Configures an [`Elector`]; made by [`Elector::builder`].
 ///
 /// Every duration is accepted here. [`start`](Builder::start) checks them all.
 #[must_use = "a builder does nothing before start()"]
 pub struct Builder {
-    store: Result<Box<dyn LeaseStore>, Error>,
-    group: String,
+    settings: Settings,
     kind: GroupKind,
-    identity: Identity,
-    is_candidate: bool,
     priority: i64,
-    options: Options,
-    callbacks: ElectionCallbacks,
-    report_callbacks: ReportCallbacks,
-    leader_work: Option<WorkFunction>,
 }
 
 impl Builder {
     pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
-        let (options, callbacks) = (Options::default(), ElectionCallbacks::default());
-        Self {
-            store,
-            group,
-            kind: GroupKind::Election,
-            identity: Identity::default(),
-            is_candidate: true,
-            priority: 0,
-            options,
-            callbacks,
-            report_callbacks: ReportCallbacks::default(),
-            leader_work: None,
-        }
+        Self { settings: Settings::new(store, group), kind: GroupKind::Election, priority: 0 }
     }
 
     /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
@@ -65,7 +36,7 @@ impl Builder {
     ///
     /// Defaults to 5 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.options.ttl = ttl;
+        self.settings.options.ttl = ttl;
         self
     }
 
@@ -74,7 +45,7 @@ impl Builder {
     ///
     /// Defaults to 6 s.
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.options.wait = wait;
+        self.settings.options.wait = wait;
         self
     }
 
@@ -83,16 +54,17 @@ impl Builder {
     ///
     /// Defaults to 5 ms.
     pub fn jitter(mut self, jitter: Duration) -> Self {
-        self.options.jitter = jitter;
+        self.settings.options.jitter = jitter;
         self
     }
 
     /// How long before the lease expires the leader stops claiming it. This covers clocks that run at different rates,
-    /// and gives leader work time to stop. From a fiftieth to a quarter of ttl.
+    /// and gives leader work and [`on_demote`](Self::on_demote) time to stop.
+    /// From a fiftieth to a quarter of ttl.
     ///
     /// Defaults to a twentieth of ttl.
     pub fn safety_margin(mut self, margin: Duration) -> Self {
-        self.options.safety_margin = Some(margin);
+        self.settings.options.safety_margin = Some(margin);
         self
     }
 
@@ -100,7 +72,7 @@ impl Builder {
     ///
     /// Defaults to [`RenewErrorPolicy::Demote`].
     pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
-        self.options.renew_error = policy;
+        self.settings.options.renew_error = policy;
         self
     }
 
@@ -108,7 +80,7 @@ impl Builder {
     ///
     /// Defaults to not strict.
     pub fn strict(mut self, strict: Strict) -> Self {
-        self.options.strict = Some(strict);
+        self.settings.options.strict = Some(strict);
         self
     }
 
@@ -118,7 +90,7 @@ impl Builder {
     ///
     /// Defaults to no name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.identity.name = Some(name.into());
+        self.settings.identity.name = Some(name.into());
         self
     }
 
@@ -129,7 +101,7 @@ impl Builder {
     ///
     /// Defaults to none.
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
-        self.identity.metadata = Some(metadata.into());
+        self.settings.identity.metadata = Some(metadata.into());
         self
     }
 
@@ -138,7 +110,7 @@ impl Builder {
     ///
     /// Defaults to `true`.
     pub fn candidate(mut self, is_candidate: bool) -> Self {
-        self.is_candidate = is_candidate;
+        self.settings.is_candidate = is_candidate;
         self
     }
 
@@ -189,7 +161,7 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.leader_work = Some(Arc::new(work));
+        self.settings.work = Some(Arc::new(move |_, leadership| work(leadership)));
         self
     }
 
@@ -198,20 +170,24 @@ impl Builder {
     ///
     /// Defaults to ttl.
     pub fn grace_period(mut self, grace_period: Duration) -> Self {
-        self.options.grace_period = Some(grace_period);
+        self.settings.options.grace_period = Some(grace_period);
         self
     }
 
     /// Takes the lease from a job that hangs: an instance leads only while its job calls [`Leadership::alive`] at least
-    /// this often. Time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
+    /// this often. The job's own time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
     ///
     /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
     /// leads as soon as the leader work, guards and awaited callbacks have ended, and otherwise within one ttl. This instance
     /// contends again one `wait` after they have ended.
     ///
     /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
-    /// from its first call of `alive()`, and in this instance's later terms from the promotion. Until that call the option
-    /// does nothing, which is logged once as a warning. To have `on_promote` watched, call `alive()` at its start.
+    /// from its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
+    /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
+    ///
+    /// `alive()` counts from any thread, but one thread's sleep does not excuse another's hang. A thread sets the job's
+    /// pace if it runs the leader work, or calls both `alive()` and `sleep()`. Only the sleep of the last such thread to
+    /// call either counts. Until a thread that still runs is known to belong to the job, every sleep counts.
     ///
     /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
     ///
@@ -234,22 +210,18 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn heartbeat(mut self, max_silence: Duration) -> Self {
-        self.options.max_silence = Some(max_silence);
+        self.settings.options.max_silence = Some(max_silence);
         self
     }
 
-    /// Sets a callback for promotions.
+    /// Sets a callback for promotions. It should start the job on another thread, and return.
     ///
     /// If it panics, the term fails and another instance takes over. A job that it starts should hold a
     /// [guard](Leadership::hold_release), so that a panic there does the same, and pass its errors to [`Leadership::fail`].
     ///
-    /// One thread calls this and [`on_demote`](Self::on_demote), in the order of the events. A slow callback has no effect on
-    /// the election, unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Any callback may call
-    /// [`Elector::step_down`] and [`Elector::stop`].
-    ///
-    /// Each reported promotion is followed by its demotion. If the callbacks fall more than 256 events behind, they go on
-    /// with the present state. Terms that began and ended in between are not reported. If only the end of a term was
-    /// missed, its reason is [`Lost`](super::Reason::Lost).
+    /// One thread calls this and [`on_demote`](Self::on_demote), in pairs and in order. Neither is called for a term whose
+    /// lease may already be another's when its turn comes. Any callback may call [`Elector::step_down`] and
+    /// [`Elector::stop`].
     ///
     /// Defaults to no callback.
     ///
@@ -276,38 +248,43 @@ impl Builder {
     /// elector.stop()?;
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
-    pub fn on_promote(mut self, callback: impl FnMut(Leadership) + Send + 'static) -> Self {
-        self.callbacks.on_promote = Some(Box::new(callback));
+    pub fn on_promote(mut self, mut callback: impl FnMut(Leadership) + Send + 'static) -> Self {
+        self.settings.callbacks.on_promote = Some(Box::new(move |_, leadership| callback(leadership)));
         self
     }
 
-    /// Sets a callback for demotions; see [`on_promote`](Self::on_promote).
+    /// Sets a callback for demotions. It should stop what [`on_promote`](Self::on_promote) has started.
     ///
-    /// If it stops a job, set [`wait_for_callbacks`](Self::wait_for_callbacks). Otherwise the next leader can start the
-    /// job while this callback is still stopping it.
+    /// The release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
+    /// shorter, and then goes ahead. A slower clean-up is reported as an [`Overrun`](super::ErrorKind::Overrun), with the
+    /// settings that would cover it.
+    ///
+    /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is reported, too. Until it
+    /// returns, [`Elector::health`] fails, and this instance does not contend.
     ///
     /// Defaults to no callback.
-    pub fn on_demote(mut self, callback: impl FnMut(Demotion) + Send + 'static) -> Self {
-        self.callbacks.on_demote = Some(Box::new(callback));
+    pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
+        self.settings.callbacks.on_demote = Some(Box::new(move |_, demotion| callback(demotion)));
         self
     }
 
-    /// Releases the lease only after [`on_demote`](Self::on_demote) has returned, so that the next leader's `on_promote`
-    /// comes after it.
+    /// Changes how long a release waits for [`on_promote`](Self::on_promote) and [`on_demote`](Self::on_demote).
     ///
-    /// The callbacks get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at once,
-    /// and the lease is renewed while `on_promote` and `on_demote` run. One
-    /// [`grace_period`](Self::grace_period) covers both. After that, an [`Overrun`](super::ErrorKind::Overrun) is
-    /// reported and the lease is left to expire. If that happens before `on_promote` was called, neither callback is
-    /// called for that term.
+    /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
+    /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
+    /// [`Overrun`](super::ErrorKind::Overrun) is reported and the lease is left to expire. An `on_demote` that panics
+    /// never finishes its clean-up, so [`Elector::health`] fails and this instance does not lead again.
     ///
-    /// Called from a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term and
-    /// return. The release follows `on_demote`. On any other thread they wait for `on_demote`, so a job that it joins must
-    /// call [`Leadership::step_down`] instead.
+    /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
+    /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call
+    /// [`Leadership::step_down`] instead.
     ///
-    /// Defaults to `false`: no callback ever delays a release or a stop.
+    /// With `false`, the callbacks only notify. They delay no release, are never reported as slow, and are also called for
+    /// terms that have long ended, unless they fall more than 256 calls behind.
+    ///
+    /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
-        self.callbacks.guard = waits.then(CallbackGuard::default);
+        self.settings.callbacks.wait = CallbackWait::explicit(waits);
         self
     }
 
@@ -319,7 +296,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
-        self.report_callbacks.on_new_leader = Some(Box::new(callback));
+        self.settings.report_callbacks.on_new_leader = Some(Box::new(callback));
         self
     }
 
@@ -330,7 +307,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
-        self.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
+        self.settings.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
         self
     }
 
@@ -341,7 +318,7 @@ impl Builder {
 
     #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
-        self.leader_work.is_some()
+        self.settings.work.is_some()
     }
 
     /// Checks the timing options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
@@ -350,9 +327,9 @@ impl Builder {
     ///
     /// [`Permanent`](super::ErrorKind::Permanent) if one is invalid.
     pub fn validate(&self) -> Result<(), Error> {
-        self.options.check()?;
-        Group::new(&self.group)?;
-        self.identity.check()
+        self.settings.options.check()?;
+        Group::new(&self.settings.group)?;
+        self.settings.identity.check()
     }
 
     /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
@@ -364,80 +341,22 @@ impl Builder {
     ///   breaks a rule. The message names the rule.
     /// - [`System`](super::ErrorKind::System) if the system refuses a thread or a file descriptor.
     pub fn start(self) -> Result<Elector, Error> {
-        let timing = self.options.check()?;
-        let group = Group::new(&self.group)?.with_kind(self.kind);
-        let id = self.identity.new_id()?;
-        let owner = ElectorId::new();
-        let store = self.store?;
-        let group = group.in_memory(store.is_in_memory()).with_candidate(&id);
-        let driver = Driver::start(owner, store)?;
-        let lookups = driver.lookups().clone();
-        let commands = driver.commands(ELECTION);
-        let guard = self.callbacks.guard.clone().filter(|_| !self.callbacks.is_empty());
-        let waits_for_callbacks = guard.is_some();
-        let (reports, common) = (Reports::default(), Arc::<CommonState>::default());
-        let errors = self.report_callbacks.on_error.is_some().then(|| reports.clone());
-        let (mut senders, receivers) = EventSenders::new(guard, errors);
-        // Closed without an election, the threads end.
-        let close = |_: &Error| {
-            driver.close();
-            reports.close();
-        };
-        let panics = commands.clone();
-        let on_panic = move |error| panics.send(Command::Report(error));
-        let mut callback_threads =
-            Vec::from_iter(self.report_callbacks.start(owner, &reports, on_panic).inspect_err(close)?);
-        let mut promotion = None;
-        if !self.callbacks.is_empty() || !callback_threads.is_empty() {
-            let (sender, events) = bounded(SUBSCRIPTION_CAPACITY);
-            senders.subscribe(sender);
-            let (callbacks, commands, reports) = (self.callbacks, commands.clone(), reports.clone());
-            let signal = PromotionSignal::new();
-            promotion = callbacks.on_promote.is_some().then(|| signal.clone());
-            let body = move || callbacks.run(&events, &commands, &signal, &reports);
-            callback_threads
-                .push(Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body).inspect_err(close)?);
-        }
-        let leader_work = LeaderWork::new(owner, commands.clone(), self.leader_work, promotion);
-        let shared = commands.shared_state(group.clone(), Arc::clone(&common));
-        let election = Election::new(
-            ELECTION,
-            group.clone(),
-            id.clone(),
-            timing,
-            Arc::clone(&shared),
-            senders,
-            leader_work.clone(),
-        );
-        driver.add(election.candidate(self.is_candidate).priority(self.priority));
-        driver.close();
-        let threads = ElectorThreads { driver: Some(driver), callbacks: callback_threads };
-        Ok(Elector {
-            shared,
-            commands,
-            receivers,
-            reports,
-            common,
-            group,
-            id,
-            timing,
-            owner,
-            leader_work,
-            waits_for_callbacks,
-            threads: Mutex::new(threads),
-            lookups,
-            is_outcome_reported: AtomicBool::new(false),
-            has_waited_in_vain: AtomicBool::new(false),
-        })
+        let is_candidate = self.settings.is_candidate;
+        let Started { runtime, stopper, .. } = Runtime::start(self.settings)?;
+        let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
+        let (senders, receivers) = EventSenders::new();
+        let election = runtime
+            .add(group, Arc::default(), senders, |it| it.candidate(is_candidate).priority(self.priority));
+        Ok(Elector { stopper, runtime, election, receivers })
     }
 }
 
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder")
-            .field("group", &self.group)
-            .field("name", &self.identity.name)
-            .field("options", &self.options)
+            .field("group", &self.settings.group)
+            .field("name", &self.settings.identity.name)
+            .field("options", &self.settings.options)
             .finish_non_exhaustive()
     }
 }

@@ -20,9 +20,11 @@
 //! one. An [`Elector`](super::Elector) has a single election; [`Shards`](super::Shards) has one for each shard.
 
 mod callbacks;
+mod calls;
 mod commands;
 mod election;
 mod events;
+mod handle;
 mod inbox;
 mod leader_work;
 mod listener;
@@ -34,19 +36,21 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-pub(crate) use callbacks::{CallbackGuard, ElectionCallbacks, PromotionSignal, promote};
+pub(crate) use callbacks::Callbacks;
+pub(crate) use calls::{CallQueue, CallbackWait};
 pub(crate) use commands::{Command, Commands, ElectionId, Subscriber};
 pub(crate) use election::Election;
 pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
+pub(crate) use handle::ElectionHandle;
 pub use leader_work::WorkResult;
 pub(crate) use leader_work::{LeaderWork, WorkFunction};
-pub(crate) use reports::{ReportCallbacks, Reports};
-use thread::CountGuard;
+pub(crate) use reports::{ReportCallbacks, Reports, ReportsOpen};
+#[cfg(test)]
+pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::{ElectorId, Thread, ThreadRole};
 pub(crate) use warnings::Warnings;
 
@@ -54,10 +58,11 @@ use super::error::Error;
 use super::key::Group;
 use super::machine::{Input, Moment};
 use super::status::Inspection;
-use super::store::{Action, Answer, LeaseOperation, LeaseStore, ListenerEvent, Session};
+use super::store::{Action, Answer, LeaseOperation, Listener, ListenerEvent, Session};
 use crate::clock::Instant;
 use crate::log;
-use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Outcome, Waker};
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
+use calls::CallProgress;
 use election::StoreOrder;
 use inbox::{Inbox, Messages, inbox};
 use listener::ListenerThread;
@@ -68,17 +73,18 @@ const INBOX: usize = 1024;
 /// The most operations in one pipeline. Each carries its script, so this bounds the memory of a request.
 const LARGEST_BATCH: usize = 512;
 
-/// How often to look whether a slow subscriber reads again: nothing else says so.
+/// How long the driver may take to answer that it goes on.
+pub(crate) const PING_LIMIT: Duration = Duration::from_secs(1);
+
+/// How often to check on a subscriber or a callback that is behind.
 const LAG_CHECK: Duration = Duration::from_millis(100);
 
 /// What wakes the driver's thread.
 pub(crate) enum Message {
     Add(Box<Election>),
-    /// No further election will come: end with the last one.
-    Close,
     Command(ElectionId, Command),
-    /// Stop all elections.
-    StopAll,
+    /// Stop all elections, and end with the last one.
+    Stop,
     /// Answer, to show that all earlier messages have been handled.
     Ping(Sender<()>),
     /// Listen on this group's channel. Without the permission, try again after this time.
@@ -95,75 +101,47 @@ pub(crate) enum Message {
 /// refused. It runs on the driver's thread, so it must not wait.
 type Watcher = dyn Fn(Result<(), CallError>) + Send;
 
-/// Reaches a driver as a whole, from any thread.
-pub(crate) struct DriverHandle(Inbox<Message>);
-
-impl DriverHandle {
-    /// Whether the driver has handled all earlier messages within the limit.
-    pub(crate) fn ping(&self, limit: Duration) -> bool {
-        let (until, (done, answer)) = (Instant::now() + limit, bounded(1));
-        self.0.send_timeout(Message::Ping(done), limit).is_ok()
-            && answer.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok()
-    }
-
-    /// Stops all elections, unless the driver's inbox is full.
-    pub(crate) fn try_stop_all(&self) {
-        self.0.send_timeout(Message::StopAll, Duration::ZERO).ok();
-    }
-}
-
-/// Owns the threads.
+/// Reaches the driver from any thread.
 pub(crate) struct Driver {
     inbox: Inbox<Message>,
-    /// Joins the others before it ends.
-    thread: Thread,
-    /// How many threads run, but for this one.
-    others: Arc<AtomicUsize>,
-    lookups: Lookups,
+    ended: Receiver<()>,
 }
 
 impl Driver {
     /// Starts the threads. They do nothing before an election is added.
-    pub(crate) fn start(elector: ElectorId, store: Box<dyn LeaseStore>) -> Result<Self, Error> {
+    pub(crate) fn start(
+        elector: ElectorId,
+        session: Box<dyn Session>,
+        listener: Box<dyn Listener>,
+        calls: Option<Arc<CallQueue>>,
+        reports_open: ReportsOpen,
+    ) -> Result<(Self, Vec<Thread>), Error> {
         let (inbox, messages) = inbox(INBOX);
-        let others = Arc::default();
-        let (session, listener) = store.open_with_listener().map_err(Error::session)?;
-        let lookups = session.lookups();
-        let io = IoThread::start(elector, session, &inbox, &others)?;
+        let (io, io_thread) = IoThread::start(elector, session, &inbox)?;
         let of_listener = inbox.clone();
         let report = move |event| of_listener.send(Message::Listener(event)).is_ok();
-        let listener = ListenerThread::start(elector, listener, report, &others)?;
+        let (listener, listener_thread) = ListenerThread::start(elector, listener, report)?;
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-driver", move || {
-            Loop::new(messages, io, listener).run();
+            Loop::new(messages, io, listener, calls).run();
+            drop(reports_open);
         })?;
-        Ok(Self { inbox, thread, others, lookups })
+        Ok((Self { inbox, ended: thread.ended() }, vec![thread, io_thread, listener_thread]))
     }
 
-    /// How many threads run until [`join`](Self::join) succeeds.
-    pub(crate) fn threads(&self) -> usize {
-        1 + self.others.load(Ordering::Acquire)
-    }
-
-    /// The look-ups of the first session and of the listener.
-    pub(crate) fn lookups(&self) -> &Lookups {
-        &self.lookups
+    /// Whether the driver has handled all earlier messages within the limit.
+    pub(crate) fn ping(&self, limit: Duration) -> bool {
+        let (until, (done, answer)) = (Instant::now() + limit, bounded(1));
+        self.inbox.send_timeout(Message::Ping(done), limit).is_ok()
+            && answer.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok()
     }
 
     /// Sends commands to the election with this number, which may be added later.
     pub(crate) fn commands(&self, election: ElectionId) -> Commands {
         let inbox = self.inbox.clone();
+        // Whoever waits for an answer learns from the dropped command that the driver has ended.
         Commands::new(move |command, limit| {
-            let message = Message::Command(election, command);
-            // Whoever waits for an answer learns from the dropped command that the driver has ended.
-            match limit {
-                Some(limit) => inbox.send_timeout(message, limit).ok(),
-                None => inbox.send(message).ok(),
-            };
+            _ = inbox.send_timeout(Message::Command(election, command), limit)
         })
-    }
-
-    pub(crate) fn handle(&self) -> DriverHandle {
-        DriverHandle(self.inbox.clone())
     }
 
     /// Passes the notifications of `group` to `watcher`. The elections of this driver then get none.
@@ -172,9 +150,9 @@ impl Driver {
     }
 
     /// Stops all elections, and lets the threads end with the last one.
-    pub(crate) fn stop_all(&self) {
-        self.inbox.send(Message::StopAll).ok();
-        self.close();
+    /// Waits at most `limit` for room in the inbox.
+    pub(crate) fn stop(&self, limit: Duration) {
+        self.inbox.send_timeout(Message::Stop, limit).ok();
     }
 
     /// Begins an election.
@@ -189,27 +167,16 @@ impl Driver {
         self.inbox.send(Message::IoCrashed).ok();
     }
 
-    /// Lets the threads end with the last election.
-    pub(crate) fn close(&self) {
-        self.inbox.send(Message::Close).ok();
-    }
-
-    /// Disconnects when all threads have ended.
+    /// Disconnects when the driver has ended.
     pub(crate) fn ended(&self) -> Receiver<()> {
-        self.thread.ended()
-    }
-
-    /// Waits for all threads to end.
-    pub(crate) fn join(self) {
-        self.thread.join();
+        self.ended.clone()
     }
 }
 
-/// A thread that executes batches of operations, one at a time.
+/// A thread that executes batches of operations, one at a time. Dropping this ends it after the present batch.
 struct IoThread {
     batches: Sender<(Vec<LeaseOperation>, Deadline)>,
     waker: Waker,
-    thread: Thread,
     /// The batch that it executes now.
     current: Option<(Vec<QueuedOperation>, Deadline)>,
 }
@@ -219,13 +186,11 @@ impl IoThread {
         elector: ElectorId,
         mut session: Box<dyn Session>,
         inbox: &Inbox<Message>,
-        count: &Arc<AtomicUsize>,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, Thread), Error> {
         let (batches, work) = bounded::<(Vec<LeaseOperation>, Deadline)>(1);
         let waker = session.waker();
-        let (answers, counted) = (inbox.clone(), CountGuard::new(count));
+        let answers = inbox.clone();
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-io", move || {
-            let _counted = counted;
             let crash = CrashReport(answers);
             for (operations, deadline) in work {
                 let results = session.execute(&operations, &deadline);
@@ -234,7 +199,7 @@ impl IoThread {
                 }
             }
         })?;
-        Ok(Self { batches, waker, thread, current: None })
+        Ok((Self { batches, waker, current: None }, thread))
     }
 
     fn execute(&mut self, queued: Vec<QueuedOperation>) {
@@ -290,11 +255,21 @@ struct Loop {
     lagging: BTreeSet<ElectionId>,
     /// What is sent to the store as soon as the I/O thread is free.
     waiting: Vec<QueuedOperation>,
-    is_closed: bool,
+    calls: Option<Arc<CallQueue>>,
+    /// Whether a callback may be holding something up.
+    has_pending_calls: bool,
+    /// Whether a callback is stuck, so that no election contends.
+    is_blocked: bool,
+    is_stopping: bool,
 }
 
 impl Loop {
-    fn new(messages: Messages<Message>, io: IoThread, listener: ListenerThread) -> Self {
+    fn new(
+        messages: Messages<Message>,
+        io: IoThread,
+        listener: ListenerThread,
+        calls: Option<Arc<CallQueue>>,
+    ) -> Self {
         Self {
             messages,
             io,
@@ -305,12 +280,15 @@ impl Loop {
             alarms: BTreeSet::new(),
             lagging: BTreeSet::new(),
             waiting: Vec::new(),
-            is_closed: false,
+            calls,
+            has_pending_calls: false,
+            is_blocked: false,
+            is_stopping: false,
         }
     }
 
     fn run(mut self) {
-        while !(self.is_closed && self.elections.is_empty()) {
+        while !(self.is_stopping && self.elections.is_empty()) {
             match self.messages.recv_timeout(self.sleep(Instant::now())) {
                 Ok(message) => {
                     if !self.handle_message(message) {
@@ -322,21 +300,36 @@ impl Loop {
             }
             self.call_due();
             self.dispatch();
+            self.check_callbacks();
         }
-        // Nobody may wait to send something to this thread while it waits for them.
-        drop(self.messages);
-        drop(self.waiting);
-        // Without a sender of batches a thread ends. The deadline of its last batch is near.
-        drop(self.io.batches);
-        self.listener.end();
-        self.io.thread.join();
+    }
+
+    /// Reports a callback that is stuck, and makes all elections yield until it returns.
+    fn check_callbacks(&mut self) {
+        let Some(calls) = self.calls.as_ref().filter(|it| it.rules.wait != CallbackWait::Never) else {
+            return;
+        };
+        let CallProgress { is_pending, is_stuck, report } = calls.check_progress();
+        self.has_pending_calls = is_pending;
+        if let Some((election, error)) = report {
+            election.log(&error);
+            election.record(&error);
+            self.handle_message(Message::Command(election.number, Command::Announce(error)));
+        }
+        if std::mem::replace(&mut self.is_blocked, is_stuck) != is_stuck {
+            self.call_all(&Input::SetBlocked(is_stuck));
+            let yielding =
+                self.elections.values_mut().filter_map(|it| Some((it.number(), it.yield_unstarted_term()?)));
+            Vec::from_iter(yielding).into_iter().for_each(|(number, input)| self.call(number, input));
+            self.dispatch();
+        }
     }
 
     /// How long there is nothing to do.
     fn sleep(&self, now: Instant) -> Duration {
         let alarm = self.alarms.first().map_or(Instant::NEVER, |(at, _)| *at);
         let sleep = alarm.saturating_duration_since(now);
-        if self.lagging.is_empty() { sleep } else { sleep.min(LAG_CHECK) }
+        if self.lagging.is_empty() && !self.has_pending_calls { sleep } else { sleep.min(LAG_CHECK) }
     }
 
     /// Handles one message; false if the threads must end.
@@ -348,10 +341,15 @@ impl Loop {
                     self.listener.add(election.group(), election.wait());
                 }
                 self.elections.insert(number, election);
-                self.alarms.insert((Instant::now(), number));
+                self.call(
+                    number,
+                    if self.is_stopping { Input::Stop } else { Input::SetBlocked(self.is_blocked) },
+                );
             }
-            Message::Close => self.is_closed = true,
-            Message::StopAll => self.call_all(&Input::Stop),
+            Message::Stop => {
+                self.is_stopping = true;
+                self.call_all(&Input::Stop);
+            }
             // The caller may have timed out.
             Message::Ping(done) => _ = done.try_send(()),
             Message::Watch(group, retry_after, watcher) => {
@@ -542,5 +540,13 @@ impl Loop {
             // What the elections want next may be sent at once.
             self.dispatch();
         }
+    }
+}
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        // After a panic, the callbacks still get the demotions.
+        self.elections.clear();
+        self.calls.iter().for_each(|calls| calls.close());
     }
 }

@@ -295,6 +295,28 @@ impl Error {
         Self::new(ErrorKind::Overrun, message)
     }
 
+    pub(crate) fn callback_blocks_shards(since: Duration) -> Self {
+        let message = format!(
+            "on_promote has not returned within {since:.1?}, and the other shards start only then; \
+             run a long job with lead() or on its own thread"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    /// The callback of this name has held up a clean-up for longer than the grace period.
+    pub(crate) fn callback_stuck(callback: &str, token: u64, since: Duration) -> Self {
+        let message = format!(
+            "{callback} has not returned {since:.1?} after the term with token {token} ended, so the job may run twice; \
+             this instance does not contend until it returns; run a long job with lead() or on its own thread, \
+             and raise grace_period for a long clean-up"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    pub(crate) fn dropped_by_panic() -> Self {
+        Self::new(ErrorKind::Panicked, "the thread that owned the elector panicked")
+    }
+
     /// Whether this reports a panic of the callback of this name.
     pub(crate) fn is_panic_of(&self, callback: &str) -> bool {
         self.panicked == Some(callback)

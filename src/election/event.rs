@@ -19,7 +19,7 @@ pub enum Event {
     Demoted(Demotion),
     /// Another instance is known to hold the lease, or this one leads, or nobody is known to.
     LeaderChanged(Option<Leader>),
-    /// A store operation failed and will be tried again, a callback panicked, or the leader's job failed, hung or
+    /// A store operation failed and will be tried again, a callback panicked or was too slow, or the leader's job failed, hung or
     /// outlived its grace period.
     Error(Error),
     /// This subscription fell behind, and events were dropped here. The present state follows.
@@ -65,7 +65,8 @@ pub enum Reason {
     /// [`heartbeat`](super::Builder::heartbeat) permits.
     Silent,
     /// The leader's job failed: leader work returned an error, the job called [`fail`](Leadership::fail), or there was a
-    /// panic in leader work, in `on_promote` or under a guard.
+    /// panic in leader work, in `on_promote`, under a guard or on the thread that owned the elector. A job that cannot
+    /// start because a callback is stuck has failed, too.
     WorkFailed,
     /// The elector was stopped.
     Stopped,

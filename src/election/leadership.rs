@@ -1,6 +1,7 @@
 //! The proof of leadership: a token, and a deadline that every call compares with the clock.
 
 mod common;
+mod heartbeat;
 mod state;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use super::error::{Error, ErrorKind};
 use super::key::Group;
 use crate::clock::Instant;
 pub(crate) use common::CommonState;
+use heartbeat::Heartbeat;
 use state::ProvenTerm;
 pub(crate) use state::{DriverLink, SharedState};
 
@@ -86,7 +88,7 @@ impl Leadership {
     }
 
     /// Waits between two steps of your work. Returns earlier if the term ends. A
-    /// [`heartbeat`](super::Builder::heartbeat) does not count the wait as silence.
+    /// [`heartbeat`](super::Builder::heartbeat) does not count the job's own wait as silence.
     ///
     /// # Errors
     ///
@@ -108,7 +110,7 @@ impl Leadership {
     /// ```
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        self.alive_until(end);
+        self.with_heartbeat(|it| it.sleep_until(end));
         loop {
             self.check()?;
             let left = end.saturating_duration_since(Instant::now());
@@ -238,10 +240,10 @@ impl Leadership {
         self.shared.link.as_ref().map(|link| &link.group)
     }
 
-    /// A sign of life that, unlike [`alive`](Self::alive), does not make the heartbeat start watching.
-    pub(crate) fn alive_until(&self, end: Instant) {
+    /// Changes the term's heartbeat, unless the term has ended.
+    pub(crate) fn with_heartbeat(&self, change: impl FnOnce(&mut Heartbeat)) {
         if let Some(term) = self.shared.lock().term_with(self.token) {
-            term.alive_at = term.alive_at.max(end);
+            change(&mut term.heartbeat);
         }
     }
 
@@ -276,13 +278,16 @@ impl Leadership {
         let mut state = self.shared.lock();
         state.is_working = works;
         if let Some(term) = state.term_with(self.token) {
-            (term.is_watched, term.alive_at) = (works, Instant::now());
+            term.heartbeat.set_working(works);
         }
     }
 
     /// Whether the term lasts, or its lease is still kept for a handover.
     pub(crate) fn is_protected(&self) -> bool {
-        self.is_valid() || self.is_handing_over() && !self.lease_remaining().is_zero()
+        let state = self.shared.lock();
+        !state.lease_remaining(self.token).is_zero()
+            && state.status.overrun.is_none()
+            && state.outcome.is_none()
     }
 
     /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.

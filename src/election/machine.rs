@@ -89,6 +89,8 @@ pub(crate) enum Input {
     StepDownFailed { pause: Duration },
     /// Switches contention on or off. Switching it off ends the present term.
     SetCandidate(bool),
+    /// A callback is stuck, or no longer is. Meanwhile this instance does not contend, but keeps a term that it has.
+    SetBlocked(bool),
     /// The user ends the election.
     Stop,
 }
@@ -192,6 +194,10 @@ pub(crate) struct Machine {
     is_candidate: bool,
     /// Whether a guard holds the release back.
     is_guarded: bool,
+    /// Whether callbacks without a guard have yet to return for the latest term.
+    has_callbacks: bool,
+    /// See [`Input::SetBlocked`].
+    is_blocked: bool,
     /// A shard gets no release notifications, and does not keep track of the leader while it may not contend.
     is_shard: bool,
     /// How many looks have found no lease since the leader last changed.
@@ -258,7 +264,10 @@ struct Releasing {
     /// While leader work runs or a guard exists, and only then: when to report the next overrun. The first is at the end
     /// of the grace period.
     overrun_at: Option<Instant>,
-    /// How long not to contend once the leader work and the guards have ended. Set by a step-down or a failure.
+    /// While the release waits for callbacks without a guard: when it goes ahead anyway. The lease lasts until then
+    /// without a renewal.
+    callbacks_until: Option<Instant>,
+    /// How long not to contend once the clean-up has ended. Set by a step-down or a failure.
     pause: Duration,
     /// The leader work hangs, or has outlived its grace period, so the lease is not renewed for it any more.
     lets_expire: bool,
@@ -301,6 +310,8 @@ impl Machine {
             ranking: Ranking::default(),
             is_candidate: true,
             is_guarded: false,
+            has_callbacks: false,
+            is_blocked: false,
             is_shard: false,
             vacant_looks: 0,
             leader: None,
@@ -357,6 +368,7 @@ impl Machine {
                 self.step_down(now, pause, out);
             }
             Input::SetCandidate(is_candidate) => self.set_candidate(now, is_candidate, out),
+            Input::SetBlocked(is_blocked) => self.set_blocked(now, is_blocked),
             Input::Stop => self.stop(now, out),
         }
         // Others forward requests to the leader. An instance that named itself without leading would make them loop.
@@ -378,7 +390,7 @@ impl Machine {
                 Some(overrun_at) if !term.may_hold_lease => overrun_at,
                 Some(overrun_at) if term.lets_expire => overrun_at.min(if_idle(term.expires_at)),
                 Some(overrun_at) => overrun_at.min(if_idle(term.next)),
-                None => if_idle(term.next.min(term.expires_at)),
+                None => term.callbacks_until.unwrap_or(if_idle(term.next.min(term.expires_at))),
             },
             Phase::Stopped => return Instant::NEVER,
         };
@@ -435,6 +447,11 @@ impl Machine {
         self.is_guarded = is_guarded;
     }
 
+    /// Says whether callbacks without a guard have yet to return. Call this before [`handle`](Self::handle).
+    pub(crate) fn set_has_callbacks(&mut self, has_callbacks: bool) {
+        self.has_callbacks = has_callbacks;
+    }
+
     fn work_started(&mut self, token: u64) {
         match &mut self.phase {
             Phase::Leading(term) if term.token == token => term.has_work = true,
@@ -487,13 +504,23 @@ impl Machine {
             return;
         }
         if is_candidate {
-            self.failures = 0;
-            self.ask_soon(now);
-            // The answer to a look in flight must not postpone the first attempt.
-            self.notified_in_flight = self.asks_as_follower();
+            self.resume(now);
         } else {
             self.step_down(now, Duration::ZERO, out);
         }
+    }
+
+    fn set_blocked(&mut self, now: Moment, is_blocked: bool) {
+        if mem::replace(&mut self.is_blocked, is_blocked) && !is_blocked {
+            self.resume(now);
+        }
+    }
+
+    fn resume(&mut self, now: Moment) {
+        self.failures = 0;
+        self.ask_soon(now);
+        // The answer to a look in flight must not postpone the first attempt.
+        self.notified_in_flight = self.asks_as_follower();
     }
 
     fn stop(&mut self, now: Moment, out: &mut Vec<Effect>) {
@@ -503,6 +530,7 @@ impl Machine {
         self.end_term(now, Reason::Stopped, out);
         let grace_period = match &self.phase {
             Phase::Releasing(term) if term.overrun_at.is_some() => self.timing.grace_period,
+            Phase::Releasing(term) if term.callbacks_until.is_some() => self.timing.callback_limit(),
             _ => Duration::ZERO,
         };
         self.stop_by = Some(now.at + grace_period + self.timing.release_limit());
@@ -532,6 +560,7 @@ impl Machine {
             has_work: term.has_work,
             pause: if reason.is_failure() { wait } else { Duration::ZERO },
             overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
+            callbacks_until: self.has_callbacks.then_some(now.at + self.timing.callback_limit()),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
         // Trouble with the store says nothing about the job.
@@ -558,18 +587,7 @@ impl Machine {
 /// What is due at a moment.
 impl Machine {
     fn advance(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        if let Phase::Releasing(term) = &mut self.phase
-            && !term.has_work
-            && !self.is_guarded
-            && term.overrun_at.take().is_some()
-        {
-            term.next = now.at;
-            // A pause that passed during the clean-up would give no other instance a chance.
-            self.pause_until = self.pause_until.max(now.at + term.pause);
-            if term.reason.is_some_and(Reason::is_failure) {
-                self.failed_until = self.pause_until;
-            }
-        }
+        self.end_clean_up(now);
         if let Some(by) = self.stop_by
             && !matches!(self.phase, Phase::Stopped)
             && (now.at >= by || self.holds_no_lease() && !self.may_have_won)
@@ -611,6 +629,22 @@ impl Machine {
         }
     }
 
+    /// Lets the release go ahead once the leader work, the guards and the callbacks no longer hold it back.
+    fn end_clean_up(&mut self, now: Moment) {
+        let Phase::Releasing(term) = &mut self.phase else { return };
+        let was_cleaning_up = term.is_cleaning_up();
+        term.overrun_at.take_if(|_| !term.has_work && !self.is_guarded);
+        term.callbacks_until.take_if(|until| !self.has_callbacks || now.at >= *until);
+        if was_cleaning_up && !term.is_cleaning_up() {
+            term.next = now.at;
+            // A pause that passed during the clean-up would give no other instance a chance.
+            self.pause_until = self.pause_until.max(now.at + term.pause);
+            if term.reason.is_some_and(Reason::is_failure) {
+                self.failed_until = self.pause_until;
+            }
+        }
+    }
+
     /// An instance that is not going to contend releases what an unanswered acquire may have won.
     fn release_possible_win(&mut self, now: Moment) {
         let is_idle = matches!(self.phase, Phase::Following { .. }) && self.in_flight.is_none();
@@ -643,7 +677,7 @@ impl Machine {
             }
             return;
         }
-        if !is_idle {
+        if !is_idle || term.is_cleaning_up() {
             return;
         }
         let can_release = term.may_hold_lease;
@@ -699,7 +733,7 @@ impl Machine {
     }
 
     fn wants_lease(&self, now: Moment) -> bool {
-        self.is_candidate && self.stop_by.is_none() && now.at >= self.pause_until
+        self.is_candidate && !self.is_blocked && self.stop_by.is_none() && now.at >= self.pause_until
     }
 
     fn contends_from(&self) -> Instant {
@@ -707,7 +741,7 @@ impl Machine {
     }
 
     fn resumes_at(&self) -> Instant {
-        self.cooldown_until.max(self.pause_until)
+        if self.is_blocked { Instant::NEVER } else { self.cooldown_until.max(self.pause_until) }
     }
 
     /// Follows, and asks the store next at `next`: no later than when this instance may contend again.
@@ -1184,6 +1218,10 @@ impl HeldLease {
 }
 
 impl Releasing {
+    fn is_cleaning_up(&self) -> bool {
+        self.overrun_at.is_some() || self.callbacks_until.is_some()
+    }
+
     /// The release of a lease that no listener has heard of.
     fn new(token: u64, ended_at: Instant, expires_at: Instant) -> Self {
         Self {
@@ -1196,6 +1234,7 @@ impl Releasing {
             expires_at,
             has_work: false,
             overrun_at: None,
+            callbacks_until: None,
             pause: Duration::ZERO,
             lets_expire: false,
             needs_verifying: false,

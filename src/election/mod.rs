@@ -35,6 +35,7 @@ mod observer;
 mod options;
 mod periodic;
 mod record;
+mod runtime;
 mod shards;
 mod status;
 mod store;

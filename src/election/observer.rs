@@ -12,6 +12,7 @@ use super::status::{Leader, Status};
 ///
 /// [The guide](crate::guide::following) has an example.
 #[derive(Debug)]
+#[must_use = "dropping an observer stops it; keep it in a variable"]
 pub struct Observer(Elector);
 
 impl Builder {

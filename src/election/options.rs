@@ -230,6 +230,11 @@ impl Timing {
         self.retry_limit() / 4
     }
 
+    /// How long a release waits for callbacks by default. A lease outlasts its term by this much without any renewal.
+    pub(crate) fn callback_limit(&self) -> Duration {
+        self.safety_margin.min(self.grace_period)
+    }
+
     /// How long releasing a lease may take: one call limit for the request in flight, and one for the release.
     pub(crate) fn release_limit(&self) -> Duration {
         self.call_limit * 2

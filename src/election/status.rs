@@ -30,7 +30,7 @@ pub struct Status {
     pub renewed_at: Option<Instant>,
     /// Since when the store has answered no request, or refused all. `None` if it has answered the last one.
     pub failing_since: Option<Instant>,
-    /// While leader work, a guard or an awaited callback outlives its grace period: the token of its term, and when that term ended.
+    /// While leader work, a guard or a callback outlives its grace period: the token of its term, and when that term ended.
     pub overrun: Option<(u64, Instant)>,
     /// What has happened since the elector started.
     pub counters: Counters,
@@ -45,7 +45,7 @@ pub enum Role {
     Follower,
     /// It leads.
     Leader,
-    /// Its term has ended. It waits for its leader work and guards, and releases the lease.
+    /// Its term has ended. It waits for its leader work, guards and callbacks, and releases the lease.
     Releasing,
     /// The elector has ended.
     Stopped,

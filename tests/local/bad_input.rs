@@ -26,7 +26,7 @@ fn an_instance_without_a_name_of_its_own_is_refused_only_if_it_was_to_have_one()
         assert!(error.to_string().contains("hold"), "{error}");
     }
     for name in ["holder", "x/hold"] {
-        builder().name(name).start().expect("a good name");
+        drop(builder().name(name).start().expect("a good name"));
     }
     // Without a name, the id is random. Several instances may have the same name.
     let nameless = [builder(), builder()].map(|builder| builder.start().expect("good options"));

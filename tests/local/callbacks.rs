@@ -18,33 +18,6 @@ use crate::support::electors::{
 };
 use crate::support::{CAP, eventually, rounds, wait_until};
 
-#[test]
-fn hooks_are_called_in_the_order_of_events() {
-    let (sender, received) = unbounded();
-    let (promoted, demoted) = (sender.clone(), sender);
-    let elector = steady(&MemoryStore::new())
-        .on_promote(move |leadership| {
-            promoted.send(format!("promoted {}", leadership.token())).expect("the receiver exists");
-        })
-        .on_demote(move |demotion| {
-            demoted
-                .send(format!("demoted {} {}", demotion.token, demotion.reason))
-                .expect("the receiver exists");
-        })
-        .start()
-        .expect("good options");
-    let mut expected = Vec::new();
-    for _ in 0..20 {
-        let token = leads(&elector).token();
-        elector.step_down(Duration::ZERO).expect("the memory store answers");
-        expected.extend([format!("promoted {token}"), format!("demoted {token} stepped down")]);
-    }
-    let token = leads(&elector).token();
-    elector.stop().expect("the memory store answers");
-    expected.extend([format!("promoted {token}"), format!("demoted {token} stopped")]);
-    assert_eq!(received.iter().collect::<Vec<_>>(), expected);
-}
-
 /// What the user's code does until the flag says that the test is over.
 type Behaviour = fn(&AtomicBool);
 

@@ -69,6 +69,6 @@ fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
 #[test]
 fn metadata_above_the_limit_is_refused() {
     let start = |length| api(&MemoryStore::new()).metadata("x".repeat(length)).start();
-    start(1024).expect("at the limit");
+    drop(start(1024).expect("at the limit"));
     assert!(start(1025).expect_err("too long").to_string().contains("1025 bytes"));
 }

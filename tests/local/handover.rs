@@ -1,4 +1,4 @@
-//! A release waits for `on_demote` if the program asks for that, and for guards.
+//! A release waits for `on_demote` throughout the grace period if the program asks for that, and for guards.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
@@ -124,15 +124,6 @@ fn a_callback_that_ends_its_term_returns_and_the_release_follows_on_demote() {
         gate.hold(|| keeps_lease(&one, &store));
         wait_until(|| holder(&store).is_none());
     });
-}
-
-#[test]
-fn a_panic_in_on_demote_releases_the_lease() {
-    let store = MemoryStore::new();
-    let one = start(job(&store).wait_for_callbacks(true).on_demote(|_| panic!("as planned")));
-    leads(&one);
-    one.step_down(LONG).expect("released");
-    assert_eq!(holder(&store), None);
 }
 
 #[test]

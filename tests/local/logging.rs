@@ -216,3 +216,27 @@ fn messages_that_a_blocked_logger_has_no_room_for_are_counted() {
         assert_eq!(level_of("log messages, because the logger was blocked"), Level::Warn);
     });
 }
+
+#[test]
+fn a_stop_from_an_awaited_callback_waits_for_the_last_log_lines() {
+    in_own_process(|| {
+        log::set_logger(&BLOCKING).expect("the process has no other logger");
+        log::set_max_level(LevelFilter::Info);
+        // A stop gives up on a logger that a busy machine holds up, so one success is enough.
+        wait_until(|| {
+            let ((handle, own), (sender, outcome)) = (unbounded::<Elector>(), unbounded());
+            let blocked = BLOCKING.0.lock();
+            let builder = steady(&MemoryStore::new()).wait_for_callbacks(true).on_promote(move |_| {
+                let elector = own.recv().expect("the test sends it");
+                sender.send(elector.stop()).ok();
+            });
+            let elector = builder.start().expect("it starts");
+            let leadership = leads(&elector);
+            handle.send(elector).expect("the callback waits");
+            leadership.lost().recv_timeout(CAP).ok();
+            let has_waited = outcome.recv_timeout(100 * MS).is_err();
+            drop(blocked);
+            has_waited && outcome.recv_timeout(CAP).expect("stop() returns").is_ok()
+        });
+    });
+}

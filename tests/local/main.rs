@@ -6,6 +6,7 @@ mod support;
 mod bad_input;
 mod callbacks;
 mod command_line;
+mod contract;
 mod demo;
 mod ended;
 mod failing_jobs;

@@ -177,7 +177,7 @@ fn no_instance_is_called_what_a_parked_lease_is_known_by() {
     let named = Elector::builder(MemoryStore::new(), "group").name("hold").start();
     let error = named.expect_err("a parked lease would look the same");
     assert_eq!(error.kind(), ErrorKind::Permanent);
-    Elector::builder(MemoryStore::new(), "group").name("holder").start().expect("a good name");
+    drop(Elector::builder(MemoryStore::new(), "group").name("holder").start().expect("a good name"));
 }
 
 /// Seen in other libraries: a leader was paused between its check and its write, and wrote although another one led.

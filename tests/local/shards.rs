@@ -146,12 +146,13 @@ fn failed_work_moves_only_its_shard_and_the_callbacks_name_it() {
 }
 
 #[test]
-fn a_blocked_callback_delays_nothing_and_catches_up_with_the_present_state() {
+fn a_blocked_callback_that_only_notifies_delays_nothing_and_catches_up_with_the_present_state() {
     let (unblock, blocked) = bounded::<()>(0);
     let [promotions, demotions] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
     let (promoted, demoted) = (Arc::clone(&promotions), Arc::clone(&demotions));
     let shards = start(
         feeds(&MemoryStore::new(), 300)
+            .wait_for_callbacks(false)
             .on_promote(move |_, _| {
                 blocked.recv_timeout(2 * CAP).ok();
                 promoted.fetch_add(1, Ordering::SeqCst);
@@ -291,18 +292,33 @@ fn guards_let_shards_clean_up_in_parallel_and_a_stop_waits_for_them() {
 }
 
 #[test]
-fn an_awaited_callback_can_stop_its_instance() {
-    let (store, cell) = (MemoryStore::new(), Arc::<OnceLock<Weak<Shards>>>::default());
-    let ((sender, calls), own) = (unbounded(), Arc::clone(&cell));
-    let demoted = sender.clone();
-    let builder = feeds(&store, 1).wait_for_callbacks(true).on_promote(move |_, leadership| {
-        let stopped = own.wait().upgrade().map(|it| it.stop().is_ok());
-        sender.send(format!("{stopped:?} {}", leadership.is_valid())).ok();
+fn behind_a_stuck_callback_only_the_shards_that_have_started_stay() {
+    let (store, gate, (failed, errors)) = (MemoryStore::new(), Gate::new(), unbounded());
+    let (blocked, (promoted, promotions)) = (gate.clone(), unbounded());
+    let builder =
+        feeds(&store, 1).grace_period(500 * MS).on_error(move |_, it| _ = failed.send(it.to_string()));
+    let one = start(builder.on_promote(move |shard, _| {
+        promoted.send(shard.to_owned()).ok();
+        if shard == "1" {
+            blocked.pass().ok();
+        }
+    }));
+    assert_eq!(next(&promotions), "0");
+    one.add("1").expect("valid");
+    let two = start(feeds(&store, 0));
+    gate.hold(|| {
+        one.add("2").expect("valid");
+        assert!(next(&errors).contains("the other shards start only then"));
+        one.health().expect("a slow start is no overrun");
+        one.remove("1").expect("it runs");
+        assert!(next(&errors).contains("does not contend"));
+        one.add("3").expect("valid");
+        two.set_names(["0", "2", "3"]).expect("valid");
+        holds(&two, 2);
+        assert_eq!(Vec::from_iter(one.held().into_keys()), ["0"]);
     });
-    let shards = Arc::new(start(builder.on_demote(move |_, it| _ = demoted.send(it.reason.to_string()))));
-    cell.set(Arc::downgrade(&shards)).expect("set once");
-    assert_eq!([(); 2].map(|()| next(&calls)), ["Some(true) false", "stopped"]);
-    shards.stop().expect("a clean stop");
+    one.stop().expect("a clean stop");
+    assert_eq!(Vec::from_iter(promotions), ["1"], "no shard starts after it has moved");
 }
 
 #[test]

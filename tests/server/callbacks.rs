@@ -127,6 +127,7 @@ fn hooks_that_fell_far_behind_go_on_with_the_present_state() {
     let (sender, received) = unbounded();
     let demoted = sender.clone();
     let elector = long_lease(&server.url(), &unique_group("behind"))
+        .wait_for_callbacks(false)
         .jitter(Duration::ZERO)
         .on_promote(move |leadership| {
             sender.send(("promoted", leadership.token())).expect("the receiver exists");
@@ -135,7 +136,7 @@ fn hooks_that_fell_far_behind_go_on_with_the_present_state() {
         .on_demote(move |demotion| demoted.send(("demoted", demotion.token)).expect("the receiver exists"))
         .start()
         .expect("good options");
-    // Each term has three events or more, and only 256 events are kept.
+    // Each term has two calls, and only 256 are kept.
     for _ in 0..200 {
         leads(&elector);
         elector.step_down(Duration::ZERO).expect("the server answers");
@@ -249,7 +250,7 @@ fn every_way_out_of_a_term_is_told_once_and_says_why() {
         ),
         ("stopped", Reason::Stopped, as_it_is, |scene| scene.elector.stop().expect("released")),
         ("dropped", Reason::Stopped, as_it_is, |scene| drop(scene.elector)),
-        ("dropped by a panic", Reason::Stopped, as_it_is, |scene| {
+        ("dropped by a panic", Reason::WorkFailed, as_it_is, |scene| {
             let unwound = thread::spawn({
                 let elector = scene.elector;
                 move || {

@@ -1,151 +1,132 @@
-//! The callbacks for promotions and demotions, which a thread of their own calls.
+//! The thread that calls `on_promote` and `on_demote`, for an elector or for all shards of an instance.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
-
-use super::{Command, Commands, Reports};
-use crate::election::error::Error;
-use crate::election::event::{Demotion, Event, Reason};
+use super::calls::{Call, CallQueue, CallbackRules, CallbackWait, TermCall};
+use super::commands::Command;
+use super::handle::ElectionHandle;
+use crate::election::error::{Error, ErrorKind};
+use crate::election::event::Demotion;
 use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
-use crate::election::status::Leader;
-use crate::panics::{caught, locked};
+use crate::election::options::{Timing, ttl_for};
+use crate::panics::caught;
 
-/// When to report that leader work waits for a callback.
-const LONG_CALLBACK: Duration = Duration::from_secs(5);
+/// Gets the shard's name.
+type Callback<T> = Box<dyn FnMut(&str, T) + Send>;
 
-/// Says for which term `on_promote` has returned last: the leader work of the term begins only then.
-#[derive(Clone)]
-pub(crate) struct PromotionSignal {
-    sender: Sender<u64>,
-    receiver: Receiver<u64>,
-}
-
-impl PromotionSignal {
-    pub(crate) fn new() -> Self {
-        let (sender, receiver) = bounded(1);
-        Self { sender, receiver }
-    }
-
-    fn set(&self, token: u64) {
-        self.receiver.try_recv().ok();
-        self.sender.try_send(token).ok();
-    }
-
-    /// Waits until `on_promote` has returned for this term. Returns false if the term ends before.
-    pub(crate) fn wait(&self, leadership: &Leadership, commands: &Commands) -> bool {
-        let mut is_long = after(LONG_CALLBACK);
-        loop {
-            select! {
-                recv(self.receiver) -> token => if token == Ok(leadership.token()) {
-                    // For leader work that is run in the same term later.
-                    self.sender.try_send(leadership.token()).ok();
-                    return true;
-                },
-                recv(leadership.lost()) -> _ => return false,
-                recv(is_long) -> _ => {
-                    commands.send(Command::Report(Error::callback_blocks_work(LONG_CALLBACK)));
-                    is_long = never();
-                }
-            }
-        }
-    }
-}
-
-/// Calls `on_promote`. If it returns, the leader work may begin. If it panics, the term fails.
-pub(crate) fn promote(leadership: &Leadership, signal: Option<&PromotionSignal>, on_promote: impl FnOnce()) {
-    match caught(on_promote) {
-        Ok(()) => signal.into_iter().for_each(|signal| signal.set(leadership.token())),
-        Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
-    }
-}
-
-/// Holds a term's release back from its promotion until `on_demote` has returned.
-///
-/// The guard cannot travel with the events, because callbacks that fall behind miss some of them.
-#[derive(Clone, Default)]
-pub(crate) struct CallbackGuard(Arc<Mutex<Option<(u64, ReleaseGuard)>>>);
-
-impl CallbackGuard {
-    pub(super) fn hold(&self, leadership: &Leadership) {
-        *self.lock() = Some((leadership.token(), ReleaseGuard::on_promotion(leadership)));
-    }
-
-    fn take(&self, token: u64) -> Option<(u64, ReleaseGuard)> {
-        self.lock().take_if(|(held, _)| *held == token)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(u64, ReleaseGuard)>> {
-        locked(&self.0)
-    }
-}
-
-/// The callbacks that the builder was given.
+/// The callbacks that a builder was given.
 #[derive(Default)]
-pub(crate) struct ElectionCallbacks {
-    pub(crate) on_promote: Option<Box<dyn FnMut(Leadership) + Send>>,
-    pub(crate) on_demote: Option<Box<dyn FnMut(Demotion) + Send>>,
-    /// Set if the release waits for the callbacks.
-    pub(crate) guard: Option<CallbackGuard>,
+pub(crate) struct Callbacks {
+    pub(crate) on_promote: Option<Callback<Leadership>>,
+    pub(crate) on_demote: Option<Callback<Demotion>>,
+    pub(crate) wait: CallbackWait,
 }
 
-impl ElectionCallbacks {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.on_promote.is_none() && self.on_demote.is_none()
+impl Callbacks {
+    /// `None` if there is no callback.
+    pub(crate) fn rules(&self, timing: Timing) -> Option<CallbackRules> {
+        let rules = CallbackRules { wait: self.wait, has_on_promote: self.on_promote.is_some(), timing };
+        (rules.has_on_promote || self.on_demote.is_some()).then_some(rules)
     }
 
-    /// Calls the callbacks in the order of the events, until the elector has ended.
-    ///
-    /// `events` is a subscription like any other. If the callbacks fall behind, they go on with the present state: each
-    /// promotion that was reported is followed by a demotion.
-    pub(crate) fn run(
-        mut self,
-        events: &Receiver<Event>,
-        commands: &Commands,
-        promotion: &PromotionSignal,
-        reports: &Reports,
-    ) {
-        let mut promoted: Option<u64> = None;
-        let mut announced: Option<Leader> = None;
-        for event in events {
-            match event {
-                // The job would start while another instance may already run it.
-                Event::Promoted(leadership)
-                    if self.guard.is_some() && self.on_promote.is_some() && !leadership.is_protected() => {}
-                Event::Promoted(leadership) if promoted != Some(leadership.token()) => {
-                    if let Some(token) = promoted.replace(leadership.token()) {
-                        // The event of the earlier term's end was missed, and with it the reason.
-                        let at = leadership.since();
-                        let missed = Demotion { token, reason: Reason::Lost, at, deadline: at };
-                        self.demote(missed, commands);
-                    }
-                    if let Some(on_promote) = &mut self.on_promote {
-                        promote(&leadership, Some(promotion), || on_promote(leadership.clone()));
-                    }
+    /// Calls the callbacks until the queue is closed and empty.
+    pub(crate) fn run(self, queue: &CallQueue) {
+        let mut caller = Caller { callbacks: self, queue, started: BTreeMap::new(), slowest: None };
+        while let Some(call) = queue.pop() {
+            match call {
+                Call::Promote(term, guard) => caller.promote(&term, guard),
+                Call::Demote(term, demotion) => caller.demote(&term, demotion),
+                Call::NewLeader(election, leader) => {
+                    election.reports.new_leader(Arc::clone(&election), leader)
                 }
-                Event::Demoted(demotion) => {
-                    let _guard = self.guard.as_ref().and_then(|guard| guard.take(demotion.token));
-                    // Without a reported promotion, the whole term was missed.
-                    if let Some(token) = promoted.take() {
-                        self.demote(Demotion { token, ..demotion }, commands);
-                    }
-                }
-                // Passed on from here, so that `on_new_leader` follows the promotion or demotion that led to it.
-                Event::LeaderChanged(Some(leader)) if announced.as_ref() != Some(&leader) => {
-                    announced = Some(leader.clone());
-                    reports.new_leader(leader);
-                }
-                _ => {}
+            }
+            // Shards that end together get one report, with the time that covers them all.
+            if let Some((took, election)) = caller.slowest.take_if(|_| !queue.has_demotion()) {
+                election.warn(slow_clean_up(took, &queue.rules.timing));
             }
         }
-        reports.close();
     }
+}
 
-    fn demote(&mut self, demotion: Demotion, commands: &Commands) {
-        if let Err(panic) = caught(|| self.on_demote.as_mut().map(|it| it(demotion))) {
-            commands.send(Command::Report(Error::panicked("on_demote", &panic)));
+struct Caller<'a> {
+    callbacks: Callbacks,
+    queue: &'a CallQueue,
+    /// The terms whose clean-up has not finished, by their place in the queue.
+    started: BTreeMap<u64, Option<ReleaseGuard>>,
+    /// The longest clean-up that has outlasted its lease and is not reported yet.
+    slowest: Option<(Duration, Arc<ElectionHandle>)>,
+}
+
+impl Caller<'_> {
+    fn promote(&mut self, term: &TermCall, guard: Option<ReleaseGuard>) {
+        let TermCall { election, leadership, .. } = term;
+        // The job would start while another instance may already run it.
+        if self.queue.rules.starts_job() && !leadership.is_protected() {
+            return self.finish(term);
+        }
+        self.started.insert(term.place, guard);
+        if let Some(on_promote) = &mut self.callbacks.on_promote {
+            leadership.with_heartbeat(|it| it.begin_start(self.queue.rules.timing.grace_period));
+            match caught(|| on_promote(&election.shard, leadership.clone())) {
+                Ok(()) => leadership.set_started(),
+                Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
+            }
+        }
+        if self.callbacks.on_demote.is_none() && leadership.is_valid() {
+            self.finish(term);
         }
     }
+
+    fn demote(&mut self, term: &TermCall, demotion: Demotion) {
+        if !self.started.contains_key(&term.place) {
+            return;
+        }
+        let (election, rules, ended) = (&term.election, self.queue.rules, (demotion.token, demotion.at));
+        if let Some(on_demote) = &mut self.callbacks.on_demote
+            && let Err(panic) = caught(|| on_demote(&election.shard, demotion))
+        {
+            let error = Error::panicked("on_demote", &panic);
+            if rules.wait == CallbackWait::GracePeriod {
+                // The job may still run, so its guard stays.
+                election.shared.update_status(|status| status.overrun = Some(ended));
+                return election.warn(error);
+            }
+            election.warn(error);
+        }
+        let took = term.queued_at.elapsed();
+        let to_beat = self.slowest.as_ref().map_or(rules.slow_after(), |(longest, _)| *longest);
+        if rules.wait == CallbackWait::SafetyMargin && took > to_beat && !term.leadership.is_protected() {
+            self.slowest = Some((took, Arc::clone(election)));
+        }
+        self.finish(term);
+    }
+
+    /// Lets the term's release go ahead.
+    fn finish(&mut self, term: &TermCall) {
+        self.queue.call_returned();
+        self.started.remove(&term.place);
+        term.election.commands.send_surely(Command::CallbacksReturned { token: term.leadership.token() });
+    }
+}
+
+fn slow_clean_up(took: Duration, timing: &Timing) -> Error {
+    // A fifth more, in tenths of a second.
+    let enough = Duration::from_millis((took.as_secs_f64() * 12.0).ceil() as u64 * 100);
+    let grace_period = (enough > timing.grace_period).then_some(enough);
+    let margin = enough.max(timing.safety_margin);
+    let ttl = ttl_for(Some(margin), timing.jitter, timing.ttl).filter(|ttl| *ttl != timing.ttl);
+    let also =
+        |name, value: Option<Duration>| value.map(|it| format!(" and {name} to {it:?}")).unwrap_or_default();
+    let message = format!(
+        "the callbacks took {took:.2?} to return after their term ended, but the lease waits only {:?} for them, \
+         so the job may have run twice; set wait_for_callbacks(true){}; to cover an outage of Redis too, \
+         set safety_margin to {margin:?}{}; if the callbacks only notify, set wait_for_callbacks(false)",
+        timing.callback_limit(),
+        also("grace_period", grace_period),
+        also("ttl", ttl),
+    );
+    Error::new(ErrorKind::Overrun, message)
 }

@@ -33,10 +33,12 @@ pub(crate) enum Command {
     StartWork { token: u64, reply: Sender<Result<(), Error>> },
     /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.
     WorkReturned { token: u64, failure: Option<Error>, noted: Option<Sender<()>> },
-    /// Answer, to show that the driver's thread goes on.
-    Ping { done: Sender<()> },
+    /// The last callback of this term has returned.
+    CallbacksReturned { token: u64 },
     /// Report this error.
     Report(Error),
+    /// Send this error as an event. The caller has logged and recorded it.
+    Announce(Error),
     /// Ask the store who leads.
     Look { done: Sender<Result<Inspection, Error>> },
     /// End the election.
@@ -77,24 +79,24 @@ impl Drop for Subscriber {
 pub(crate) struct Commands(Arc<SendFunction>);
 
 /// Sends a command, or drops it if there is no room for it within the time limit.
-type SendFunction = dyn Fn(Command, Option<Duration>) + Send + Sync;
+type SendFunction = dyn Fn(Command, Duration) + Send + Sync;
 
 impl Commands {
-    pub(super) fn new(send: impl Fn(Command, Option<Duration>) + Send + Sync + 'static) -> Self {
+    pub(super) fn new(send: impl Fn(Command, Duration) + Send + Sync + 'static) -> Self {
         Self(Arc::new(send))
     }
 
     /// Sends a command. If the driver has ended or is held up, the command is dropped, and with it the channel for its
     /// answer.
     pub(crate) fn send(&self, command: Command) {
-        (self.0)(command, Some(SEND_LIMIT));
+        (self.0)(command, SEND_LIMIT);
     }
 
     /// Sends a command that must not be lost, however long the driver is held up.
     ///
-    /// This ends, for a driver that ends closes its inbox before it waits for anybody.
+    /// This ends, for a driver that ends closes its inbox.
     pub(crate) fn send_surely(&self, command: Command) {
-        (self.0)(command, None);
+        (self.0)(command, Duration::MAX);
     }
 
     /// The shared state of this election, through which its terms reach the driver.

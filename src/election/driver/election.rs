@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
+use super::calls::{CallQueue, CallbackWait, TermCall};
 use super::commands::{Command, ElectionId};
 use super::events::EventSenders;
-use super::leader_work::LeaderWork;
+use super::handle::ElectionHandle;
 use super::warnings::Warnings;
 use crate::clock::Instant;
 use crate::election::error::{Error, ErrorKind, Operation};
@@ -16,7 +17,7 @@ use crate::election::key::{Group, InstanceId};
 use crate::election::leadership::{Leadership, SharedState};
 use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
 use crate::election::options::{RenewErrorPolicy, Timing};
-use crate::election::status::{Inspection, Role, inspection, look};
+use crate::election::status::{Inspection, Leader, Role, inspection, look};
 use crate::election::store::strict::Strictness;
 use crate::election::store::{Action, Answer, CallError, EndReason, LeaseOperation};
 use crate::log;
@@ -24,14 +25,17 @@ use crate::redis::shortened;
 
 /// One election of one instance.
 pub(crate) struct Election {
-    number: ElectionId,
-    group: Group,
+    handle: Arc<ElectionHandle>,
     id: InstanceId,
     timing: Timing,
     machine: Machine,
     shared: Arc<SharedState>,
     events: EventSenders,
-    leader_work: LeaderWork,
+    calls: Option<Arc<CallQueue>>,
+    /// The latest term, until its callbacks have returned.
+    called: Option<TermCall>,
+    /// The last leader that `on_new_leader` was given.
+    announced: Option<Leader>,
     /// The token of the present term.
     term: Option<u64>,
     /// The error that is about to end that term.
@@ -53,6 +57,7 @@ pub(crate) struct Election {
     warnings: Warnings,
     /// For a shard: its last activity, and the function that reports a new one.
     activity: Option<(ElectionActivity, Box<ActivityReport>)>,
+    has_begun: bool,
     has_stopped: bool,
 }
 
@@ -81,25 +86,24 @@ pub(super) enum StoreOrder {
 
 impl Election {
     pub(crate) fn new(
-        number: ElectionId,
-        group: Group,
+        handle: Arc<ElectionHandle>,
         id: InstanceId,
         timing: Timing,
-        shared: Arc<SharedState>,
         events: EventSenders,
-        leader_work: LeaderWork,
+        calls: Option<Arc<CallQueue>>,
     ) -> Self {
         let now = Moment { at: Instant::now(), dice: rand::random() };
         let machine = Machine::new(id.clone(), timing, now);
         Self {
-            number,
-            group,
+            shared: Arc::clone(&handle.shared),
+            handle,
             id,
             timing,
             machine,
-            shared,
             events,
-            leader_work,
+            calls,
+            called: None,
+            announced: None,
             term: None,
             failure: None,
             ended: None,
@@ -111,6 +115,7 @@ impl Election {
             outcome: Ok(()),
             warnings: Warnings::new(timing.wait),
             activity: None,
+            has_begun: false,
             has_stopped: false,
         }
     }
@@ -134,11 +139,11 @@ impl Election {
     }
 
     pub(super) fn number(&self) -> ElectionId {
-        self.number
+        self.handle.number
     }
 
     pub(super) fn group(&self) -> &Group {
-        &self.group
+        &self.handle.group
     }
 
     /// How long this instance waits after a permanent error before it tries again.
@@ -148,16 +153,16 @@ impl Election {
 
     /// The operation that reads who leads, and its deadline.
     pub(super) fn look(&self) -> (LeaseOperation, Instant) {
-        (look(&self.group), Instant::now() + self.timing.look_limit())
+        (look(&self.handle.group), Instant::now() + self.timing.look_limit())
     }
 
     /// Reads the answer to [`look`](Self::look).
     pub(super) fn inspection(&self, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
-        inspection(&self.group, result)
+        inspection(&self.handle.group, result)
     }
 
     pub(super) fn subscribe_failed(&mut self, error: CallError) {
-        self.report(Error::store(Operation::Subscribe, self.group.name(), error));
+        self.report(Error::store(Operation::Subscribe, self.handle.group.name(), error));
     }
 
     pub(super) fn wake_at(&self) -> Instant {
@@ -230,18 +235,30 @@ impl Election {
                 }
                 Some(Input::WorkReturned { token, has_failed })
             }
-            Command::Ping { done } => {
-                done.try_send(()).ok();
-                None
+            Command::CallbacksReturned { token } => {
+                self.called.take_if(|term| term.leadership.token() == token).map(|_| Input::Tick)
             }
             Command::Report(error) => {
                 self.warn(error);
+                None
+            }
+            Command::Announce(error) => {
+                self.events.send(&Event::Error(error));
                 None
             }
             Command::Stop => Some(Input::Stop),
             // The driver takes it.
             Command::Look { .. } => None,
         }
+    }
+
+    /// Gives up a term whose job cannot start because a callback is stuck. A job that has started keeps its lease, since
+    /// nothing could stop it.
+    pub(super) fn yield_unstarted_term(&mut self) -> Option<Input> {
+        let (calls, term) = self.calls.as_ref().zip(self.called.as_ref())?;
+        self.failure =
+            Some(calls.check_health().err().filter(|_| self.term.is_some() && calls.is_waiting(term))?);
+        Some(Input::StepDownFailed { pause: Duration::ZERO })
     }
 
     /// Reports the failure of a job, however it was started. The end of its term must follow.
@@ -254,13 +271,13 @@ impl Election {
 
     /// Tells the machine when the job last gave a sign of life.
     fn watch_job(&mut self, now: Instant, max_silence: Duration) {
-        // A job that is not watched counts as alive, so that the machine checks again.
-        self.machine.work_was_alive(self.shared.alive_at().unwrap_or(now));
-        if !self.leader_work.is_used() && self.shared.take_heartbeat_warning(max_silence) {
+        // A job that sleeps or is not watched counts as alive now, so that the machine checks again.
+        self.machine.work_was_alive(self.shared.alive_at().map_or(now, |at| at.min(now)));
+        if !self.handle.leader_work.is_used() && self.shared.take_heartbeat_warning(max_silence) {
             log::warn!(
                 "group {:?}: heartbeat does nothing yet, because no job has called alive(); call it at least every \
                  {max_silence:?}, so that a job that hangs is taken over",
-                self.group.name(),
+                self.handle.group.name(),
             );
         }
     }
@@ -287,6 +304,7 @@ impl Election {
 
     /// Gives the machine an input and carries out what follows, except for the returned orders.
     pub(super) fn handle(&mut self, now: Moment, input: Input) -> Vec<StoreOrder> {
+        self.has_begun = true;
         let (mut effects, mut orders) = (Vec::new(), Vec::new());
         if self.is_new_notification(&input) {
             self.shared.update_status(|status| status.counters.count_notification());
@@ -298,6 +316,8 @@ impl Election {
         if let Some(max_silence) = self.timing.max_silence {
             self.watch_job(now.at, max_silence);
         }
+        let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
+        self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
         let is_guarded = self.shared.decide(|is_guarded| {
             self.machine.set_guarded(is_guarded);
             self.machine.handle(now, input, &mut effects);
@@ -309,13 +329,9 @@ impl Election {
         if is_answer && !self.machine.needs_intervention() {
             self.shared.set_obstacle(None);
         }
-        let mut next_input = None;
-        for effect in effects {
-            let input = self.apply(effect, &mut orders);
-            debug_assert!(input.is_none() || next_input.is_none(), "one effect at a time causes an input");
-            next_input = input.or(next_input);
-        }
-        if let Some(input) = next_input {
+        let inputs: Vec<_> =
+            effects.into_iter().filter_map(|effect| self.apply(effect, &mut orders)).collect();
+        for input in inputs {
             orders.extend(self.handle(Moment { at: Instant::now(), ..now }, input));
         }
         if self.machine.holds_no_lease() {
@@ -364,7 +380,8 @@ impl Election {
         self.shared.measure(|it| it.failed(error.class()));
         // The term goes on, so no event says this. But it ends if nobody repairs what is wrong.
         let goes_on = self.term.is_some() && self.timing.renew_error == RenewErrorPolicy::Retry;
-        let retried = goes_on.then(|| Error::store(Operation::Renew, self.group.name(), error.clone()));
+        let retried =
+            goes_on.then(|| Error::store(Operation::Renew, self.handle.group.name(), error.clone()));
         if let Some(error) = &retried {
             self.warnings.log(error);
         }
@@ -376,7 +393,7 @@ impl Election {
 
     /// Carries out one effect. Returns the input that follows from it, if one does.
     fn apply(&mut self, effect: Effect, orders: &mut Vec<StoreOrder>) -> Option<Input> {
-        let group = self.group.name();
+        let group = self.handle.group.name();
         match effect {
             Effect::Send { op, action, until } => {
                 self.sent_at = Instant::now();
@@ -401,6 +418,9 @@ impl Election {
                 self.term = Some(token);
                 self.events.send(&Event::Promoted(leadership.clone()));
                 log::info!("group {group:?}: promoted, token {token}");
+                let previous = self.ended.map(|(_, reason)| reason);
+                self.called =
+                    self.calls.as_ref().map(|calls| calls.promote(&self.handle, &leadership, previous));
                 // A step down was requested during this attempt, and its pause is over.
                 self.answer_waiting(&Ok(()));
                 return self.start_leader_work(token, leadership);
@@ -416,20 +436,23 @@ impl Election {
             }
             Effect::Demoted { token, reason } => {
                 orders.extend(self.record_failure(token, reason));
-                self.demoted(token, reason);
+                let demotion = self.demoted(token, reason)?;
+                // The release need not wait for callbacks that skip the term.
+                return self.call_on_demote(demotion).then_some(Input::Tick);
             }
             Effect::LeaderChanged(leader) => {
                 self.shared.update_status(|status| status.leader.clone_from(&leader));
-                let event = Event::LeaderChanged(leader);
+                let event = Event::LeaderChanged(leader.clone());
                 self.events.send(&event);
                 log::debug!("group {group:?}: {event:?}");
+                self.call_on_new_leader(leader?);
             }
             Effect::Failed { operation, error } => self.report(Error::store(operation, group, error)),
             Effect::LeaseWithoutExpiry { operation, holder } => {
                 let message = format!(
                     "the lease of group {group:?} is held by {holder} without an expiry, so it never ends; \
                      delete the key {} if nobody needs it",
-                    self.group.lease(),
+                    self.handle.group.lease(),
                 );
                 self.report(Error::misconfigured(operation, message));
             }
@@ -472,7 +495,7 @@ impl Election {
     }
 
     fn operation(&self, action: Action, reason: Option<EndReason>) -> LeaseOperation {
-        let (group, id) = (self.group.clone(), self.id.clone());
+        let (group, id) = (self.handle.group.clone(), self.id.clone());
         LeaseOperation {
             group,
             id,
@@ -499,7 +522,7 @@ impl Election {
 
     /// Starts the leader work of a new term. If that fails, the term ends.
     fn start_leader_work(&mut self, token: u64, leadership: Leadership) -> Option<Input> {
-        match self.leader_work.start(leadership) {
+        match self.handle.leader_work.start(&self.handle.shard, leadership) {
             Ok(has_started) => {
                 self.work_runs |= has_started;
                 has_started.then_some(Input::WorkStarted { token })
@@ -512,22 +535,20 @@ impl Election {
     }
 
     /// Ends the term: first `is_leader()` turns false, then `lost()` disconnects, then the event is sent.
-    fn demoted(&mut self, token: u64, reason: Reason) {
-        if self.term.take() != Some(token) {
-            return;
-        }
+    fn demoted(&mut self, token: u64, reason: Reason) -> Option<Demotion> {
+        self.term.take().filter(|term| *term == token)?;
         self.ended = Some((token, reason));
         let deadline = self.shared.deadline();
         let at = self.shared.end_term();
-        let deadline = deadline.unwrap_or(at);
-        self.events.send(&Event::Demoted(Demotion { token, reason, at, deadline }));
-        let group = self.group.name();
+        let demotion = Demotion { token, reason, at, deadline: deadline.unwrap_or(at) };
+        self.events.send(&Event::Demoted(demotion.clone()));
+        let group = self.handle.group.name();
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
                 log::info!("group {group:?}: demoted, token {token}: {reason}");
             }
             // An outage demotes all shards at once.
-            _ if self.group.is_shard() => {
+            _ if self.handle.group.is_shard() => {
                 let message = format!("group {group:?}: demoted, token {token}: {reason}");
                 self.warnings.log_as((None, ErrorKind::NotLeading), &message);
             }
@@ -537,6 +558,22 @@ impl Election {
                 self.warnings.reset();
             }
         }
+        Some(demotion)
+    }
+
+    /// Returns whether the callbacks skip the term instead.
+    fn call_on_demote(&mut self, demotion: Demotion) -> bool {
+        let Some(calls) = &self.calls else { return false };
+        self.called.take_if(|term| !calls.demote(term, demotion)).is_some()
+    }
+
+    fn call_on_new_leader(&mut self, leader: Leader) {
+        if self.handle.reports.wants_leaders && self.announced.replace(leader.clone()) != self.announced {
+            match &self.calls {
+                Some(calls) => calls.new_leader(&self.handle, leader),
+                None => self.handle.reports.new_leader(Arc::clone(&self.handle), leader),
+            }
+        }
     }
 
     fn release_finished(&mut self, unreleased: Option<UnreleasedLease>) {
@@ -544,7 +581,14 @@ impl Election {
         let outcome = unreleased.map_or(Ok(()), |lease| {
             let UnreleasedLease { token, expires_at, work_runs, error } = lease;
             let expires_in = expires_at.saturating_duration_since(Instant::now());
-            Err(Error::unreleased(self.group.name(), token, expires_in, work_runs, self.is_guarded, error))
+            Err(Error::unreleased(
+                self.handle.group.name(),
+                token,
+                expires_in,
+                work_runs,
+                self.is_guarded,
+                error,
+            ))
         });
         if let Err(error) = &outcome {
             self.report(error.clone());
@@ -570,28 +614,31 @@ impl Election {
 
     /// Logs an error that does not repeat itself.
     fn warn(&mut self, error: Error) {
-        log::warn!("group {:?}: {error}", self.group.name());
+        self.handle.log(&error);
         self.send_error(error);
     }
 
     fn send_error(&mut self, error: Error) {
-        let last = (error.clone(), Instant::now());
-        self.shared.update_status(|status| {
-            status.counters.errors += 1;
-            status.last_error = Some(last);
-        });
+        self.handle.record(&error);
         self.events.send(&Event::Error(error));
     }
 }
 
 impl Drop for Election {
-    /// An election that is dropped before it has stopped has lost a thread.
+    /// An election that is dropped before it has stopped has lost a thread, unless it reached the driver after a stop.
     fn drop(&mut self) {
+        if !self.has_begun {
+            return self.shared.end_elector(Ok(()));
+        }
         self.shared.end_elector(Err(Error::crashed()));
+        if let Some(token) = self.term {
+            let at = Instant::now();
+            self.call_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at });
+        }
         if !self.has_stopped {
             log::error!(
                 "group {:?}: a thread of the elector has panicked, so this instance never leads again",
-                self.group.name()
+                self.handle.group.name()
             );
         }
     }

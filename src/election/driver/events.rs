@@ -2,8 +2,6 @@
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
-use super::callbacks::CallbackGuard;
-use super::reports::Reports;
 use crate::election::error::Error;
 use crate::election::event::{Demotion, Event};
 use crate::election::leadership::Leadership;
@@ -46,8 +44,7 @@ pub(crate) struct EventSenders {
 }
 
 impl EventSenders {
-    /// With a `guard`, each term holds its release back for the callbacks. `errors` is the queue of `on_error`.
-    pub(crate) fn new(guard: Option<CallbackGuard>, errors: Option<Reports>) -> (Self, EventReceivers) {
+    pub(crate) fn new() -> (Self, EventReceivers) {
         let (promote, demote, error) =
             (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
         let receivers = EventReceivers {
@@ -58,7 +55,6 @@ impl EventSenders {
         let senders = Self::forwarding(move |event| match event {
             // A promotion outdates an unread demotion, and vice versa.
             Event::Promoted(leadership) => {
-                guard.iter().for_each(|guard| guard.hold(leadership));
                 demote.clear();
                 promote.push(leadership.clone());
             }
@@ -66,10 +62,7 @@ impl EventSenders {
                 promote.clear();
                 demote.push(demotion.clone());
             }
-            Event::Error(reported) => {
-                error.push(reported.clone());
-                errors.iter().for_each(|errors| errors.error(None, reported.clone()));
-            }
+            Event::Error(reported) => error.push(reported.clone()),
             _ => {}
         });
         (senders, receivers)
@@ -251,7 +244,7 @@ mod tests {
     }
 
     fn subscribed() -> (EventSenders, Receiver<Event>) {
-        let (mut senders, _) = EventSenders::new(None, None);
+        let (mut senders, _) = EventSenders::new();
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         senders.subscribe(sender);
         assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");

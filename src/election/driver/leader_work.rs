@@ -3,12 +3,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use super::callbacks::PromotionSignal;
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, Thread, ThreadRole};
+use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::leadership::Leadership;
 use crate::panics::{caught, locked, message_of};
@@ -21,23 +22,24 @@ use crate::panics::{caught, locked, message_of};
 /// The error of [`Leadership::check`] is not a failure, even if `anyhow` or your own error type wraps it.
 pub type WorkResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-/// What is given to [`Builder::lead`](crate::election::Builder::lead).
-pub(crate) type WorkFunction = Arc<dyn Fn(Leadership) -> WorkResult + Send + Sync>;
+/// When to report that leader work waits for `on_promote`.
+const LONG_CALLBACK: Duration = Duration::from_secs(5);
 
-/// Runs the leader work of an elector. Clones share its threads.
-#[derive(Clone)]
+/// What is given to `lead`. It gets the shard's name.
+pub(crate) type WorkFunction = Arc<dyn Fn(&str, Leadership) -> WorkResult + Send + Sync>;
+
+/// Runs the leader work of one election.
 pub(crate) struct LeaderWork {
     owner: ElectorId,
     commands: Commands,
     work: Option<WorkFunction>,
-    /// If there is a callback for promotions, the work waits for it.
-    promotion: Option<PromotionSignal>,
+    has_on_promote: bool,
     /// Whether any work can run or have run. If not, nobody waits for it.
-    is_used: Arc<AtomicBool>,
+    is_used: AtomicBool,
     /// Whether a panic has ended the last call of `run()`, so that nobody would do the work.
-    is_abandoned: Arc<AtomicBool>,
+    is_abandoned: AtomicBool,
     /// The threads that run `work`, or have run it and are not joined yet.
-    threads: Arc<Mutex<Vec<Thread>>>,
+    threads: Mutex<Vec<Thread>>,
 }
 
 impl LeaderWork {
@@ -45,18 +47,10 @@ impl LeaderWork {
         owner: ElectorId,
         commands: Commands,
         work: Option<WorkFunction>,
-        promotion: Option<PromotionSignal>,
+        has_on_promote: bool,
     ) -> Self {
-        let is_used = Arc::new(AtomicBool::new(work.is_some()));
-        Self {
-            owner,
-            commands,
-            work,
-            promotion,
-            is_used,
-            is_abandoned: Arc::default(),
-            threads: Arc::default(),
-        }
+        let (is_used, is_abandoned) = (AtomicBool::new(work.is_some()), AtomicBool::new(false));
+        Self { owner, commands, work, has_on_promote, is_used, is_abandoned, threads: Mutex::default() }
     }
 
     pub(crate) fn is_used(&self) -> bool {
@@ -70,7 +64,7 @@ impl LeaderWork {
     }
 
     /// Starts the builder's work for a term, on a new thread. Returns false if the builder was given none.
-    pub(super) fn start(&self, leadership: Leadership) -> Result<bool, Error> {
+    pub(super) fn start(&self, shard: &Arc<str>, leadership: Leadership) -> Result<bool, Error> {
         let Some(work) = self.work.clone() else {
             return if self.is_abandoned.load(Ordering::Acquire) {
                 Err(Error::run_abandoned())
@@ -78,16 +72,17 @@ impl LeaderWork {
                 Ok(false)
             };
         };
-        let (commands, promotion) = (self.commands.clone(), self.promotion.clone());
+        let (shard, commands, has_on_promote) =
+            (Arc::clone(shard), self.commands.clone(), self.has_on_promote);
         let thread = Thread::spawn(self.owner, ThreadRole::LeaderWork, "tr-lead", move || {
             // Created on this thread: if the thread cannot be spawned, the driver drops this closure, and the driver must
             // not wait for room in its own inbox.
             let mut guard = WorkGuard::new(commands.clone(), leadership.clone());
-            if promotion.is_some_and(|promotion| !promotion.wait(&leadership, &commands)) {
+            if has_on_promote && !wait_for_on_promote(&commands, &leadership) {
                 return;
             }
             leadership.set_working(true);
-            guard.failure = caught(|| guard.leadership.as_failure(work(leadership).err()?))
+            guard.failure = caught(|| guard.leadership.as_failure(work(&shard, leadership).err()?))
                 .unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)));
         })?;
         let mut threads = self.threads();
@@ -111,9 +106,7 @@ impl LeaderWork {
         permission?;
         let mut guard = WorkGuard::new(self.commands.clone(), leadership.clone());
         let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
-        if let Some(promotion) = self.promotion.as_ref().filter(|_| !is_callback)
-            && !promotion.wait(&leadership, &self.commands)
-        {
+        if self.has_on_promote && !is_callback && !wait_for_on_promote(&self.commands, &leadership) {
             return Ok(());
         }
         leadership.set_working(true);
@@ -143,6 +136,14 @@ impl LeaderWork {
     fn threads(&self) -> MutexGuard<'_, Vec<Thread>> {
         locked(&self.threads)
     }
+}
+
+/// Returns false if the term ends before `on_promote` has returned.
+fn wait_for_on_promote(commands: &Commands, leadership: &Leadership) -> bool {
+    leadership.wait_until_started(Instant::now() + LONG_CALLBACK).unwrap_or_else(|| {
+        commands.send(Command::Report(Error::callback_blocks_work(LONG_CALLBACK)));
+        leadership.wait_until_started(Instant::NEVER) == Some(true)
+    })
 }
 
 /// Reports to the driver that leader work has returned or panicked, when it is dropped.

@@ -1,12 +1,11 @@
 //! The thread that receives release notifications. They only save time: without it, takeovers come at the lease's end.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
-use super::thread::{CountGuard, ElectorId, Thread, ThreadRole};
+use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
 use crate::election::error::Error;
 use crate::election::key::Group;
@@ -30,8 +29,6 @@ enum Change {
 pub(super) struct ListenerThread {
     changes: Sender<Change>,
     wait: Arc<Wait>,
-    /// `None` once it is joined.
-    thread: Option<Thread>,
 }
 
 /// The wait that the thread is in, so that changes can interrupt it.
@@ -66,8 +63,7 @@ impl ListenerThread {
         elector: ElectorId,
         listener: Box<dyn Listener>,
         report: impl Fn(Result<ListenerEvent, CallError>) -> bool + Send + 'static,
-        count: &Arc<AtomicUsize>,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, Thread), Error> {
         let wait = Arc::new(Wait::new(listener.waker()));
         // Changes are as rare as the beginnings and ends of elections.
         let (changes, of_thread) = unbounded();
@@ -79,12 +75,8 @@ impl ListenerThread {
             groups: Vec::new(),
             retry_after: Duration::ZERO,
         };
-        let counted = CountGuard::new(count);
-        let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || {
-            let _counted = counted;
-            body.run();
-        })?;
-        Ok(Self { changes, wait, thread: Some(thread) })
+        let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
+        Ok((Self { changes, wait }, thread))
     }
 
     /// Listens for the releases in a group, too. Without the right to, it tries again after `retry_after`.
@@ -106,18 +98,10 @@ impl ListenerThread {
         self.changes.send(change).ok();
         self.wait.interrupt_for(&self.changes);
     }
-
-    /// Ends the thread, whatever it waits for.
-    pub(super) fn end(mut self) {
-        self.change(Change::End);
-        if let Some(thread) = self.thread.take() {
-            thread.join();
-        }
-    }
 }
 
 impl Drop for ListenerThread {
-    /// A driver that panics must not leave the thread behind.
+    /// Ends the thread, whatever it waits for.
     fn drop(&mut self) {
         self.change(Change::End);
     }

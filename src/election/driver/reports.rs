@@ -4,9 +4,11 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use super::thread::{ElectorId, Thread, ThreadRole};
+use super::handle::ElectionHandle;
 use crate::election::error::Error;
+use crate::election::key::Group;
 use crate::election::status::Leader;
+use crate::log;
 use crate::panics::{caught, locked};
 
 /// How many reports wait for slow callbacks.
@@ -27,42 +29,47 @@ impl ReportCallbacks {
         self.on_error.is_none() && self.on_new_leader.is_none()
     }
 
-    /// Starts the thread, if there is a callback. It ends when `reports` is closed and empty.
-    pub(crate) fn start(
-        mut self,
-        owner: ElectorId,
-        reports: &Reports,
-        on_panic: impl Fn(Error) + Send + 'static,
-    ) -> Result<Option<Thread>, Error> {
-        if self.is_empty() {
-            reports.close();
-            return Ok(None);
+    /// Calls the callbacks until `reports` is closed and empty.
+    pub(crate) fn run(mut self, group: &Group, reports: &Reports) {
+        while let Some(report) = reports.pop() {
+            let (name, result, election) = match report {
+                Report::Error(election, error) => {
+                    let shard = election.as_ref().map(|it| &*it.shard);
+                    (ON_ERROR, caught(|| self.on_error.as_mut().map(|it| it(shard, error))), election)
+                }
+                Report::NewLeader(election, leader) => (
+                    "on_new_leader",
+                    caught(|| self.on_new_leader.as_mut().map(|it| it(leader))),
+                    Some(election),
+                ),
+            };
+            match (result.map_err(|panic| Error::panicked(name, &panic)), election) {
+                (Ok(_), _) => {}
+                (Err(error), Some(election)) => election.warn(error),
+                (Err(error), None) => log::warn!("group {:?}: {error}", group.name()),
+            }
         }
-        let reports = reports.clone();
-        let body = move || {
-            while let Some(report) = reports.pop() {
-                self.call(report).unwrap_or_else(&on_panic);
-            }
-        };
-        Thread::spawn(owner, ThreadRole::Callback, "tr-reports", body).map(Some)
-    }
-
-    fn call(&mut self, report: Report) -> Result<(), Error> {
-        let (name, result) = match report {
-            Report::Error(shard, error) => {
-                (ON_ERROR, caught(|| self.on_error.as_mut().map(|it| it(shard.as_deref(), error))))
-            }
-            Report::NewLeader(leader) => {
-                ("on_new_leader", caught(|| self.on_new_leader.as_mut().map(|it| it(leader))))
-            }
-        };
-        result.map(drop).map_err(|panic| Error::panicked(name, &panic))
     }
 }
 
 /// The queue of reports. Adding one never waits.
-#[derive(Clone, Default)]
-pub(crate) struct Reports(Arc<(Mutex<PendingReports>, Condvar)>);
+#[derive(Clone)]
+pub(crate) struct Reports {
+    queue: Arc<(Mutex<PendingReports>, Condvar)>,
+    wants_errors: bool,
+    pub(super) wants_leaders: bool,
+}
+
+/// Held by each thread that reports. The queue closes with the last one.
+pub(crate) type ReportsOpen = Arc<CloseReports>;
+
+pub(crate) struct CloseReports(Reports);
+
+impl Drop for CloseReports {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
 
 #[derive(Default)]
 struct PendingReports {
@@ -72,50 +79,57 @@ struct PendingReports {
 }
 
 enum Report {
-    Error(Option<Arc<str>>, Error),
-    NewLeader(Leader),
+    /// Without an election, it concerns a whole sharded group.
+    Error(Option<Arc<ElectionHandle>>, Error),
+    NewLeader(Arc<ElectionHandle>, Leader),
 }
 
 impl Reports {
-    pub(crate) fn error(&self, shard: Option<Arc<str>>, error: Error) {
+    pub(crate) fn new(callbacks: &ReportCallbacks) -> (Self, ReportsOpen) {
+        let (wants_errors, wants_leaders) = (callbacks.on_error.is_some(), callbacks.on_new_leader.is_some());
+        let reports = Self { queue: Arc::default(), wants_errors, wants_leaders };
+        (reports.clone(), Arc::new(CloseReports(reports)))
+    }
+
+    pub(crate) fn error(&self, election: Option<Arc<ElectionHandle>>, error: Error) {
         // Reporting a panic of the error callback to itself would never end.
-        if !error.is_panic_of(ON_ERROR) {
-            self.push(Report::Error(shard, error));
+        if self.wants_errors && !error.is_panic_of(ON_ERROR) {
+            self.push(Report::Error(election, error));
         }
     }
 
-    pub(crate) fn new_leader(&self, leader: Leader) {
-        self.push(Report::NewLeader(leader));
+    pub(crate) fn new_leader(&self, election: Arc<ElectionHandle>, leader: Leader) {
+        self.push(Report::NewLeader(election, leader));
     }
 
     /// How many errors found the queue full.
     pub(crate) fn dropped_errors(&self) -> u64 {
-        locked(&self.0.0).dropped_errors
+        locked(&self.queue.0).dropped_errors
     }
 
     /// Ignores further reports.
     pub(crate) fn close(&self) {
-        let (pending, changed) = &*self.0;
+        let (pending, changed) = &*self.queue;
         locked(pending).is_closed = true;
         changed.notify_one();
     }
 
     fn push(&self, report: Report) {
-        let (pending, changed) = &*self.0;
+        let (pending, changed) = &*self.queue;
         let mut pending = locked(pending);
         match report {
             _ if pending.is_closed => return,
             _ if pending.reports.len() < BACKLOG => {}
             Report::Error(..) => return pending.dropped_errors += 1,
             // The present leader must get through, and it outdates the others.
-            Report::NewLeader(_) => pending.reports.retain(|it| matches!(it, Report::Error(..))),
+            Report::NewLeader(..) => pending.reports.retain(|it| matches!(it, Report::Error(..))),
         }
         pending.reports.push_back(report);
         changed.notify_one();
     }
 
     fn pop(&self) -> Option<Report> {
-        let (pending, changed) = &*self.0;
+        let (pending, changed) = &*self.queue;
         let waited = changed.wait_while(locked(pending), |it| it.reports.is_empty() && !it.is_closed);
         waited.unwrap_or_else(PoisonError::into_inner).reports.pop_front()
     }

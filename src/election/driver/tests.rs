@@ -11,9 +11,9 @@ use crossbeam_channel::bounded;
 use super::*;
 use crate::clock::Instant;
 use crate::election::event::Event;
-use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::SharedState;
-use crate::election::options::{Options, Timing};
+use crate::election::key::Group;
+use crate::election::options::Options;
+use crate::election::runtime::{Runtime, Settings, Started};
 use crate::election::store::sealed::Open;
 use crate::election::store::{LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
@@ -136,23 +136,15 @@ impl Session for RiggedSession {
     }
 }
 
-fn start_driver(store: &(impl LeaseStore + Clone)) -> Driver {
-    Driver::start(ElectorId::new(), Box::new(store.clone())).expect("three threads")
+fn start_runtime(store: &(impl LeaseStore + Clone), options: Options) -> Started {
+    let settings = Settings { options, ..Settings::new(Ok(Box::new(store.clone())), "group".into()) };
+    Runtime::start(settings).expect("good options")
 }
 
-/// An election without leader work, the state that its users would read, and its events.
-fn election(
-    driver: &Driver,
-    number: ElectionId,
-    group: Group,
-    timing: Timing,
-) -> (Election, Arc<SharedState>, EventReceivers) {
-    let id = InstanceId::random(None).expect("an id");
-    let shared = Arc::new(SharedState::new(|_| {}));
-    let (senders, receivers) = EventSenders::new(None, None);
-    let no_work = LeaderWork::new(ElectorId::new(), driver.commands(number), None, None);
-    let election = Election::new(number, group, id, timing, Arc::clone(&shared), senders, no_work);
-    (election, shared, receivers)
+/// Adds an election without leader work.
+fn add(runtime: &Runtime, group: Group) -> (Arc<ElectionHandle>, EventReceivers) {
+    let ((senders, receivers), name) = (EventSenders::new(), group.name().into());
+    (runtime.add(group, name, senders, |it| it), receivers)
 }
 
 /// The ttl for a term that must last through regular renewals. A stall of two seconds costs neither a call nor the term.
@@ -182,7 +174,11 @@ fn the_handles_may_be_shared_by_threads() {
 #[test]
 fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
     let store = Rigged::new();
-    let elector = builder(store.clone()).start().expect("good options");
+    let (demoted, demotions) = bounded(1);
+    let elector = builder(store.clone())
+        .on_demote(move |it| _ = demoted.send(it.reason))
+        .start()
+        .expect("good options");
     let events = elector.events();
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     store.rig(Fault::Panic);
@@ -202,6 +198,7 @@ fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
         assert_eq!(outcome.expect_err("dead").kind(), ErrorKind::Crashed);
     }
     assert!(!events.iter().any(|event| matches!(event, Event::Stopped)), "it has not stopped, it has died");
+    assert_eq!(demotions.try_recv(), Ok(Reason::Lost), "the job is stopped");
     assert!(elector.events().recv().is_err(), "a new subscription ends at once");
     assert!(elector.on_promote().try_iter().count() <= 1 && elector.on_promote().recv().is_err());
     wait_until(|| Arc::strong_count(&store.listeners) == 1);
@@ -264,22 +261,19 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
     let store = Rigged::new();
     let (free, freed) = bounded(0);
     store.rig(Fault::Stuck(freed));
-    let driver = start_driver(&store);
-    let timing =
+    let options =
         Options { ttl: Duration::from_millis(200), wait: Duration::from_millis(50), ..Options::default() };
-    let timing = timing.check().expect("good options");
+    let Started { runtime, stopper, .. } = start_runtime(&store, options);
     let start = |number: u64| {
         let group = Group::new(&format!("group {number}")).expect("a good name");
-        let (election, shared, _) = election(&driver, number, group, timing);
-        driver.add(election);
-        shared
+        Arc::clone(&add(&runtime, group).0.shared)
     };
     let busy = start(0);
     store.wait_until_caught();
     let shared = start(1);
     // Its attempt waits behind the one that is stuck.
     wait_until(|| shared.status().counters.attempts > 0);
-    driver.commands(1).send(Command::Stop);
+    runtime.driver.commands(1).send(Command::Stop);
     wait_until(|| shared.outcome().is_some());
     // A third one's attempt, which still has time, goes in the next batch: the second one's must not.
     let third = start(2);
@@ -294,10 +288,7 @@ fn nothing_is_sent_in_the_name_of_an_instance_that_has_stopped() {
         "MemoryStore { groups: 2 }",
         "the second group was never touched"
     );
-    driver.close();
-    driver.commands(0).send(Command::Stop);
-    driver.commands(2).send(Command::Stop);
-    driver.join();
+    drop(stopper);
 }
 
 #[test]
@@ -401,21 +392,18 @@ fn a_step_down_whose_pause_ends_before_the_attempt_in_flight_does_not_wait_for_t
 fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let server = Server::start();
     let store = RedisStore::open(&server.url()).expect("a good url");
-    let driver = start_driver(&store);
-    let timing = Options { ttl: SAFE_TTL, wait: Duration::from_secs(1), ..Options::default() };
-    let timing = timing.check().expect("good options");
+    let options = Options { ttl: SAFE_TTL, wait: Duration::from_secs(1), ..Options::default() };
+    let Started { runtime, stopper, .. } = start_runtime(&store, options);
     let elections: Vec<_> = (0..100)
         .map(|number| {
             let group = Group::new(&format!("group {number}")).expect("a good name");
             if number == 42 {
                 server.command(&["SET", group.term(), "not a hash"]);
             }
-            let (election, shared, receivers) = election(&driver, number, group, timing);
-            driver.add(election);
-            (shared, receivers)
+            let (election, receivers) = add(&runtime, group);
+            (Arc::clone(&election.shared), receivers)
         })
         .collect();
-    driver.close();
 
     let (_, receivers) = &elections[42];
     let error = receivers.error.recv_timeout(CAP).expect("the term key is no hash");
@@ -439,15 +427,7 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let clients = server.command(&["CLIENT", "LIST", "TYPE", "normal"]);
     assert_eq!(clients.text().matches("name=taskrunner").count(), 1, "{}", clients.text());
 
-    for (number, _) in elections.iter().enumerate() {
-        driver.commands(number as u64).send(Command::Stop);
-    }
-    let ended = driver.ended().recv_timeout(CAP);
-    assert!(ended.is_err_and(|error| error.is_disconnected()), "both threads end");
-    driver.join();
-    for (shared, _) in &elections {
-        shared.outcome().expect("stopped").expect("released");
-    }
+    stopper.stop().expect("released");
     assert_eq!(server.command(&["KEYS", "taskrunner:leader:*"]).list().len(), 0, "every lease is released");
 }
 

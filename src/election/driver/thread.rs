@@ -3,8 +3,7 @@
 
 use std::cell::Cell;
 use std::process;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, bounded};
@@ -14,6 +13,9 @@ use crate::election::error::Error;
 
 thread_local! {
     static CURRENT: Cell<Option<(ElectorId, ThreadRole)>> = const { Cell::new(None) };
+    /// Gives the calling thread another process id, since a test cannot fork.
+    #[cfg(test)]
+    pub(crate) static IS_FORKED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Which elector a thread belongs to.
@@ -21,13 +23,13 @@ thread_local! {
 pub(crate) struct ElectorId {
     number: u64,
     /// The process that has its threads.
-    pub(crate) process: u32,
+    process: u32,
 }
 
 /// What a thread does for its elector. It says which calls of the elector would wait for the thread itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ThreadRole {
-    /// The driver, and the threads that it joins. They must not wait for the election to go on.
+    /// The driver, and the threads that talk to the store. They must not wait for the election to go on.
     Engine,
     /// Runs leader work. It must not wait for the work to return.
     LeaderWork,
@@ -44,7 +46,10 @@ impl ElectorId {
 
     /// Fails in the child of a fork, where any wait for the elector's threads would be in vain.
     pub(crate) fn check_process(self) -> Result<(), Error> {
-        if self.process == process::id() { Ok(()) } else { Err(Error::forked()) }
+        let process = process::id();
+        #[cfg(test)]
+        let process = process + u32::from(IS_FORKED.get());
+        if self.process == process { Ok(()) } else { Err(Error::forked()) }
     }
 
     /// The calling thread's role, if the thread belongs to this elector.
@@ -70,6 +75,7 @@ impl ElectorId {
 /// A thread of an elector.
 #[derive(Debug)]
 pub(crate) struct Thread {
+    pub(crate) role: ThreadRole,
     handle: JoinHandle<()>,
     /// Disconnects when the thread's body has ended.
     ended: Receiver<()>,
@@ -92,7 +98,7 @@ impl Thread {
             let message = format!("could not spawn the thread {name}; the system's limits may be reached");
             Error::system(message, error)
         })?;
-        Ok(Self { handle, ended })
+        Ok(Self { role, handle, ended })
     }
 
     /// A channel that disconnects when the thread's body has ended. [`join`](Self::join) takes no time after that.
@@ -109,22 +115,6 @@ impl Thread {
     /// Whether the thread's body has ended, so that [`join`](Self::join) takes no time.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended.try_recv().is_err_and(|error| error.is_disconnected())
-    }
-}
-
-/// Counts a thread while it runs.
-pub(super) struct CountGuard(Arc<AtomicUsize>);
-
-impl CountGuard {
-    pub(super) fn new(count: &Arc<AtomicUsize>) -> Self {
-        count.fetch_add(1, Ordering::AcqRel);
-        Self(Arc::clone(count))
-    }
-}
-
-impl Drop for CountGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -14,6 +14,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
+use super::heartbeat::Heartbeat;
 use super::{CommonState, Leadership};
 use crate::clock::Instant;
 use crate::election::error::{Error, ErrorKind};
@@ -80,10 +81,9 @@ pub(super) struct ProvenTerm {
     pub(super) deadline: Instant,
     /// When the user gave the term up. The driver ends it soon after.
     given_up_at: Option<Instant>,
-    /// The job's last sign of life. In the future while it sleeps.
-    pub(super) alive_at: Instant,
-    /// Whether silence counts as a hang, if there is a heartbeat.
-    pub(super) is_watched: bool,
+    pub(super) heartbeat: Heartbeat,
+    /// Whether `on_promote` has returned. The leader work waits for that.
+    is_started: bool,
     /// The wakers of [`Leadership::ended`], by future. They are user code, so none is cloned, called or dropped under the lock.
     wakers: BTreeMap<u64, Waker>,
     /// Dropping the sender notifies [`Leadership::lost`]. The term must be invalid by then.
@@ -116,8 +116,8 @@ impl ProvenTerm {
             since,
             deadline,
             given_up_at: None,
-            alive_at: since,
-            is_watched: false,
+            heartbeat: Heartbeat::new(since, false),
+            is_started: false,
             wakers,
             lost: bounded(0),
         }
@@ -244,7 +244,10 @@ impl SharedState {
         state.status.counters.promotions += 1;
         state.status.renewed_at = Some(sent_at);
         let is_watched = self.common().is_some_and(|it| it.sends_heartbeats.load(Ordering::Relaxed));
-        let term = ProvenTerm { is_watched, ..ProvenTerm::new(token, deadline) };
+        let term = ProvenTerm {
+            heartbeat: Heartbeat::new(Instant::now(), is_watched),
+            ..ProvenTerm::new(token, deadline)
+        };
         let leadership = self.leadership_of(&term);
         state.begin(term);
         self.changed.notify_all();
@@ -292,6 +295,7 @@ impl SharedState {
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;
         let term = state.term.take();
+        self.changed.notify_all();
         drop(state);
         let ended_at = term.as_ref().map_or(now, |term| term.ends_at().min(now));
         self.announce_end(term);
@@ -399,21 +403,45 @@ impl SharedState {
     }
 }
 
+/// The leader work's wait for `on_promote`.
+impl Leadership {
+    pub(crate) fn set_started(&self) {
+        if let Some(term) = self.shared.lock().term_with(self.token) {
+            term.is_started = true;
+            term.heartbeat.end_start();
+            self.shared.changed.notify_all();
+        }
+    }
+
+    /// Returns whether `on_promote` has returned within the term, or `None` if neither has ended by then.
+    pub(crate) fn wait_until_started(&self, until: Instant) -> Option<bool> {
+        let mut state = self.shared.lock();
+        loop {
+            match state.valid_term().filter(|term| term.token == self.token) {
+                Some(term) if !term.is_started => {}
+                term => return Some(term.is_some()),
+            }
+            let left =
+                Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())?;
+            state = self.shared.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+}
+
 /// The heartbeat.
 impl SharedState {
     /// Notes a sign of life, and watches the job from now on.
     pub(super) fn set_alive(&self, token: u64) {
         let mut state = self.lock();
         let Some(term) = state.term_with(token) else { return };
-        term.alive_at = term.alive_at.max(Instant::now());
-        if !std::mem::replace(&mut term.is_watched, true) {
+        if term.heartbeat.alive() {
             self.common().inspect(|it| it.sends_heartbeats.store(true, Ordering::Relaxed));
         }
     }
 
     /// The job's last sign of life, if this instance leads and the job is watched.
     pub(crate) fn alive_at(&self) -> Option<Instant> {
-        self.lock().term.as_ref().filter(|term| term.is_watched).map(|term| term.alive_at)
+        self.lock().term.as_ref()?.heartbeat.alive_at()
     }
 
     /// Whether a term has been silent for this long, and no job has ever called `alive()`. True only once for an instance.

@@ -220,6 +220,7 @@ fn following(timing: Timing) -> Scene {
     scene
 }
 
+mod callbacks;
 mod candidacy;
 mod crowd;
 mod guards;

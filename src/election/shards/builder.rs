@@ -2,43 +2,30 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 
 use super::balancer::Balancer;
-use super::callbacks::{CallQueue, ShardCallbacks};
-use super::coordinator::{Coordinator, ShardWork};
+use super::coordinator::{Coordinator, ShardsCommand};
 use super::handle::{Shards, check_name};
 use super::state::SharedShards;
 use crate::clock::Instant;
-use crate::election::driver::{
-    Driver, ElectorId, ReportCallbacks, Reports, Thread, ThreadRole, Warnings, WorkResult,
-};
+use crate::election::driver::{CallbackWait, ThreadRole, Warnings, WorkResult};
 use crate::election::error::Error;
 use crate::election::event::Demotion;
-use crate::election::identity::Identity;
-use crate::election::key::Group;
 use crate::election::leadership::Leadership;
-use crate::election::options::{Options, RenewErrorPolicy, Strict};
+use crate::election::options::{RenewErrorPolicy, Strict};
+use crate::election::runtime::{Runtime, Settings, Started};
 use crate::election::store::LeaseStore;
-use crate::log;
 
 /// Configures [`Shards`]; made by [`Shards::builder`].
 #[must_use = "a builder does nothing before start()"]
 pub struct ShardsBuilder {
-    store: Result<Box<dyn LeaseStore>, Error>,
-    group: String,
+    settings: Settings,
     names: BTreeSet<Arc<str>>,
-    identity: Identity,
-    options: Options,
     max: Option<usize>,
-    is_candidate: bool,
-    callbacks: ShardCallbacks,
-    report_callbacks: ReportCallbacks,
-    work: Option<ShardWork>,
 }
 
 impl ShardsBuilder {
@@ -47,19 +34,7 @@ impl ShardsBuilder {
         group: String,
         names: BTreeSet<Arc<str>>,
     ) -> Self {
-        let (identity, options, callbacks, report_callbacks) = Default::default();
-        Self {
-            store,
-            group,
-            names,
-            identity,
-            options,
-            max: None,
-            is_candidate: true,
-            callbacks,
-            report_callbacks,
-            work: None,
-        }
+        Self { settings: Settings::new(store, group), names, max: None }
     }
 
     /// Sets the leader work, which runs on one thread for each held shard and gets the shard's name.
@@ -69,7 +44,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no work.
     pub fn lead(mut self, work: impl Fn(&str, Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.work = Some(Arc::new(work));
+        self.settings.work = Some(Arc::new(work));
         self
     }
 
@@ -85,35 +60,37 @@ impl ShardsBuilder {
     ///
     /// If it panics, that shard's term [fails](Leadership::fail), and the shard moves to another instance.
     ///
-    /// One thread calls this and [`on_demote`](Self::on_demote) for all shards, so keep both short. A slow callback does not
-    /// affect the leases, unless [`wait_for_callbacks`](Self::wait_for_callbacks) is set. Each reported promotion is followed
-    /// by its demotion, which goes ahead of any promotions that are waiting. If the callbacks fall more than 256 calls
-    /// behind, terms that have already ended are skipped.
+    /// One thread calls this and [`on_demote`](Self::on_demote) for all shards, so keep both short. The rules are those of
+    /// [`Builder::on_promote`](crate::election::Builder::on_promote), and a demotion goes ahead of any promotions that are
+    /// waiting.
     ///
     /// Defaults to no callback.
     pub fn on_promote(mut self, callback: impl FnMut(&str, Leadership) + Send + 'static) -> Self {
-        self.callbacks.on_promote = Some(Box::new(callback));
+        self.settings.callbacks.on_promote = Some(Box::new(callback));
         self
     }
 
     /// Sets a callback for demotions. The reason is [`SteppedDown`](crate::election::Reason::SteppedDown) when a shard
-    /// is rebalanced, removed or drained. If it stops a job, set [`wait_for_callbacks`](Self::wait_for_callbacks).
+    /// is rebalanced, removed or drained.
+    ///
+    /// The rules are those of [`Builder::on_demote`](crate::election::Builder::on_demote). All shards that end together
+    /// share one safety margin. While a callback is stuck, this instance keeps only the shards that have started.
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, callback: impl FnMut(&str, Demotion) + Send + 'static) -> Self {
-        self.callbacks.on_demote = Some(Box::new(callback));
+        self.settings.callbacks.on_demote = Some(Box::new(callback));
         self
     }
 
-    /// Releases each lease only after its `on_demote` has returned; see
+    /// Changes how long each release waits for the callbacks; see
     /// [`Builder::wait_for_callbacks`](crate::election::Builder::wait_for_callbacks).
     ///
     /// One thread calls the callbacks, so all shards that end together must fit into one grace period. If they do not, give
     /// each job a [guard](Leadership::hold_release) instead, and let the jobs stop in parallel.
     ///
-    /// Defaults to `false`.
+    /// Defaults to neither: a release waits for one safety margin.
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
-        self.callbacks.are_awaited = waits;
+        self.settings.callbacks.wait = CallbackWait::explicit(waits);
         self
     }
 
@@ -122,7 +99,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, callback: impl FnMut(Option<&str>, Error) + Send + 'static) -> Self {
-        self.report_callbacks.on_error = Some(Box::new(callback));
+        self.settings.report_callbacks.on_error = Some(Box::new(callback));
         self
     }
 
@@ -130,7 +107,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to 5 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.options.ttl = ttl;
+        self.settings.options.ttl = ttl;
         self
     }
 
@@ -138,7 +115,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to 6 s.
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.options.wait = wait;
+        self.settings.options.wait = wait;
         self
     }
 
@@ -146,7 +123,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to 5 ms.
     pub fn jitter(mut self, jitter: Duration) -> Self {
-        self.options.jitter = jitter;
+        self.settings.options.jitter = jitter;
         self
     }
 
@@ -154,7 +131,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to a twentieth of ttl.
     pub fn safety_margin(mut self, margin: Duration) -> Self {
-        self.options.safety_margin = Some(margin);
+        self.settings.options.safety_margin = Some(margin);
         self
     }
 
@@ -162,7 +139,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to [`RenewErrorPolicy::Demote`].
     pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
-        self.options.renew_error = policy;
+        self.settings.options.renew_error = policy;
         self
     }
 
@@ -170,7 +147,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to not strict.
     pub fn strict(mut self, strict: Strict) -> Self {
-        self.options.strict = Some(strict);
+        self.settings.options.strict = Some(strict);
         self
     }
 
@@ -178,7 +155,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to ttl.
     pub fn grace_period(mut self, grace_period: Duration) -> Self {
-        self.options.grace_period = Some(grace_period);
+        self.settings.options.grace_period = Some(grace_period);
         self
     }
 
@@ -186,7 +163,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to none.
     pub fn heartbeat(mut self, max_silence: Duration) -> Self {
-        self.options.max_silence = Some(max_silence);
+        self.settings.options.max_silence = Some(max_silence);
         self
     }
 
@@ -194,7 +171,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.identity.name = Some(name.into());
+        self.settings.identity.name = Some(name.into());
         self
     }
 
@@ -203,7 +180,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to none.
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
-        self.identity.metadata = Some(metadata.into());
+        self.settings.identity.metadata = Some(metadata.into());
         self
     }
 
@@ -211,7 +188,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to `true`.
     pub fn candidate(mut self, is_candidate: bool) -> Self {
-        self.is_candidate = is_candidate;
+        self.settings.is_candidate = is_candidate;
         self
     }
 
@@ -222,89 +199,49 @@ impl ShardsBuilder {
     ///
     /// As [`Builder::start`](crate::election::Builder::start).
     pub fn start(self) -> Result<Shards, Error> {
-        let timing = self.options.check()?;
-        let (has_work, waits_for_callbacks) =
-            (self.work.is_some(), self.callbacks.are_awaited && !self.callbacks.is_empty());
         if self.max == Some(0) {
             return Err(Error::options(
                 "max_per_instance must be at least 1; use candidate(false) to hold nothing",
             ));
         }
         self.names.iter().try_for_each(|name| check_name(name))?;
-        let (group, id, store) = (Group::new(&self.group)?, self.identity.new_id()?, self.store?);
-        let group = group.in_memory(store.is_in_memory());
-        let (owner, started_at) = (ElectorId::new(), Instant::now());
-        let mut balancer = Balancer::new(&id, timing, self.max, started_at);
-        balancer.set_candidate(self.is_candidate);
+        let is_candidate = self.settings.is_candidate;
+        let Started { runtime, mut stopper, store, reports_open } = Runtime::start(self.settings)?;
+        let (state, started_at) = (SharedShards::default(), Instant::now());
+        let mut balancer = Balancer::new(&runtime.id, runtime.timing, self.max, started_at);
+        balancer.set_candidate(is_candidate);
         self.names.iter().for_each(|name| balancer.add(name));
-        let (state, calls) = (SharedShards::default(), Arc::new(CallQueue::default()));
         let coordinator = Coordinator {
-            owner,
-            group: group.clone(),
-            id: id.clone(),
-            timing,
+            runtime: Arc::clone(&runtime),
             started_at,
             balancer,
             session: store.open_membership().map_err(Error::session)?,
-            driver: Driver::start(owner, store)?,
             state: state.clone(),
-            calls: Arc::clone(&calls),
-            errors: Reports::default(),
-            common: Arc::default(),
-            warnings: Warnings::new(timing.wait),
-            work_waits: has_work && self.callbacks.on_promote.is_some(),
-            waits_for_callbacks,
-            work: self.work,
+            warnings: Warnings::new(runtime.timing.wait),
             reports: unbounded(),
-            last_election: 0,
             draining: Vec::new(),
             waiting: Vec::new(),
             stop_by: Instant::NEVER,
         };
-        let (reports, common, name) =
-            (coordinator.errors.clone(), Arc::clone(&coordinator.common), self.group.clone());
-        let on_panic = move |error: Error| log::warn!("group {name:?}: {error}");
-        let mut callbacks = Vec::from_iter(self.report_callbacks.start(owner, &reports, on_panic)?);
-        if self.callbacks.is_empty() {
-            calls.close();
-        } else {
-            let reports = reports.clone();
-            let body = move || self.callbacks.run(&self.group, &calls, &reports);
-            callbacks.push(Thread::spawn(owner, ThreadRole::Callback, "tr-callbacks", body)?);
-        }
-        let lookups = [coordinator.driver.lookups().clone(), coordinator.session.lookups()];
-        let (driver, (commands, received)) = (coordinator.driver.handle(), unbounded());
-        let coordinator =
-            Thread::spawn(owner, ThreadRole::Engine, "tr-shards", move || coordinator.run(&received))?;
-        Ok(Shards {
-            owner,
-            group,
-            id,
-            timing,
-            has_work,
-            waits_for_callbacks,
-            names: Mutex::new(self.names),
-            state,
-            commands,
-            driver,
-            coordinator_ended: coordinator.ended(),
-            callbacks_ended: callbacks.iter().map(Thread::ended).collect(),
-            reports,
-            common,
-            threads: Mutex::new(callbacks.into_iter().chain([coordinator]).collect()),
-            lookups,
-            stop_by: OnceLock::new(),
-            is_outcome_reported: AtomicBool::new(false),
-        })
+        let (commands, received) = unbounded();
+        let stops = commands.clone();
+        // This fails if the coordinator has ended already.
+        stopper.on_stop = Some(Box::new(move |by| _ = stops.send(ShardsCommand::Stop(by))));
+        stopper.lookups.push(coordinator.session.lookups());
+        let coordinator_ended = stopper.spawn(ThreadRole::Engine, "tr-shards", move || {
+            coordinator.run(&received);
+            drop(reports_open);
+        })?;
+        Ok(Shards { stopper, runtime, names: Mutex::new(self.names), state, commands, coordinator_ended })
     }
 }
 
 impl fmt::Debug for ShardsBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ShardsBuilder")
-            .field("group", &self.group)
+            .field("group", &self.settings.group)
             .field("shards", &self.names.len())
-            .field("options", &self.options)
+            .field("options", &self.settings.options)
             .finish_non_exhaustive()
     }
 }

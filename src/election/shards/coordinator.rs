@@ -4,27 +4,20 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, select};
 
 use super::balancer::{Balancer, ShardOrder};
-use super::callbacks::CallQueue;
-use super::state::{ShardElection, SharedShards};
+use super::state::SharedShards;
 use crate::clock::Instant;
-use crate::election::driver::{
-    Command, Driver, Election, ElectionId, ElectorId, EventSenders, LeaderWork, PromotionSignal, Reports,
-    Warnings, WorkFunction, WorkResult,
-};
+use crate::election::driver::{Command, EventSenders, Warnings};
 use crate::election::error::{Error, ErrorKind, Operation};
 use crate::election::event::Event;
-use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::{CommonState, Leadership};
 use crate::election::machine::ElectionActivity;
-use crate::election::options::Timing;
+use crate::election::runtime::Runtime;
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
-
-pub(super) type ShardWork = Arc<dyn Fn(&str, Leadership) -> WorkResult + Send + Sync>;
 
 /// What the user asks for.
 pub(super) enum ShardsCommand {
@@ -50,26 +43,14 @@ pub(super) enum ShardReport {
 }
 
 pub(super) struct Coordinator {
-    pub(super) owner: ElectorId,
-    pub(super) group: Group,
-    pub(super) id: InstanceId,
-    pub(super) timing: Timing,
+    pub(super) runtime: Arc<Runtime>,
     pub(super) started_at: Instant,
     pub(super) balancer: Balancer,
-    pub(super) driver: Driver,
     pub(super) session: Box<dyn MembershipSession>,
     pub(super) state: SharedShards,
-    pub(super) calls: Arc<CallQueue>,
-    pub(super) errors: Reports,
-    pub(super) common: Arc<CommonState>,
     pub(super) warnings: Warnings,
-    pub(super) work: Option<ShardWork>,
-    /// Whether the work has to wait for `on_promote`.
-    pub(super) work_waits: bool,
-    pub(super) waits_for_callbacks: bool,
     /// Unbounded, because the driver must never wait. Each round empties it.
     pub(super) reports: (Sender<ShardReport>, Receiver<ShardReport>),
-    pub(super) last_election: ElectionId,
     /// The callers of `set_candidate(false)` that are still waiting.
     pub(super) draining: Vec<Sender<()>>,
     /// The callers of `wait_until_ready`, and until when they wait.
@@ -81,13 +62,14 @@ impl Coordinator {
     pub(super) fn run(mut self, commands: &Receiver<ShardsCommand>) {
         let (sender, reports) = self.reports.clone();
         let watcher = Box::new(move |result| _ = sender.send(ShardReport::Notification(result)));
-        self.driver.watch(self.group.membership_changes(), self.timing.wait, watcher);
-        let (driver_ended, mut commands) = (self.driver.ended(), commands.clone());
+        self.runtime.driver.watch(self.runtime.group.membership_changes(), self.runtime.timing.wait, watcher);
+        let (driver_ended, mut commands) = (self.runtime.driver.ended(), commands.clone());
         self.carry_out_orders();
         loop {
             let due = self.balancer.next_round();
             // After the deadline of a stop, only the driver's end matters.
-            let due = if Instant::now() < self.stop_by { due } else { Instant::now() + self.timing.ttl };
+            let due =
+                if Instant::now() < self.stop_by { due } else { Instant::now() + self.runtime.timing.ttl };
             select! {
                 recv(driver_ended) -> _ => break,
                 recv(reports) -> report => report.into_iter().for_each(|report| self.note(report)),
@@ -102,13 +84,14 @@ impl Coordinator {
                 self.round();
             }
         }
+        // The driver can end before this thread has read the stop.
+        commands
+            .try_iter()
+            .filter(|it| matches!(it, ShardsCommand::Stop(_)))
+            .for_each(|stop| self.execute(stop));
         // If this fails, the entry expires.
         self.exchange(&self.balancer.leave()).ok();
-        let mut state = self.state.lock();
-        state.holders = Arc::default();
-        if self.is_stopping() {
-            state.outcome = Some(state.elections.values().filter_map(|it| it.shared.outcome()).collect());
-        }
+        self.state.lock().holders = Arc::default();
     }
 
     fn is_stopping(&self) -> bool {
@@ -139,7 +122,7 @@ impl Coordinator {
             ShardsCommand::Stop(by) => {
                 self.stop_by = by;
                 self.waiting.clear();
-                self.driver.stop_all();
+                self.runtime.driver.stop(Duration::MAX);
                 self.balancer.set_candidate(false);
             }
         }
@@ -152,7 +135,7 @@ impl Coordinator {
             ShardReport::Refused => self.answer_waiting(None),
             ShardReport::Notification(Ok(())) => self.balancer.notify(),
             ShardReport::Notification(Err(error)) => {
-                self.report(Error::store(Operation::Subscribe, self.group.name(), error));
+                self.report(Error::store(Operation::Subscribe, self.runtime.group.name(), error));
             }
         }
     }
@@ -160,7 +143,7 @@ impl Coordinator {
     fn round(&mut self) {
         // After the ping, the reports cover all earlier orders. A driver that hangs renews no lease, so its instance
         // must drop out of the record, too.
-        if !self.driver.handle().ping(self.timing.call_limit) {
+        if !self.runtime.driver.ping(self.runtime.timing.call_limit) {
             return self.balancer.answered(Instant::now(), None);
         }
         let reports = self.reports.1.clone();
@@ -185,7 +168,7 @@ impl Coordinator {
         let was_failing = mem::replace(&mut state.is_failing, self.balancer.is_failing());
         drop(state);
         if self.balancer.is_failing() && !was_failing {
-            self.report(Error::keeps_failing(self.group.name()));
+            self.report(Error::keeps_failing(self.runtime.group.name()));
         }
     }
 
@@ -197,7 +180,7 @@ impl Coordinator {
         let outcome = match refusal {
             Some(error) => Err(error),
             None if self.balancer.is_ready() => Ok(()),
-            None => match self.state.lock().elections.values().find_map(|it| it.shared.obstacle()) {
+            None => match self.runtime.elections().values().find_map(|it| it.shared.obstacle()) {
                 Some(error) => Err(error),
                 None => return,
             },
@@ -208,8 +191,8 @@ impl Coordinator {
 
     fn exchange(&mut self, request: &MembershipRequest) -> Result<MembershipReply, Error> {
         let sent_at = Instant::now();
-        let until = self.stop_by.min(sent_at + self.timing.call_limit);
-        let result = self.session.exchange(&self.group, request, until);
+        let until = self.stop_by.min(sent_at + self.runtime.timing.call_limit);
+        let result = self.session.exchange(&self.runtime.group, request, until);
         let mut state = self.state.lock();
         match &result {
             Ok(_) => state.totals.status.failing_since = None,
@@ -220,7 +203,7 @@ impl Coordinator {
         }
         drop(state);
         result
-            .map_err(|error| Error::store(Operation::Register, self.group.name(), error))
+            .map_err(|error| Error::store(Operation::Register, self.runtime.group.name(), error))
             .inspect_err(|error| self.report(error.clone()))
     }
 
@@ -240,7 +223,7 @@ impl Coordinator {
                 ShardOrder::Stop => {
                     self.send(&name, Command::Stop);
                     let mut state = self.state.lock();
-                    let removed = state.elections.remove(&name);
+                    let removed = self.runtime.elections().remove(&name);
                     removed.inspect(|election| state.totals.add(&election.shared));
                 }
             }
@@ -248,66 +231,40 @@ impl Coordinator {
     }
 
     fn send(&self, shard: &str, command: Command) {
-        let commands = self.state.lock().elections.get(shard).map(|it| it.commands.clone());
+        let commands = self.runtime.elections().get(shard).map(|it| it.commands.clone());
         if let Some(commands) = commands {
             commands.send_surely(command);
         }
     }
 
     fn start_election(&mut self, name: Arc<str>) {
-        self.last_election += 1;
-        let (number, group) = (self.last_election, self.group.shard(&name));
-        let commands = self.driver.commands(number);
-        let signal = self.work_waits.then(PromotionSignal::new);
-        let mut forwarder =
-            Arc::clone(&self.calls).forwarder(Arc::clone(&name), signal.clone(), self.waits_for_callbacks);
-        let (refusals, errors, shard) = (self.reports.0.clone(), self.errors.clone(), Arc::clone(&name));
+        let refusals = self.reports.0.clone();
         let events = EventSenders::forwarding(move |event| {
-            forwarder(event);
-            let Event::Error(error) = event else { return };
-            errors.error(Some(Arc::clone(&shard)), error.clone());
-            if error.kind() == ErrorKind::Permanent {
+            if matches!(event, Event::Error(error) if error.kind() == ErrorKind::Permanent) {
                 _ = refusals.send(ShardReport::Refused);
             }
         });
-        let work = self.work.clone().map(|work| -> WorkFunction {
-            let name = Arc::clone(&name);
-            Arc::new(move |leadership| work(&name, leadership))
-        });
-        let leader_work = LeaderWork::new(self.owner, commands.clone(), work, signal);
-        let shared = commands.shared_state(group.clone(), Arc::clone(&self.common));
         let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
         let report = Box::new(move |activity| {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
         });
-        let election = Election::new(
-            number,
-            group,
-            self.id.clone(),
-            self.timing,
-            Arc::clone(&shared),
-            events,
-            leader_work.clone(),
-        );
-        self.state.lock().elections.insert(name, ShardElection { shared, commands, leader_work });
-        self.driver.add(election.shard(self.started_at.elapsed(), self.warnings.clone(), report));
+        let (group, uptime) = (self.runtime.group.shard(&name), self.started_at.elapsed());
+        self.runtime.add(group, name, events, |it| it.shard(uptime, self.warnings.clone(), report));
     }
 
     fn report(&self, error: Error) {
         self.state.lock().totals.status.last_error = Some((error.clone(), Instant::now()));
         self.warnings.log(&error);
-        self.errors.error(None, error);
+        self.runtime.reports.error(None, error);
     }
 }
 
 impl Drop for Coordinator {
     /// Ends the other threads, also if this one has panicked or could not be started.
     fn drop(&mut self) {
-        self.driver.stop_all();
-        self.state.lock().outcome.get_or_insert_with(|| Err(Error::crashed()));
-        // The callbacks still get the demotions.
-        self.driver.ended().recv_timeout(self.timing.release_limit()).ok();
-        self.calls.close();
-        self.errors.close();
+        self.runtime.driver.stop(Duration::MAX);
+        if !self.is_stopping() || std::thread::panicking() {
+            self.runtime.set_crashed();
+        }
     }
 }

@@ -2,26 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::builder::ShardsBuilder;
 use super::coordinator::ShardsCommand;
 use super::state::{ShardsStatus, SharedShards};
 use crate::clock::Instant;
-use crate::election::driver::{DriverHandle, ElectorId, Reports, Thread, ThreadRole};
-use crate::election::elector::{PING_LIMIT, SLACK, THREAD_END_LIMIT};
+use crate::election::driver::PING_LIMIT;
 use crate::election::error::{Error, ErrorKind};
-use crate::election::key::{Group, InstanceId};
-use crate::election::leadership::{CommonState, Leadership};
+use crate::election::leadership::Leadership;
 use crate::election::names::warn_if_odd;
-use crate::election::options::Timing;
+use crate::election::runtime::{Runtime, Stopper};
 use crate::election::status::Leader;
-use crate::election::store::{IntoLeaseStore, Lookups};
-use crate::log;
+use crate::election::store::IntoLeaseStore;
 use crate::panics::locked;
 
 /// The longest shard name, in bytes.
@@ -51,27 +47,15 @@ const LONGEST_NAME: usize = 256;
 /// shards.stop()?;
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
+#[must_use = "dropping an instance stops it, so it would never hold a shard; keep it in a variable"]
 pub struct Shards {
-    pub(super) owner: ElectorId,
-    pub(super) group: Group,
-    pub(super) id: InstanceId,
-    pub(super) timing: Timing,
-    pub(super) has_work: bool,
-    pub(super) waits_for_callbacks: bool,
+    pub(super) stopper: Stopper,
+    pub(super) runtime: Arc<Runtime>,
     pub(super) names: Mutex<BTreeSet<Arc<str>>>,
     pub(super) state: SharedShards,
     pub(super) commands: Sender<ShardsCommand>,
-    pub(super) driver: DriverHandle,
-    /// Disconnect when these threads have ended. The coordinator outlives the driver.
+    /// Disconnects when the coordinator has ended.
     pub(super) coordinator_ended: Receiver<()>,
-    pub(super) callbacks_ended: Vec<Receiver<()>>,
-    pub(super) reports: Reports,
-    pub(super) common: Arc<CommonState>,
-    pub(super) threads: Mutex<Vec<Thread>>,
-    pub(super) lookups: [Lookups; 2],
-    /// Set by the first call of `stop()`.
-    pub(super) stop_by: OnceLock<Instant>,
-    pub(super) is_outcome_reported: AtomicBool,
 }
 
 impl Shards {
@@ -91,15 +75,15 @@ impl Shards {
     /// The shards that this instance leads now, with their terms. Does no I/O.
     #[must_use]
     pub fn held(&self) -> BTreeMap<String, Leadership> {
-        let state = self.state.lock();
-        let terms = state.elections.iter().filter_map(|(name, it)| Some((name, it.shared.leadership()?)));
+        let elections = self.runtime.elections();
+        let terms = elections.iter().filter_map(|(name, it)| Some((name, it.shared.leadership()?)));
         terms.map(|(name, leadership)| (name.to_string(), leadership)).collect()
     }
 
     /// The present term of a shard, if this instance leads it now. Does no I/O.
     #[must_use]
     pub fn leadership(&self, shard: &str) -> Option<Leadership> {
-        self.state.lock().elections.get(shard)?.shared.leadership()
+        self.runtime.elections().get(shard)?.shared.leadership()
     }
 
     /// Who holds a shard, with its [metadata](ShardsBuilder::metadata). Does no I/O, so call it for each request.
@@ -111,7 +95,7 @@ impl Shards {
     #[must_use]
     pub fn holder(&self, shard: &str) -> Option<Leader> {
         match self.leadership(shard) {
-            Some(leadership) => Some(Leader::new(&self.id, Some(leadership.token()))),
+            Some(leadership) => Some(Leader::new(&self.runtime.id, Some(leadership.token()))),
             None => self.state.lock().holders.get(shard).map(|holder| Leader::clone(holder)),
         }
     }
@@ -120,7 +104,7 @@ impl Shards {
     #[must_use]
     pub fn status(&self) -> ShardsStatus {
         let known = self.lock_names().len();
-        self.state.lock().status(known)
+        self.state.lock().status(&self.runtime, known)
     }
 
     /// Waits until this instance has joined the group and has acquired the free shards that are assigned to it. That can be
@@ -151,7 +135,7 @@ impl Shards {
         let cause = status
             .last_error
             .filter(|(_, at)| *at >= status.failing_since.map_or(from, |since| since.min(from)));
-        Err(Error::not_ready(self.group.name(), timeout, cause.map(|(error, _)| error)))
+        Err(Error::not_ready(self.runtime.group.name(), timeout, cause.map(|(error, _)| error)))
     }
 
     /// The names that this instance knows, sorted.
@@ -226,17 +210,16 @@ impl Shards {
     pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
         let (done, answer) = bounded(1);
         self.send(ShardsCommand::SetCandidate(is_candidate, done))?;
-        if is_candidate || self.would_wait_for_itself() {
+        if is_candidate {
             return Ok(());
         }
-        // A term may get the first guard until the driver has ended it, so the grace period is looked up last.
-        let answered = answer.recv_timeout(self.timing.release_limit() + self.timing.call_limit + SLACK);
-        answered.or_else(|_| answer.recv_timeout(self.grace_period())).or_else(|_| {
+        let limit = self.runtime.timing.release_limit() + self.runtime.timing.call_limit;
+        self.runtime.wait_for_release(&answer, limit).map(drop).or_else(|_| {
             self.check_running()?;
             let message = format!(
                 "this instance has not handed over all shards of group {:?} in time; \
                  leader work still runs, or the store does not answer",
-                self.group.name(),
+                self.runtime.group.name(),
             );
             Err(Error::new(ErrorKind::Timeout, message))
         })
@@ -250,28 +233,21 @@ impl Shards {
     ///
     /// [`Failed`](ErrorKind::Failed) while the work keeps failing here on shards that run on other instances.
     pub fn health(&self) -> Result<(), Error> {
-        self.owner.check_process()?;
-        let responds = self.driver.ping(PING_LIMIT);
-        let state = self.state.lock();
-        for (name, election) in &state.elections {
-            election
-                .shared
-                .check_health()
-                .map_err(|error| Error::new(error.kind(), format!("shard {name:?}: {error}")))?;
-        }
-        match &state.outcome {
-            Some(Err(error)) if error.kind() == ErrorKind::Crashed => Err(error.clone()),
-            _ if self.stop_by.get().is_some() => Ok(()),
-            _ if !responds => Err(Error::hangs(self.group.name())),
-            _ if state.is_failing => Err(Error::keeps_failing(self.group.name())),
-            _ => Ok(()),
+        self.runtime.owner.check_process()?;
+        let responds = self.runtime.driver.ping(PING_LIMIT);
+        self.runtime.check_health()?;
+        match self.state.lock().is_failing {
+            _ if self.stopper.is_stopping() => Ok(()),
+            _ if !responds => Err(Error::hangs(self.group())),
+            true => Err(Error::keeps_failing(self.group())),
+            false => Ok(()),
         }
     }
 
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.state.lock().metrics(self.group.name(), self.reports.dropped_errors())
+        self.state.lock().metrics(&self.runtime)
     }
 
     /// Hands over all shards, leaves the group and ends the threads.
@@ -283,50 +259,26 @@ impl Shards {
     ///
     /// As [`Elector::stop`](crate::election::Elector::stop). If several leases were not released, it names the first.
     pub fn stop(&self) -> Result<(), Error> {
-        self.owner.check_process()?;
-        let until = *self.stop_by.get_or_init(|| {
-            self.state.lock().elections.values().for_each(|it| it.shared.refuse_guards());
-            Instant::now() + self.grace_period() + self.timing.release_limit()
-        });
-        // This fails if the coordinator has ended already.
-        self.commands.send(ShardsCommand::Stop(until)).ok();
-        // The coordinator does this too, but it may be waiting for the store.
-        self.driver.try_stop_all();
-        if self.would_wait_for_itself() {
-            return Ok(());
-        }
-        let running = log::flushing(|| self.join(until));
-        self.common.wakers.flush();
-        self.is_outcome_reported.store(true, Ordering::Relaxed);
-        let state = self.state.lock();
-        match state.outcome.clone() {
-            Some(outcome) if running.is_empty() => outcome,
-            outcome => {
-                let error = Error::threads_left(self.group.name(), &running, outcome.and_then(Result::err));
-                // The driver may be held up. This instance leads no more, whatever the driver does later.
-                state.elections.values().for_each(|it| it.shared.end_elector(Err(error.clone())));
-                Err(error)
-            }
-        }
+        self.stopper.stop()
     }
 
     /// The id of this instance, which is the value of each lease that it holds.
     #[must_use]
     pub fn id(&self) -> &str {
-        self.id.as_str()
+        self.runtime.id.as_str()
     }
 
     /// The name of the group.
     #[must_use]
     pub fn group(&self) -> &str {
-        self.group.name()
+        self.runtime.group.name()
     }
 
     /// The hash tag of all keys of the group, without braces. In a cluster, data for
     /// [`Fence::by_lease`](crate::election::Fence::by_lease) needs the same tag.
     #[must_use]
     pub fn hash_tag(&self) -> &str {
-        self.group.lease()
+        self.runtime.group.lease()
     }
 
     /// For the command line: whether to hold this shard only while no other instance will.
@@ -336,63 +288,9 @@ impl Shards {
         self.send(ShardsCommand::SetLastResort(shard.to_owned(), is_last_resort)).ok();
     }
 
-    /// Waits for the threads, and returns what those that are left are doing.
-    fn join(&self, until: Instant) -> Vec<&'static str> {
-        let mut running = Vec::new();
-        let mut wait = |what, ended: &Receiver<()>, until: Instant| {
-            if ended.recv_timeout(until.saturating_duration_since(Instant::now()))
-                == Err(RecvTimeoutError::Timeout)
-            {
-                running.push(what);
-            }
-        };
-        wait("the election", &self.coordinator_ended, until + SLACK);
-        let lookups_until: Instant = until.min(Instant::now() + self.timing.call_limit);
-        let until = until.max(Instant::now() + THREAD_END_LIMIT);
-        if self.owner.role_of_caller() != Some(ThreadRole::Callback) {
-            self.callbacks_ended.iter().for_each(|ended| wait("a callback", ended, until));
-        }
-        let works: Vec<_> = self.state.lock().elections.values().map(|it| it.leader_work.clone()).collect();
-        for work in works {
-            work.ended().iter().for_each(|ended| wait("the leader work", ended, until));
-            work.join_ended();
-        }
-        let lookups_left: usize = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();
-        let mut threads = locked(&self.threads);
-        threads.extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
-        running.extend(vec!["the look-up of a name"; lookups_left]);
-        running
-    }
-
-    fn uses_guards(&self) -> bool {
-        self.waits_for_callbacks || self.state.lock().elections.values().any(|it| it.shared.uses_guards())
-    }
-
-    /// How long a release can wait for the user's code.
-    fn grace_period(&self) -> Duration {
-        if self.has_work || self.uses_guards() { self.timing.grace_period } else { Duration::ZERO }
-    }
-
-    /// Whether a release may wait for the calling thread, which therefore must not wait for it. For a callback, this
-    /// first waits until the driver has handled a stop.
-    fn would_wait_for_itself(&self) -> bool {
-        match self.owner.role_of_caller() {
-            Some(ThreadRole::Engine | ThreadRole::LeaderWork) => true,
-            // `on_demote` may be what drops a guard.
-            Some(ThreadRole::Callback) if self.uses_guards() => {
-                self.driver.ping(PING_LIMIT);
-                true
-            }
-            _ => false,
-        }
-    }
-
     fn check_running(&self) -> Result<(), Error> {
-        self.owner.check_process()?;
-        match self.stop_by.get() {
-            Some(_) => Err(Error::stopped()),
-            None => self.state.lock().outcome.clone().unwrap_or(Ok(())),
-        }
+        self.runtime.owner.check_process()?;
+        if self.stopper.is_stopping() { Err(Error::stopped()) } else { self.runtime.check_crashed() }
     }
 
     fn send(&self, command: ShardsCommand) -> Result<(), Error> {
@@ -405,23 +303,11 @@ impl Shards {
     }
 }
 
-impl Drop for Shards {
-    /// Calls [`stop`](Shards::stop), and logs an error that no caller has seen.
-    fn drop(&mut self) {
-        let is_reported = self.is_outcome_reported.load(Ordering::Relaxed);
-        if let Err(error) = self.stop()
-            && !is_reported
-        {
-            log::flushing(|| log::warn!("dropping shards: {error}"));
-        }
-    }
-}
-
 impl fmt::Debug for Shards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shards")
-            .field("group", &self.group.name())
-            .field("id", &self.id)
+            .field("group", &self.runtime.group.name())
+            .field("id", &self.runtime.id)
             .finish_non_exhaustive()
     }
 }

@@ -9,7 +9,6 @@
 mod assignment;
 pub(super) mod balancer;
 mod builder;
-mod callbacks;
 mod coordinator;
 mod handle;
 mod inspection;

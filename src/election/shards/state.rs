@@ -1,14 +1,13 @@
 //! The state of an instance, which the coordinator and the user's threads share.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::balancer::Holders;
 use crate::clock::Instant;
-use crate::election::driver::{Commands, LeaderWork};
 use crate::election::error::Error;
 use crate::election::leadership::SharedState;
 use crate::election::measurements::Measurements;
+use crate::election::runtime::Runtime;
 use crate::election::status::Status;
 use crate::panics::locked;
 
@@ -31,6 +30,7 @@ pub struct ShardsStatus {
     pub failing_since: Option<Instant>,
 }
 
+/// Lock it before the runtime's elections.
 #[derive(Clone, Default)]
 pub(super) struct SharedShards(Arc<Mutex<ShardsState>>);
 
@@ -42,7 +42,6 @@ impl SharedShards {
 
 #[derive(Default)]
 pub(super) struct ShardsState {
-    pub(super) elections: BTreeMap<Arc<str>, ShardElection>,
     /// Covers the heartbeats and the removed shards, so that no counter ever decreases.
     pub(super) totals: Totals,
     pub(super) members: usize,
@@ -50,14 +49,6 @@ pub(super) struct ShardsState {
     pub(super) holders: Arc<Holders>,
     /// Whether the work keeps failing here on shards that run well elsewhere.
     pub(super) is_failing: bool,
-    /// Set when the coordinator ends.
-    pub(super) outcome: Option<Result<(), Error>>,
-}
-
-pub(super) struct ShardElection {
-    pub(super) shared: Arc<SharedState>,
-    pub(super) commands: Commands,
-    pub(super) leader_work: LeaderWork,
 }
 
 #[derive(Clone, Default)]
@@ -78,25 +69,29 @@ impl Totals {
 }
 
 impl ShardsState {
-    pub(super) fn status(&self, known: usize) -> ShardsStatus {
-        let Status { last_error, failing_since, .. } = self.sum().status;
-        let held = self.held();
+    pub(super) fn status(&self, runtime: &Runtime, known: usize) -> ShardsStatus {
+        let Status { last_error, failing_since, .. } = self.sum(runtime).status;
+        let held = held(runtime);
         ShardsStatus {
             known,
             held,
-            unheld: self.unheld(known),
+            unheld: self.unheld(known, held),
             members: self.members,
             last_error,
             failing_since,
         }
     }
 
-    pub(super) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
-        let (totals, held, known) = (self.sum(), self.held(), self.elections.len());
+    pub(super) fn metrics(&self, runtime: &Runtime) -> String {
+        let (totals, held, known) = (self.sum(runtime), held(runtime), runtime.elections().len());
         let gauges = [
             ("leader_election_shards_known", "Shards that this instance knows.", known),
             ("leader_election_shards_held", "Shards that this instance leads.", held),
-            ("leader_election_shards_unheld", "Shards that are not known to be held.", self.unheld(known)),
+            (
+                "leader_election_shards_unheld",
+                "Shards that are not known to be held.",
+                self.unheld(known, held),
+            ),
             (
                 "leader_election_shard_members",
                 "Instances in the group, including drained ones.",
@@ -108,22 +103,27 @@ impl ShardsState {
                 usize::from(self.is_failing),
             ),
         ];
-        totals.measurements.render_with(group, &totals.status, dropped_errors, &gauges)
-    }
-
-    fn held(&self) -> usize {
-        self.elections.values().filter(|election| election.shared.is_leader()).count()
+        totals.measurements.render_with(
+            runtime.group.name(),
+            &totals.status,
+            runtime.reports.dropped_errors(),
+            &gauges,
+        )
     }
 
     /// Without the store's answer, only this instance's own shards are known to be held.
-    fn unheld(&self, known: usize) -> usize {
+    fn unheld(&self, known: usize, held: usize) -> usize {
         let is_current = self.members > 0 && self.totals.status.failing_since.is_none();
-        if is_current { self.unheld } else { known.saturating_sub(self.held()) }
+        if is_current { self.unheld } else { known.saturating_sub(held) }
     }
 
-    fn sum(&self) -> Totals {
+    fn sum(&self, runtime: &Runtime) -> Totals {
         let mut totals = self.totals.clone();
-        self.elections.values().for_each(|election| totals.add(&election.shared));
+        runtime.elections().values().for_each(|election| totals.add(&election.shared));
         totals
     }
+}
+
+fn held(runtime: &Runtime) -> usize {
+    runtime.elections().values().filter(|election| election.shared.is_leader()).count()
 }

@@ -144,7 +144,7 @@ impl Client {
                 }
             }
         }
-        leadership.alive_until(Instant::now());
+        leadership.with_heartbeat(|it| it.progress());
         pass
     }
 }

@@ -1,0 +1,164 @@
+//! One instance at run time: its threads and its elections. An [`Elector`](super::Elector) has a single election, and
+//! [`Shards`](super::Shards) has one for each shard. Both start here, and end in `stop`.
+
+mod stop;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+pub(crate) use stop::{SLACK, Stopper};
+
+use super::driver::{
+    CallQueue, CallbackWait, Callbacks, Driver, Election, ElectionHandle, ElectorId, EventSenders,
+    LeaderWork, ReportCallbacks, Reports, ReportsOpen, ThreadRole, WorkFunction,
+};
+use super::error::Error;
+use super::identity::Identity;
+use super::key::{Group, InstanceId};
+use super::leadership::CommonState;
+use super::options::{Options, Timing};
+use super::store::LeaseStore;
+use crate::panics::locked;
+
+/// What both builders collect.
+pub(crate) struct Settings {
+    pub(crate) store: Result<Box<dyn LeaseStore>, Error>,
+    pub(crate) group: String,
+    pub(crate) identity: Identity,
+    pub(crate) options: Options,
+    pub(crate) is_candidate: bool,
+    pub(crate) callbacks: Callbacks,
+    pub(crate) report_callbacks: ReportCallbacks,
+    pub(crate) work: Option<WorkFunction>,
+}
+
+impl Settings {
+    pub(crate) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
+        let (identity, options, callbacks, report_callbacks) = Default::default();
+        Self { store, group, identity, options, is_candidate: true, callbacks, report_callbacks, work: None }
+    }
+}
+
+pub(crate) struct Runtime {
+    pub(crate) owner: ElectorId,
+    pub(crate) group: Group,
+    pub(crate) id: InstanceId,
+    pub(crate) timing: Timing,
+    pub(crate) driver: Driver,
+    /// `None` without `on_promote` and `on_demote`.
+    pub(crate) calls: Option<Arc<CallQueue>>,
+    pub(crate) reports: Reports,
+    common: Arc<CommonState>,
+    work: Option<WorkFunction>,
+    /// Whether the shards' coordinator has ended without a stop.
+    has_crashed: AtomicBool,
+    last_election: AtomicU64,
+    /// By the name of their shard.
+    elections: Mutex<BTreeMap<Arc<str>, Arc<ElectionHandle>>>,
+}
+
+/// A runtime whose threads run, and which has no election yet. Dropping it stops them.
+pub(crate) struct Started {
+    pub(crate) runtime: Arc<Runtime>,
+    pub(crate) stopper: Stopper,
+    pub(crate) store: Box<dyn LeaseStore>,
+    /// For a further thread that reports errors.
+    pub(crate) reports_open: ReportsOpen,
+}
+
+impl Runtime {
+    /// Checks the settings and starts the threads.
+    pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
+        let Settings { store, group, identity, options, callbacks, report_callbacks, work, .. } = settings;
+        let (timing, group, id, store) = (options.check()?, Group::new(&group)?, identity.new_id()?, store?);
+        let (owner, calls) = (ElectorId::new(), callbacks.rules(timing).map(CallQueue::new).map(Arc::new));
+        let (reports, reports_open) = Reports::new(&report_callbacks);
+        let (session, listener) = store.open_with_listener().map_err(Error::session)?;
+        let lookups = session.lookups();
+        let (driver, threads) = Driver::start(owner, session, listener, calls.clone(), reports_open.clone())?;
+        let runtime = Arc::new(Self {
+            owner,
+            group: group.in_memory(store.is_in_memory()),
+            id,
+            timing,
+            driver,
+            calls: calls.clone(),
+            reports: reports.clone(),
+            common: Arc::default(),
+            work,
+            has_crashed: AtomicBool::new(false),
+            last_election: AtomicU64::new(0),
+            elections: Mutex::default(),
+        });
+        let mut stopper = Stopper::new(Arc::clone(&runtime), threads, lookups);
+        if let Some(calls) = calls {
+            let reports_open = reports_open.clone();
+            stopper.spawn(ThreadRole::Callback, "tr-callbacks", move || {
+                callbacks.run(&calls);
+                drop(reports_open);
+            })?;
+        }
+        if !report_callbacks.is_empty() {
+            let group = runtime.group.clone();
+            stopper
+                .spawn(ThreadRole::Callback, "tr-reports", move || report_callbacks.run(&group, &reports))?;
+        }
+        Ok(Started { runtime, stopper, store, reports_open })
+    }
+
+    /// Begins an election. `shard` is empty for an elector, and `configure` sets what only its kind of election has.
+    pub(crate) fn add(
+        &self,
+        group: Group,
+        shard: Arc<str>,
+        events: EventSenders,
+        configure: impl FnOnce(Election) -> Election,
+    ) -> Arc<ElectionHandle> {
+        let number = self.last_election.fetch_add(1, Ordering::Relaxed);
+        let commands = self.driver.commands(number);
+        let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);
+        let handle = Arc::new(ElectionHandle {
+            number,
+            shared: commands.shared_state(group.clone(), Arc::clone(&self.common)),
+            leader_work: LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote),
+            reports: self.reports.clone(),
+            shard: Arc::clone(&shard),
+            group,
+            commands,
+        });
+        self.elections().insert(shard, Arc::clone(&handle));
+        let election =
+            Election::new(Arc::clone(&handle), self.id.clone(), self.timing, events, self.calls.clone());
+        self.driver.add(configure(election));
+        handle
+    }
+
+    pub(crate) fn elections(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<ElectionHandle>>> {
+        locked(&self.elections)
+    }
+
+    /// Fails if a thread has panicked, or if the user's code has outlived its grace period.
+    pub(crate) fn check_health(&self) -> Result<(), Error> {
+        for (shard, election) in self.elections().iter() {
+            election.shared.check_health().map_err(|error| match shard.is_empty() {
+                true => error,
+                false => Error::new(error.kind(), format!("shard {shard:?}: {error}")),
+            })?;
+        }
+        self.check_crashed()?;
+        self.calls.as_ref().map_or(Ok(()), |calls| calls.check_health())
+    }
+
+    pub(crate) fn set_crashed(&self) {
+        self.has_crashed.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn check_crashed(&self) -> Result<(), Error> {
+        if self.has_crashed.load(Ordering::Acquire) { Err(Error::crashed()) } else { Ok(()) }
+    }
+
+    fn callback_wait(&self) -> CallbackWait {
+        self.calls.as_ref().map_or(CallbackWait::Never, |calls| calls.rules.wait)
+    }
+}

@@ -1,0 +1,108 @@
+//! How long a release waits for the callbacks, and what follows if they take longer.
+
+use super::*;
+
+#[test]
+fn the_release_waits_for_on_demote_however_the_term_ends() {
+    let endings: [fn(&Handle, &Leadership); 4] = [
+        |handle, _| handle.stop().expect("a clean stop"),
+        |handle, _| handle.drain().expect("drained"),
+        |_, leadership| leadership.step_down(),
+        |_, leadership| leadership.fail("as planned"),
+    ];
+    side_by_side(endings, |ending| {
+        for_both(&[None, Some(true)], |program| {
+            let gate = Gate::new();
+            let one = Program { wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
+            let (leadership, two) = (one.promoted(), program.start());
+            thread::scope(|scope| {
+                scope.spawn(|| ending(&one.handle, &leadership));
+                gate.hold(|| {
+                    one.handle.health().expect("the driver has handled the demotion");
+                    assert!(!leadership.lease_remaining().is_zero());
+                    assert_eq!(program.lease(), Some(leadership.token()));
+                });
+            });
+            two.promoted();
+        });
+    });
+}
+
+#[test]
+fn callbacks_that_only_notify_delay_nothing_and_are_never_reported() {
+    for_both(&[Some(false)], |program| {
+        let (unblock, on_demote) = blocking();
+        let instance = Program { grace_period: MS, on_demote, ..program }.start();
+        instance.promoted().step_down();
+        let next = instance.leads();
+        thread::sleep(400 * MS);
+        assert!(instance.handle.health().is_ok() && next.is_valid());
+        drop(unblock);
+        instance.handle.stop().expect("a clean stop");
+        assert!(instance.errors.is_empty());
+    });
+}
+
+#[test]
+fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings_that_cover_it() {
+    side_by_side([Handle::stop, Handle::drain], |ending| {
+        for_both(&[None], |program| {
+            let (program, gate) = (Program { ttl: SAFE_TTL, ..program }, Gate::new());
+            let one = Program { on_demote: gated(&gate), ..program.clone() }.start();
+            one.promoted();
+            let two = program.start();
+            thread::scope(|scope| {
+                scope.spawn(|| ending(&one.handle).expect("it is released"));
+                gate.hold(|| _ = two.promoted());
+            });
+            one.handle.stop().expect("a clean stop");
+            let report = one.next_error(ErrorKind::Overrun);
+            for part in ["took", "250ms", "wait_for_callbacks(true)", "safety_margin"] {
+                assert!(report.contains(part), "{report}");
+            }
+            assert!(one.errors.is_empty() && one.handle.health().is_ok());
+        });
+    });
+}
+
+#[test]
+fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns() {
+    side_by_side(["on_promote", "on_demote"], |name| {
+        for_both(&[None], |program| {
+            let (unblock, stuck) = blocking();
+            let (on_promote, on_demote) = if name == "on_promote" { (stuck, None) } else { (None, stuck) };
+            // It wins again between the safety margin and the end of the grace period.
+            let program = Program { ttl: SAFE_TTL, grace_period: 1000 * MS, ..program };
+            let one = Program { on_promote, on_demote, ..program.clone() }.start();
+            let first = one.promoted();
+            first.step_down();
+            assert!(one.next_error(ErrorKind::Overrun).contains(name));
+            assert_eq!(one.handle.health(), Err(ErrorKind::Overrun));
+            let two = program.start();
+            two.promoted();
+            two.handle.stop().expect("a clean stop");
+            thread::sleep(10 * program.wait);
+            assert_eq!(program.lease(), None);
+
+            drop(unblock);
+            assert_eq!(one.next_call(), Call::Demote(first.token(), Reason::SteppedDown));
+            one.promoted();
+            assert_eq!(one.handle.health(), Ok(()));
+            one.handle.stop().expect("a clean stop");
+        });
+    });
+}
+
+#[test]
+fn an_awaited_on_demote_that_panics_is_no_finished_clean_up() {
+    for_both(&[Some(true)], |program| {
+        let on_demote = code(|_, _| panic!("as planned"));
+        let instance = Program { grace_period: 1000 * MS, wait: HOUR, on_demote, ..program.clone() }.start();
+        let leadership = instance.promoted();
+        leadership.step_down();
+        wait_until(|| instance.handle.last_error().is_some());
+        assert_eq!(instance.handle.health(), Err(ErrorKind::Overrun));
+        assert_eq!(program.lease(), Some(leadership.token()));
+        assert_eq!(instance.handle.stop().expect_err("the service may run").kind(), ErrorKind::Overrun);
+    });
+}

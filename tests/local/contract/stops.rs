@@ -1,0 +1,90 @@
+//! Stops from a callback, from a job and from `Drop`.
+
+use super::*;
+
+#[test]
+fn a_callback_or_the_leader_work_can_stop_its_instance() {
+    side_by_side(["on_promote", "on_demote", "lead"], |caller| {
+        for_both(&WAITS, |program| {
+            let (sender, outcome) = unbounded();
+            let stop = code(move |own, leadership| {
+                let stopped = own.upgrade().expect("the test keeps it").stop();
+                sender.send((stopped, leadership.is_valid(), leadership.lease_remaining())).ok();
+            });
+            let program = Program { ttl: SAFE_TTL, wait: HOUR, ..program };
+            let program = match caller {
+                "on_promote" => Program { on_promote: stop, ..program },
+                "on_demote" => {
+                    Program { on_promote: code(|_, it| it.step_down()), on_demote: stop, ..program }
+                }
+                _ => Program { lead: stop, ..program },
+            };
+            let instance = program.start();
+            let (stopped, is_valid, lease_remaining) = outcome.recv_timeout(CAP).expect("stop() returns");
+            assert!(stopped.is_ok() && !is_valid, "{caller}: {stopped:?}");
+            // A callback that is not awaited may exit the process next.
+            assert_eq!(
+                lease_remaining.is_zero(),
+                caller != "lead" && program.waits != Some(true),
+                "{caller}"
+            );
+            instance.handle.stop().expect("a clean stop");
+            assert_eq!((instance.calls.len(), program.lease()), (2, None), "{caller}");
+        });
+    });
+}
+
+#[test]
+fn a_job_that_on_demote_joins_can_drain_its_instance() {
+    for_both(&[None, Some(false)], |program| {
+        let (job, on_demote) = blocking();
+        let program = Program { ttl: SAFE_TTL, on_demote, ..program };
+        let instance = program.start();
+        instance.promoted();
+        instance.handle.drain().expect("it is released");
+        assert_eq!(program.lease(), None);
+        drop(job);
+    });
+}
+
+#[test]
+fn a_drop_calls_on_demote_and_releases_the_lease_and_after_a_panic_the_term_has_failed() {
+    side_by_side([Reason::Stopped, Reason::WorkFailed], |reason| {
+        for_both(&WAITS, |program| {
+            let instance = program.start();
+            let token = instance.promoted().token();
+            let dropping = thread::spawn(move || {
+                let _handle = instance.handle;
+                assert!(reason == Reason::Stopped, "as planned");
+            });
+            dropping.join().ok();
+            assert_eq!((instance.calls.try_recv(), program.lease()), (Ok(Call::Demote(token, reason)), None));
+        });
+    });
+}
+
+#[test]
+fn a_callback_can_drop_the_last_handle() {
+    for_both(&WAITS, |program| {
+        let gate = Gate::new();
+        let passing = gate.clone();
+        let on_promote = code(move |own, _| _ = (own.upgrade(), passing.pass()));
+        let program = Program { ttl: SAFE_TTL, on_promote, ..program };
+        let instance = program.start();
+        let token = instance.promoted().token();
+        gate.hold(|| drop(instance.handle));
+        assert_eq!(instance.calls.recv_timeout(CAP), Ok(Call::Demote(token, Reason::Stopped)));
+        assert!(instance.errors.iter().count() <= 1, "the threads end");
+        assert_eq!(program.lease(), None);
+    });
+}
+
+#[test]
+fn a_stop_waits_for_a_clean_up_that_outlasts_its_call_limits() {
+    for_both(&[None], |program| {
+        let on_demote = code(|_, _| thread::sleep(2500 * MS));
+        let instance = Program { ttl: 2000 * MS, wait: HOUR, on_demote, ..program }.start();
+        instance.next_call();
+        instance.handle.stop().expect("the grace period covers it");
+    });
+}
