@@ -21,25 +21,55 @@ use crate::support::{CAP, Process, Server, Stalls, eventually, rounds, test_comm
 const TTL: Duration = Duration::from_millis(800);
 /// Longer than the ttl, so that the lease must be renewed during a long clean-up.
 const GRACE: Duration = Duration::from_secs(1);
-/// Makes a test act as one instance: the URL, `callback` or `guard`, and the ledger's path.
+/// Makes a test act as one instance: the URL, its kind of program, and the ledger's path.
 const INSTANCE: &str = "TASKRUNNER_TEST_CALLBACKS";
 
 #[test]
 fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
-    if let [url, protection, ledger] =
-        env::var(INSTANCE).unwrap_or_default().splitn(3, ' ').collect::<Vec<_>>()[..]
+    hand_over(&["callback", "callback", "guard"], "step down", rounds(200, 8));
+}
+
+#[test]
+fn without_any_option_a_service_that_stops_in_100_ms_never_overlaps() {
+    // After a failure or a resignation, an instance pauses for 6 s. With this many, one is nearly always ready.
+    hand_over(&["default"; 6], "fail", rounds(200, 4));
+}
+
+#[test]
+fn without_any_option_a_service_that_stops_in_1500_ms_gets_a_warning() {
+    act_as_instance();
+    let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
+    let mut instance = start_instance(&server, "slow", ledger.path());
+    eventually(CAP, || jobs(ledger.path()).pop().ok_or("no job"));
+    instance.close_stdin();
+    instance.finish();
+    let printed = instance.printed();
+    let warnings = Vec::from_iter(printed.lines().filter(|line| line.contains("WARN")));
+    assert!(matches!(warnings[..], [it] if it.contains("wait_for_callbacks(true)")), "{printed}");
+    println!("{}", warnings[0]);
+}
+
+fn act_as_instance() {
+    if let [url, kind, ledger] = env::var(INSTANCE).unwrap_or_default().splitn(3, ' ').collect::<Vec<_>>()[..]
     {
-        run_instance(url, protection == "guard", ledger);
+        run_instance(url, kind, ledger);
     }
+}
+
+fn start_instance(server: &Server, kind: &str, ledger: &Path) -> Process {
+    let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
+    command.env(INSTANCE, format!("{} {kind} {}", server.url(), ledger.display()));
+    Process::capture(command.stdin(Stdio::piped()))
+}
+
+/// Ends terms in turn by a stop, this order, a resignation and a drain.
+fn hand_over(kinds: &[&'static str], order: &str, handovers: usize) {
+    act_as_instance();
     let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
     let store = RedisStore::open(&server.url()).expect("a good url");
-    let instance = |protection: &'static str| {
-        let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
-        command.env(INSTANCE, format!("{} {protection} {}", server.url(), ledger.path().display()));
-        (Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null())), protection)
-    };
-    let mut instances = ["callback", "callback", "guard"].map(instance);
-    let (stalls, from, handovers) = (Stalls::watch(), now_us(), rounds(200, 8));
+    let instance = |kind: &'static str| (start_instance(&server, kind, ledger.path()), kind);
+    let mut instances = Vec::from_iter(kinds.iter().copied().map(instance));
+    let (stalls, from) = (Stalls::watch(), now_us());
     let mut last_token = 0;
     for handover in 0..=handovers {
         let job = eventually(CAP, || {
@@ -56,7 +86,7 @@ fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
                 leader.0.finish();
                 *leader = instance(leader.1);
             }
-            1 => writeln!(leader.0.stdin(), "step down").expect("it reads"),
+            1 => writeln!(leader.0.stdin(), "{order}").expect("it reads"),
             2 => _ = resign(&store, "job").expect("it answers"),
             _ => writeln!(leader.0.stdin(), "drain").expect("it reads"),
         }
@@ -103,11 +133,21 @@ pub(super) fn jobs(ledger: &Path) -> Vec<Job> {
 }
 
 /// Follows the orders on its input, and stops when that closes.
-fn run_instance(url: &str, uses_guard: bool, ledger: &str) -> ! {
+fn run_instance(url: &str, kind: &str, ledger: &str) -> ! {
+    env_logger::builder().filter_level(log::LevelFilter::Warn).target(env_logger::Target::Stdout).init();
     let ledger = Arc::new(File::options().append(true).open(ledger).expect("the ledger exists"));
     let (started, running) = unbounded();
-    let builder = Elector::builder(url, "job").ttl(TTL).wait(TTL / 4).grace_period(GRACE);
-    let builder = builder.wait_for_callbacks(!uses_guard).on_promote(move |leadership| {
+    let (builder, uses_guard) = (Elector::builder(url, "job"), kind == "guard");
+    let (builder, clean_up): (_, fn() -> Duration) = match kind {
+        "default" => (builder, || 100 * MS),
+        "slow" => (builder, || 1500 * MS),
+        _ => (
+            builder.ttl(TTL).wait(TTL / 4).grace_period(GRACE).wait_for_callbacks(!uses_guard),
+            // Half of the clean-ups take all of the grace period but the time for waking threads.
+            || (GRACE - 50 * MS).mul_f64((2.0 * rand::random::<f64>()).min(1.0)),
+        ),
+    };
+    let builder = builder.on_promote(move |leadership| {
         let Ok(guard) = uses_guard.then(|| leadership.hold_release()).transpose() else { return };
         let (ledger, (stop, stopped)) = (Arc::clone(&ledger), unbounded::<()>());
         let job = thread::spawn(move || {
@@ -117,8 +157,7 @@ fn run_instance(url: &str, uses_guard: bool, ledger: &str) -> ! {
             };
             write().expect("writable");
             stopped.recv().ok();
-            // Half of the clean-ups take all of the grace period but the time for waking threads.
-            thread::sleep((GRACE - 50 * MS).mul_f64((2.0 * rand::random::<f64>()).min(1.0)));
+            thread::sleep(clean_up());
             write().expect("writable");
             drop(guard);
         });
@@ -135,12 +174,14 @@ fn run_instance(url: &str, uses_guard: bool, ledger: &str) -> ! {
     let elector = builder.start().expect("valid options");
     // After a stall these calls can report an overrun. Only the ledger counts.
     for order in io::stdin().lines() {
-        if order.expect("text") == "step down" {
-            elector.step_down(TTL / 4).ok();
-        } else {
-            elector.set_candidate(false).ok();
-            thread::sleep(100 * MS);
-            elector.set_candidate(true).ok();
+        match &*order.expect("text") {
+            "step down" => _ = elector.step_down(TTL / 4),
+            "fail" => elector.leadership().iter().for_each(|it| it.fail("as planned")),
+            _ => {
+                elector.set_candidate(false).ok();
+                thread::sleep(100 * MS);
+                elector.set_candidate(true).ok();
+            }
         }
     }
     elector.stop().ok();
