@@ -1,54 +1,31 @@
-//! The guide's program that starts and stops a background job with callbacks.
+//! The README's program, which starts and stops a job with callbacks.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::sync::mpsc;
-use std::thread;
-use std::time::Duration;
-
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use taskrunner::election::{Elector, Leadership, WorkResult};
+use std::{sync::mpsc, thread, time::Duration};
+use taskrunner::election::{Elector, Leadership};
 
-fn send_invoices(leadership: &Leadership) -> WorkResult {
-    loop {
-        leadership.alive();
-        println!("sending the invoices that are due");
-        leadership.sleep(Duration::from_millis(200))?;
-    }
-}
-
-fn run_job(leadership: &Leadership) {
-    // If a panic drops this guard, another instance takes over.
-    let Ok(_guard) = leadership.hold_release() else { return };
+fn send_invoices(leadership: &Leadership) {
     println!("job started");
-    if let Err(error) = send_invoices(leadership) {
-        leadership.fail(error); // Does nothing if the term has ended already.
+    // The sleep fails as soon as this instance stops leading.
+    while leadership.sleep(Duration::from_secs(2)).is_ok() {
+        println!("sending the invoices that are due");
     }
-    thread::sleep(Duration::from_millis(500)); // Stands for flushing and closing.
     println!("job stopped");
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let (started, jobs) = mpsc::channel();
     let elector = Elector::builder(&url, "invoices")
-        .safety_margin(Duration::from_secs(1)) // Covers one step and the clean-up.
-        .heartbeat(Duration::from_secs(10)) // Notices a job that hangs.
-        .wait_for_callbacks(true)
-        .on_promote(move |leadership| {
-            started.send(thread::spawn(move || run_job(&leadership))).ok();
-        })
-        // The lease is released only after this has returned.
-        .on_demote(move |_| {
-            for job in jobs.try_iter() {
-                job.join().ok();
-            }
-        })
-        .on_error(|error| println!("election: {error}"))
+        .on_promote(move |leadership| _ = started.send(thread::spawn(move || send_invoices(&leadership))))
+        // The next leader starts after this has returned, if that takes under 250 ms.
+        .on_demote(move |_| _ = jobs.try_recv().map(|job| job.join()))
         .start()?;
-
-    signals.forever().next();
-    Ok(elector.stop()?)
+    signals.forever().next(); // The rest of your program runs on every instance.
+    Ok(elector.stop()?) // Stops the job and hands over.
 }

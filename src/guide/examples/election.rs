@@ -1,4 +1,4 @@
-//! The README's program for leader election.
+//! The guide's program with leader work.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
