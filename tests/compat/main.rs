@@ -23,3 +23,6 @@ mod release_9215a0f;
 #[rustfmt::skip]
 #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
 mod release_e903b6a8;
+#[rustfmt::skip]
+#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+mod release_aed8c8dc;

@@ -57,26 +57,28 @@ const DEAD: [&str; 6] = [
 ];
 const STILL_QUIET: &str = "digest daily 1 limited";
 const FINAL: &str = "close coalesced final waiting";
-/// The release stored no dispatch time for delayed tasks, so any version of these keys may run last.
+/// Format 4 has no dispatch time for delayed tasks, so any version of these keys may run last.
 const UNORDERED: [&str; 2] = ["overtaken", "tied"];
 
 pub(super) fn the_newest_version_of_each_key_runs_last(fixture: Fixture) {
     let redis = fixture.load();
     let client = redis.client("search");
     let long = ["1 running", "2 limited"].map(|rest| format!("sync {} {rest}", long_key()));
-    let unfinished = [&REPLACEABLE[..], &OTHERS, &[&long[0], &long[1]]].concat();
+    let mut unfinished = [&REPLACEABLE[..], &OTHERS, &[&long[0], &long[1]]].concat();
+    // From format 5 on, a member of an open batch waits behind this task instead of replacing it.
+    unfinished.extend((fixture.format >= 5).then_some("sync open 1 waiting"));
     let listing = Listing::expect(&client, &[&unfinished[..], &DEAD, &[STILL_QUIET]].concat());
 
     let runs = finish(&redis, Some(&listing.0[STILL_QUIET].id));
     listing.check_runs(&runs);
-    check_versions(&runs, &unfinished);
+    check_versions(fixture, &runs, &unfinished);
     let batch = find(&runs, FINAL).1.finished_batch.as_ref().expect("a final task");
     assert_eq!((batch.succeeded, batch.cancelled), (1, 1));
 
     assert_eq!(client.requeue(&DeadLetterFilter::all()).expect("a requeue").tasks, DEAD.len() as u64);
     // A newer version of `recovered` has run, so its dead letter need not.
     let expected = Vec::from_iter(DEAD.into_iter().filter(|label| key_of(label) != "recovered"));
-    check_versions(&finish(&redis, None), &expected);
+    check_versions(fixture, &finish(&redis, None), &expected);
     Listing::expect(&client, &[]);
 }
 
@@ -94,11 +96,23 @@ pub(super) fn a_dispatch_replaces_the_stored_task_of_its_key(fixture: Fixture) {
 
     // The stored maximum of `index` has passed, so its replacements do not wait for another hour.
     let runs = finish(&redis, Some(&dispatch(STILL_QUIET).1));
-    check_versions(&runs, &Vec::from_iter(new.iter().map(String::as_str)));
+    check_versions(fixture, &runs, &Vec::from_iter(new.iter().map(String::as_str)));
     let replaced = Vec::from_iter(runs.iter().filter(|run| REPLACEABLE.contains(&&*run.label)));
     assert!(replaced.is_empty(), "{replaced:?}");
     let batch = client.wait_for_batch(&redis.id("coalesced"), CAP).expect("an answer").expect("it finishes");
     assert_eq!((batch.succeeded, batch.cancelled), (0, 2));
+}
+
+pub(super) fn a_key_keeps_its_postponement_and_runs_after_its_last_run(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("profiles");
+    let instance = Instance::start(&redis, "profiles", [sync(), Task::new("close")], |builder, _| builder);
+    for payload in ["postponed 3 limited", "ran 2"] {
+        sync().dispatch(&client, payload).expect("a dispatch");
+    }
+    instance.expect_runs(&["close earlier unhandled", "sync ran 2"]);
+    instance.stop();
+    Listing::expect(&client, &["sync postponed 3 limited"]);
 }
 
 fn tasks() -> [(&'static str, Task<String>); 6] {
@@ -125,14 +139,15 @@ fn finish(redis: &Loaded, still_quiet: Option<&str>) -> Vec<Run> {
 
 /// Checks that each key of these labels has run, with rising versions that end with its newest.
 #[track_caller]
-fn check_versions(runs: &[Run], labels: &[&str]) {
+fn check_versions(fixture: Fixture, runs: &[Run], labels: &[&str]) {
     let newest = BTreeMap::from_iter(sorted(labels).into_iter().map(|label| (key_of(label), *label)));
     for (key, newest) in newest {
         let versions =
             Vec::from_iter(runs.iter().map(|run| &*run.label).filter(|label| key_of(label) == key));
         assert!(!versions.is_empty(), "no version of {key} has run");
         assert!(
-            UNORDERED.contains(&key) || versions.is_sorted() && versions.ends_with(&[newest]),
+            fixture.format == 4 && UNORDERED.contains(&key)
+                || versions.is_sorted() && versions.ends_with(&[newest]),
             "{versions:?}"
         );
     }

@@ -64,9 +64,11 @@ pub(super) fn an_unstarted_task_expires_at_its_stored_time(fixture: Fixture) {
         "hook line * limited",
         "hook line * unstarted limited",
     ];
-    let started = ["offer * failing", "offer * dead"];
-    // The data does not say whether these have started, so the stale ones may run or expire.
-    let fetched = ["offer * running", "offer * fetched running"];
+    let mut started = vec!["offer * failing", "offer * dead"];
+    // The data does not say whether these have started, so the stale ones become dead letters.
+    let mut fetched = vec!["offer * fetched running"];
+    let records_starts = fixture.format >= 5;
+    if records_starts { &mut started } else { &mut fetched }.push("offer * running");
     let labels = |word, patterns: &[&str]| Vec::from_iter(patterns.iter().map(|it| it.replace('*', word)));
     let all = [&unstarted[..], &started, &fetched].concat();
     let unexpired = [labels("fresh", &all), vec!["hook line running".to_owned()]].concat();
@@ -86,6 +88,7 @@ pub(super) fn an_unstarted_task_expires_at_its_stored_time(fixture: Fixture) {
     let runs = Instance::start(&redis, "offers", tasks, |builder, _| builder).drain(&redis);
     let runs = runs.into_iter().map(|run| run.label).filter(|it| !labels("stale", &fetched).contains(it));
     assert_eq!(sorted(runs), sorted([unexpired, labels("stale", &started)].concat()));
+    assert_eq!(client.delete_dead_letters(&DeadLetterFilter::all()).expect("a count"), fetched.len() as u64);
     Listing::expect(&client, &[]);
     let result = quote().wait(&client, &listing.0["quote stale waiting"].id, Duration::ZERO);
     assert_eq!(result.expect("an answer"), Some(Completion::Cancelled));

@@ -7,7 +7,7 @@ use taskrunner::election::{
     inspect, inspect_shards, once_per,
 };
 
-use super::{CAP, Fixture, HOUR};
+use super::{CAP, Fixture, HOUR, sorted};
 use crate::support::eventually;
 
 pub(super) fn the_lease_is_respected_and_the_next_token_is_greater(fixture: Fixture) {
@@ -149,4 +149,17 @@ pub(super) fn a_new_member_learns_the_metadata_of_a_holder(fixture: Fixture) {
         Shards::builder(redis.store(), "feeds", ["acme"]).candidate(false).start().expect("valid options");
     let holder = eventually(CAP, || shards.holder("acme").ok_or("no holder is known"));
     assert_eq!((holder.name(), holder.metadata.as_deref()), (Some("writer"), Some("10.0.0.7:80")));
+}
+
+pub(super) fn priorities_are_listed_and_dead_standbys_block_no_successor(fixture: Fixture) {
+    let redis = fixture.load_as_written_at(SystemTime::now());
+    let status = group_status(&redis.store(), "ranked").expect("the server answers");
+    assert_eq!(
+        sorted(status.standbys.iter().map(|it| (it.priority, it.name(), it.has_failed))),
+        [(-5, Some("low"), false), (0, Some("plain"), false), (5, Some("high"), false)]
+    );
+
+    assert_eq!(redis.server.command(&["DEL", &status.lease.key]).int(), 1);
+    let elector = Elector::builder(redis.store(), "ranked").start().expect("valid options");
+    elector.wait_for_leadership(CAP).expect("the better standbys are dead");
 }

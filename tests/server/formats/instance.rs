@@ -133,9 +133,10 @@ impl Listing {
         }
         assert_eq!(sorted(listed.iter().map(|(label, _)| label.as_str())), sorted(labels.iter().copied()));
         for (name, task) in &mut listed {
-            // A final task gets its payload before anybody knows whether a limit will hold it back.
-            let is_held_final = name.ends_with("final waiting") && task.state == TaskState::Limited;
-            assert!(name.ends_with(task.state.as_str()) || is_held_final, "{task:?}");
+            // These got their payloads before anybody knew whether a limit would hold them back.
+            let may_be_held = name.ends_with("final waiting") || name == "sync open 2 waiting";
+            let is_held = may_be_held && task.state == TaskState::Limited;
+            assert!(name.ends_with(task.state.as_str()) || is_held, "{task:?}");
             check_headers(name, &task.headers);
             let found = inspector.task(&task.queue, &task.id).expect("a lookup");
             let found = found.unwrap_or_else(|| panic!("{task:?} is not found by its id"));

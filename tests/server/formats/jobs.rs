@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use taskrunner::election::{History, JobControl, RunOutcome, control_job, groups, history};
 
 use super::fixture::Loaded;
-use super::tasks::CRONTAB;
+use super::tasks::{CRONTAB, renamed_job};
 use super::{CAP, Fixture, HOUR};
 use crate::support::command_line::taskrunner;
-use crate::support::{Process, eventually};
+use crate::support::{Process, eventually, wait_until};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The release has derived this name from the command.
@@ -19,7 +19,7 @@ pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
     // A disagreement lasts 30 s, and the writer has spent 12 of them before its dump.
     let redis = fixture.load_as_written_at(SystemTime::now() + Duration::from_secs(12));
     let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
-    assert_eq!(text, "a standby has another command than writer");
+    assert!(text.contains("standby has another command than writer"), "{text}");
 
     let listed = groups(&redis.store()).expect("a list");
     for (group, outcome) in [
@@ -95,6 +95,29 @@ pub(super) fn each_job_continues_with_its_first_open_due_time(fixture: Fixture) 
     assert_eq!(read(&redis, "cron/paused").status.paused_since, paused.status.paused_since);
     assert!(control_job(&redis.store(), "cron/paused", JobControl::Resume).expect("the server answers"));
     assert_eq!(next_run("cron/paused", &paused.runs), (RunOutcome::Skipped, Some(due + INTERVAL)));
+}
+
+pub(super) fn a_renamed_job_keeps_its_record_through_another_rename(fixture: Fixture) {
+    let redis = fixture.load();
+    let record = |group| {
+        let History { runs, status, .. } = read(&redis, group);
+        (runs, status.paused_since)
+    };
+    let stored = record("edits/second");
+    assert!(stored.0.len() == 1 && stored.1.is_some(), "{stored:?}");
+    assert_eq!(record("edits/first"), stored);
+    let request = control_job(&redis.store(), "edits/removed", JobControl::RunNow);
+    assert!(!request.is_ok_and(|is_accepted| is_accepted), "a removed job does not run");
+
+    // Only the stored digest of its command connects the new name to the job.
+    let file = redis.server.dir().join("crontab");
+    fs::write(&file, renamed_job("third")).expect("a writable directory");
+    let _machine =
+        Process::capture(taskrunner(&["cron", "--group", "edits", "--redis", &redis.url]).arg(file));
+    wait_until(|| {
+        let (runs, paused_since) = record("edits/third");
+        runs.ends_with(&stored.0) && paused_since == stored.1
+    });
 }
 
 fn read(redis: &Loaded, group: &str) -> History {

@@ -53,7 +53,8 @@ impl Shift {
         result
     }
 
-    /// Moves the due time at the start of a delayed task's id, which is a version 8 UUID: Unix ms in hex.
+    /// Moves the due time at the start of a delayed task's id, which is a version 8 UUID: Unix ms in hex. The id of a
+    /// coalescing task goes on with `c` and the time of its dispatch in µs.
     fn uuids(self, mut bytes: Vec<u8>) -> Vec<u8> {
         let moved = |text: &[u8]| {
             let text = str::from_utf8(text).ok()?;
@@ -61,11 +62,20 @@ impl Shift {
             let ms = self.seconds(ms / 1000)? * 1000 + ms % 1000;
             Some(format!("{:08x}-{:04x}-8", ms >> 16, ms & 0xffff))
         };
+        let moved_dispatch = |text: &[u8]| {
+            let digits = str::from_utf8(text).ok()?.strip_prefix('c')?.replacen('-', "", 1);
+            let us = i64::from_str_radix(&digits, 16).ok()?;
+            let us = self.seconds(us / 1_000_000)? * 1_000_000 + us % 1_000_000;
+            Some(format!("c{:03x}-{:010x}", us >> 40, us & 0xff_ffff_ffff))
+        };
         for at in 0..bytes.len().saturating_sub(35) {
             if [8, 13, 18, 23].iter().all(|dash| bytes[at + dash] == b'-')
                 && let Some(head) = moved(&bytes[at..at + 15])
             {
                 bytes[at..at + 15].copy_from_slice(head.as_bytes());
+                if let Some(tail) = moved_dispatch(&bytes[at + 19..at + 34]) {
+                    bytes[at + 19..at + 34].copy_from_slice(tail.as_bytes());
+                }
             }
         }
         bytes
@@ -90,7 +100,8 @@ fn align_task_steps(field: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let (start, counts) = step.split_once(' ')?;
         Some(format!("{} {counts}", start.parse::<i64>().ok()? / 600 * 600))
     };
-    let steps = str::from_utf8(value).ok().filter(|_| field.starts_with(b"task:"))?;
+    let has_steps = ["task:", "expired:", "replaced:"].iter().any(|it| field.starts_with(it.as_bytes()));
+    let steps = str::from_utf8(value).ok().filter(|_| has_steps)?;
     Some((field.into(), steps.split(',').map(align).collect::<Option<Vec<_>>>()?.join(",").into()))
 }
 
@@ -152,6 +163,7 @@ fn timestamps_of_every_form_are_moved_and_other_numbers_are_not() {
         "%D9$01a3185c-5007-8253-bbea-5b40e4173caf 01a3185c-5007-4253-bbea-5b40e4173caf",
         "%D9$01e8f1c2-6797-8253-bbea-5b40e4173caf 01a3185c-5007-4253-bbea-5b40e4173caf",
     );
+    check("01a3185c-5007-8253-c665-1728988005af", "01e8f1c2-6797-8253-c775-f05f648a85af");
     check("HSET\thistory\thour:0\t1800000000 5 1", "HSET\thistory\thour:21\t2100000060 5 1");
     check("HSET\thistory\tday:48\t1800000000 5 1 9", "HSET\thistory\tday:80\t2100000000 5 1 9");
     check(

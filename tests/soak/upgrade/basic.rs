@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, process, thread};
 
 use rustix::time::{ClockId, clock_gettime};
-use taskrunner::election::Leadership;
+use taskrunner::election::{self, Leadership};
 use taskrunner::runner::{
     Builder, Client, Context, DeadLetterFilter, Missed, Queue, Retry, Schedule, Task, TaskRunner,
 };
@@ -38,12 +38,8 @@ pub(crate) fn main_with(
     env_logger::Builder::new().parse_filters("warn").init();
     let tick = Schedule::every(Duration::from_millis(TICK_MS)).missed(Missed::All);
     let mut builder = TaskRunner::builder(env::var("REDIS_URL")?, GROUP)
-        .queue(Queue::default().reclaim_delay(RECLAIM_DELAY))
-        .election(|elector| {
-            elector.ttl(Duration::from_secs(2)).wait(Duration::from_secs(1)).on_promote(|leadership| {
-                thread::spawn(move || sample(&leadership));
-            })
-        })
+        .queue(queue())
+        .election(election)
         .on_error(|error| log(format!("error {:?} {error}", error.kind())))
         .task(Task::new("tick"), run_tick)
         .periodic("tick", &(), tick);
@@ -67,6 +63,16 @@ pub(crate) fn main_with(
         thread::sleep(Duration::from_millis(20));
     }
     Ok(runner.stop(Duration::from_secs(30))?)
+}
+
+pub(crate) fn queue() -> Queue {
+    Queue::default().reclaim_delay(RECLAIM_DELAY)
+}
+
+pub(crate) fn election(elector: election::Builder) -> election::Builder {
+    elector.ttl(Duration::from_secs(2)).wait(Duration::from_secs(1)).on_promote(|leadership| {
+        thread::spawn(move || sample(&leadership));
+    })
 }
 
 fn task(kind: &str) -> Task<Payload> {

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use fleet::Fleet;
 use instance::basic::{self, GROUP};
-use instance::workflows;
+use instance::dispatch::{self, workflows};
 use ledger::{Build, Ledger};
-use taskrunner::election::{RedisStore, group_status, resign_to};
+use taskrunner::election::{RedisStore, Standby, group_status, resign_to};
 use taskrunner::runner::{Client, Task};
 
 use crate::support::{Server, cluster, rounds, run};
@@ -87,6 +87,7 @@ fn run_instance() -> Result<(), Box<dyn Error>> {
     env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match format() {
         2 => basic::main(),
         3 => workflows::main(),
+        4 => dispatch::main(),
         _ => instance::main(),
     })
 }
@@ -148,7 +149,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
         println!("{}", fleet.ledger.timeline.check());
     }
     if format() >= 4 {
-        instance::COALESCING
+        dispatch::COALESCING
             .into_iter()
             .for_each(|kind| println!("{}", fleet.ledger.timeline.check_coalescing(kind)));
     }
@@ -157,8 +158,9 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
 
 /// Waits until all instances but the leader are listed, while the group has one more than usual.
 fn wait_for_standbys(fleet: &mut Fleet, store: &RedisStore) {
+    let has_priority = |standby: &Standby| format() < 5 || standby.priority > 0;
     fleet.wait(|_| match group_status(store, GROUP).map(|status| status.standbys) {
-        Ok(standbys) if standbys.len() == INSTANCES => Ok(()),
+        Ok(standbys) if standbys.len() == INSTANCES && standbys.iter().all(has_priority) => Ok(()),
         standbys => Err(standbys),
     });
 }
@@ -198,8 +200,11 @@ fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
     }
     if format() >= 4 {
         fleet.wait(|ledger| {
-            ledger.has_shared_tasks(build, &[&instance::COALESCING[..], &instance::KINDS].concat())
+            ledger.has_shared_tasks(build, &[&dispatch::COALESCING[..], &dispatch::KINDS].concat())
         });
+    }
+    if format() >= 5 {
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[instance::AUDIT]));
     }
 }
 

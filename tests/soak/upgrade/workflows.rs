@@ -29,7 +29,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
 /// Each kind of work is dispatched again once its last round has ended. So limits always hold tasks back, and a slow
 /// machine builds up no backlog.
 pub(crate) fn main_with(
-    extend: fn(Builder) -> Builder,
+    extend: impl FnOnce(Builder) -> Builder,
     mut produce: impl FnMut(&Client) -> Result<(), Error>,
 ) -> Result<(), Box<dyn StdError>> {
     let (mut bursts, mut batch) = ([("ordered", None::<String>), ("capped", None)], None::<String>);
