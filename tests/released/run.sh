@@ -1,0 +1,99 @@
+#!/usr/bin/env bash
+# Runs a release's own tests/local and tests/server, from the git history, on the current library and command line.
+#
+#   tests/released/run.sh COMMIT             all of them
+#   tests/released/run.sh COMMIT FILTER...   those whose path contains one of the filters
+#
+# It passes if exactly the tests fail that exceptions.txt lists for this release.
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+fail() {
+    printf 'tests/released/run.sh: %s\n' "$*" >&2
+    exit 2
+}
+
+[ "$#" -ge 1 ] || fail "expected a commit; see the head of this file"
+commit=$(git rev-parse --quiet --verify "$1^{commit}") ||
+    fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
+commit=${commit:0:8} filters=("${@:2}")
+exceptions=tests/released/exceptions.txt
+target=${CARGO_TARGET_DIR:-$PWD/target}
+package=$target/released/$commit
+
+# Prints the paths that the exceptions list for this release, as `skip` or as `fails`.
+listed() {
+    awk -v kind="$1" -v commit="$commit" '$1 == kind && ($2 == "all" || $2 ~ commit) { print $3 }' "$exceptions" | sort
+}
+
+# Disables a test or a module in the source, because it may no longer compile.
+leave_out() {
+    local parent=${1%::*} name=${1##*::} file
+    for file in "$package/release/tests/${parent//:://}"{.rs,/mod.rs,/main.rs}; do
+        [ ! -f "$file" ] || sed -i -E "s/^(fn $name\(|mod $name;)/#[cfg(any())] &/" "$file"
+    done
+}
+
+# The tests keep their release's guide, for its examples and ACL lines.
+unpack_release() {
+    local path
+    rm -rf "$package"
+    mkdir -p "$package/release"
+    git archive "$commit" | tar -xm -C "$package/release"
+    sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
+    for path in $(listed skip); do leave_out "$path"; done
+    listed skip >"$package/left-out"
+}
+
+# The package is the current one with two more test programs, so cargo reuses everything that it has built.
+link_package() {
+    local program
+    ln -sf "$PWD"/{src,tests,benches,README.md} "$package"
+    cp Cargo.toml Cargo.lock "$package"
+    for program in local server; do
+        printf '\n[[test]]\nname = "%s"\npath = "%s"\n' "$program-$commit" "release/tests/$program/main.rs"
+    done >>"$package/Cargo.toml"
+}
+
+run() {
+    cargo test --manifest-path "$package/Cargo.toml" --target-dir "$target" --test "$1-$commit" -- \
+        --include-ignored "${@:2}" "${filters[@]}"
+}
+
+# Prints a heading and the tests that make this run fail, if there are any.
+complain() {
+    [ -n "$2" ] || return 0
+    printf '\n== %s:\n%s\n' "$1" "$2"
+    status=1
+}
+
+cmp -s <(listed skip) "$package/left-out" || unpack_release
+link_package
+REDIS_SERVER=$(tests/servers.sh)
+export REDIS_SERVER PATH=$PATH:$PWD/target/servers
+host=$(rustc --print host-tuple | tr a-z- A-Z_)
+export "CARGO_TARGET_${host}_RUNNER=timeout --foreground --verbose --kill-after 10 30m"
+results=$(mktemp -d)
+trap 'rm -rf "$results"' EXIT
+touch "$results/failed"
+
+for program in local server; do
+    run "$program" --list | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
+        fail "tests/$program of $commit does not compile; restore what it uses, or skip a private test in $exceptions"
+    if run "$program" | tee "$results/output"; then continue; fi
+    [[ $(tail -n 2 "$results/output") = 'test result: FAILED'* ]] || fail "tests/$program of $commit has crashed or hung"
+    # Only the last list counts, since a test can print the output of another test program.
+    tac "$results/output" | sed -n "1,/^failures:$/s/^    /$program::/p" >>"$results/failed"
+done
+[ -s "$results/all" ] || fail "no test matches: ${filters[*]}"
+
+listed fails >"$results/expected"
+[ "${#filters[@]}" -eq 0 ] || comm -12 <(listed fails) <(sort "$results/all") >"$results/expected"
+sort -o "$results/failed" "$results/failed"
+status=0
+complain "failed, but not listed in $exceptions" "$(comm -23 "$results/failed" "$results/expected")"
+complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed" "$results/expected")"
+printf '\n== %d tests of %s, %d failed, %d expected to fail\n' \
+    "$(wc -l <"$results/all")" "$commit" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")"
+exit "$status"
