@@ -67,11 +67,15 @@ pub mod election;
 #[cfg(all(unix, doc))]
 pub mod guide;
 #[cfg(unix)]
+mod jobs;
+#[cfg(unix)]
 mod log;
 #[cfg(unix)]
 mod lua;
 #[cfg(unix)]
 mod panics;
+#[cfg(unix)]
+mod records;
 #[cfg(unix)]
 mod redis;
 #[cfg(all(unix, feature = "runner"))]

@@ -33,12 +33,10 @@ mod model;
 pub(crate) mod names;
 mod observer;
 mod options;
-mod periodic;
-mod record;
 mod runtime;
 mod shards;
 mod status;
-mod store;
+pub(crate) mod store;
 mod succession;
 mod term;
 
@@ -58,23 +56,12 @@ pub use event::{Demotion, Event, Reason};
 pub use fence::Fence;
 pub use guard::ReleaseGuard;
 #[cfg(feature = "runner")]
-pub(crate) use key::{Group, InstanceId};
+pub(crate) use key::InstanceId;
 pub use kind::GroupKind;
 pub use leadership::Leadership;
 pub use metrics_page::join_metrics;
 pub use observer::Observer;
 pub use options::{RenewErrorPolicy, Strict};
-pub use periodic::{PastRun, PeriodicRun, once_per};
-#[doc(hidden)]
-pub use record::{CrontabMachine, CrontabRecord, EndedRun, JobChange, JobState, MachineState};
-#[cfg(feature = "runner")]
-pub(crate) use record::{
-    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_crontab, read_roster,
-};
-pub use record::{
-    GroupStatus, History, JobControl, RunLog, RunOutcome, RunRecord, Standby, TermEnd, TermFailure,
-    TermRecord, control_job, group_status, groups, history,
-};
 pub use shards::{
     ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,
 };
@@ -82,3 +69,23 @@ pub use status::{Counters, Inspection, Leader, Role, Status, inspect, resign, re
 #[cfg(feature = "tls")]
 pub use store::Tls;
 pub use store::{Credentials, Finding, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
+
+// For `records` and `jobs`.
+pub(crate) use key::Group;
+pub(crate) use measurements::{render_gauges, render_standbys};
+pub(crate) use term::parse_token;
+
+// Those two build on this folder, and only this file may name them.
+#[doc(hidden)]
+pub use crate::jobs::{EndedRun, JobChange};
+pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};
+#[doc(hidden)]
+pub use crate::records::{CrontabMachine, CrontabRecord, JobState, MachineState};
+#[cfg(feature = "runner")]
+pub(crate) use crate::records::{
+    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_crontab, read_roster,
+};
+pub use crate::records::{
+    GroupStatus, History, RunOutcome, RunRecord, Standby, TermEnd, TermFailure, TermRecord, group_status,
+    groups, history,
+};

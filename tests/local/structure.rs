@@ -10,7 +10,7 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
 
 /// From the lowest to the highest. All other modules are for everybody, and use none of these.
-const LAYERS: [&str; 3] = ["redis", "election", "runner"];
+const LAYERS: [&str; 5] = ["redis", "election", "records", "jobs", "runner"];
 
 /// The layers of `runner`, from the lowest to the highest. Only in the first and the last may modules use each other.
 const RUNNER_LAYERS: [&[&str]; 9] = [
@@ -207,8 +207,10 @@ impl Modules {
                 {
                     from.clone_from(other);
                 }
-                // To export what is in a module below is no need.
-                (from != *module && !(import.is_export && from.starts_with(module))).then_some(from)
+                // To export what is in a module below is no need. Records and jobs are public as part of `election`.
+                let is_own = from.starts_with(module)
+                    || *module == ["election"] && ["records", "jobs"].contains(&from[0].as_str());
+                (from != *module && !(import.is_export && is_own)).then_some(from)
             });
             found.collect()
         };

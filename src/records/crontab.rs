@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use super::entries::{encode_time, parse_time};
-use crate::election::key::Group;
+use crate::election::Group;
 use crate::election::store::record::{RawRecord, RecordSession};
 
 /// A machine renews its entry three times as often.
@@ -25,7 +25,7 @@ pub struct CrontabRecord {
     pub catalog: Option<String>,
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
-    pub(super) revision: String,
+    pub(crate) revision: String,
 }
 
 /// Stored as a line `SEEN LOADED FILE STATE ID`.
@@ -85,12 +85,12 @@ impl CrontabRecord {
             .then(|| (since, format!("the crontab on {old} has differed from the one loaded later on {new}")))
     }
 
-    pub(super) fn field_names(with_catalog: bool) -> Vec<String> {
+    pub(crate) fn field_names(with_catalog: bool) -> Vec<String> {
         let names = ["requested", "edition", "machines", "revision"].into_iter();
         names.chain(with_catalog.then_some("catalog")).map(str::to_owned).collect()
     }
 
-    pub(super) fn parse(record: &RawRecord) -> Self {
+    pub(crate) fn parse(record: &RawRecord) -> Self {
         let (now, text) = (record.now(), |name| record.field(name).unwrap_or_default());
         let machine = |line: &str| {
             let [seen, loaded, file, state, id] = Vec::from_iter(line.splitn(5, ' '))[..] else {
@@ -116,7 +116,7 @@ impl CrontabRecord {
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<(String, String)> {
+    pub(crate) fn encode(&self) -> Vec<(String, String)> {
         let line = |it: &CrontabMachine| {
             format!(
                 "{} {} {} {} {}\n",
@@ -135,15 +135,15 @@ impl CrontabRecord {
 }
 
 /// What a crontab's catalog says about the names of one job.
-pub(super) struct JobNames {
-    pub(super) others: Vec<String>,
+pub(crate) struct JobNames {
+    pub(crate) others: Vec<String>,
     /// Whether all of them have left the file.
-    pub(super) is_removed: bool,
+    pub(crate) is_removed: bool,
 }
 
 impl JobNames {
     /// `None` if the catalog lacks this name, or cannot be read.
-    pub(super) fn read(session: &mut dyn RecordSession, crontab: &Group, name: &str) -> Option<Self> {
+    pub(crate) fn read(session: &mut dyn RecordSession, crontab: &Group, name: &str) -> Option<Self> {
         let record: RawRecord =
             session.read_one(&Group::crontab_of(crontab.lease()), &["catalog".to_owned()], false).ok()?;
         let entries = record.field("catalog")?.lines().filter_map(|line| {

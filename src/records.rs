@@ -2,16 +2,14 @@
 //!
 //! This folder reaches a store only through `store::record`, and takes no part in an election.
 
-mod crontab;
-mod entries;
-mod groups;
+pub(crate) mod crontab;
+pub(crate) mod entries;
+pub(crate) mod groups;
 mod job_state;
-mod jobs;
 #[cfg(feature = "runner")]
 mod monitoring;
 mod roster;
-mod run_log;
-mod snapshot;
+pub(crate) mod snapshot;
 mod standby;
 mod streak;
 
@@ -19,8 +17,6 @@ pub use crontab::{CrontabMachine, CrontabRecord, MachineState};
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub use groups::{group_status, groups, history};
 pub use job_state::JobState;
-pub use jobs::{JobControl, control_job};
-pub use run_log::{EndedRun, JobChange, RunLog};
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;
 #[cfg(feature = "runner")]

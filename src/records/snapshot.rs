@@ -6,13 +6,10 @@ use super::entries::{RunRecord, TermEnd, TermFailure, TermRecord, parse_time};
 use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use super::streak::FailedTerms;
-use crate::election::kind::GroupKind;
-use crate::election::measurements::render_gauges;
-use crate::election::status::{Inspection, Leader};
 use crate::election::store::record::{KEPT, RawRecord, ring_field};
 use crate::election::store::standbys::slot_fields;
 use crate::election::store::strict::PARKED_PREFIX;
-use crate::election::term::parse_token;
+use crate::election::{GroupKind, Inspection, Leader, parse_token, render_gauges};
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
@@ -46,7 +43,7 @@ pub struct GroupStatus {
     pub next_due: Option<SystemTime>,
     /// The schedule that the last leader followed, such as `0 3 * * * Europe/Berlin` or `every 15m`.
     pub schedule: Option<String>,
-    /// Since when the schedule has been [paused](super::control_job).
+    /// Since when the schedule has been [paused](crate::election::control_job).
     pub paused_since: Option<SystemTime>,
     /// For the command line: since when a standby has had another schedule or command than the leader, and what differs.
     #[doc(hidden)]
@@ -123,12 +120,12 @@ pub struct History {
 }
 
 /// The fields that [`RawRecord::status`] needs.
-pub(super) fn status_fields() -> Vec<String> {
+pub(crate) fn status_fields() -> Vec<String> {
     fields_without_standbys().into_iter().chain(slot_fields().flatten()).collect()
 }
 
 /// Enough for an update, and for the status of a crontab's job.
-pub(super) fn fields_without_standbys() -> Vec<String> {
+pub(crate) fn fields_without_standbys() -> Vec<String> {
     let names = "name kind token holder since metadata metadata_by failure streak \
         run run_by run_seen runs last_run last_success last_due next_due revision \
         last_output schedule command declared_by announced paused resumed run_request abort hung disagreement";
@@ -136,13 +133,13 @@ pub(super) fn fields_without_standbys() -> Vec<String> {
 }
 
 /// The fields that [`RawRecord::history`] needs.
-pub(super) fn history_fields() -> Vec<String> {
+pub(crate) fn history_fields() -> Vec<String> {
     let rings = (0..KEPT).flat_map(|number| ["term", "run", "output"].map(|ring| ring_field(ring, number)));
     rings.chain(status_fields()).chain(["terms".to_owned()]).collect()
 }
 
 impl RawRecord {
-    pub(super) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
+    pub(crate) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
         let token = self.current_token();
         let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
         let metadata =
@@ -182,16 +179,16 @@ impl RawRecord {
     }
 
     /// A sharded group has no term key of its own that could name it.
-    pub(super) fn mark_sharded(&mut self, name: String) {
+    pub(crate) fn mark_sharded(&mut self, name: String) {
         self.fields.extend([("name".to_owned(), name), ("kind".to_owned(), GroupKind::Shards.to_string())]);
     }
 
     /// A group that was forgotten has only its token.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.holder.is_some() || self.fields.keys().any(|name| name != "token")
     }
 
-    pub(super) fn history(&self, key: &str, name: &str) -> History {
+    pub(crate) fn history(&self, key: &str, name: &str) -> History {
         let current = self.current_token();
         let mut terms: Vec<_> = self.ring("term").filter_map(|it| TermRecord::parse(it, current)).collect();
         // Older versions leave only their latest term. So do shards, which record no reason for its end.
@@ -206,23 +203,23 @@ impl RawRecord {
         History { status: self.status(key, Some(name)), terms, runs }
     }
 
-    pub(super) fn now(&self) -> SystemTime {
+    pub(crate) fn now(&self) -> SystemTime {
         let local = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok();
         UNIX_EPOCH + Duration::from_micros(self.time.or_else(local).unwrap_or(0))
     }
 
     /// The token of the term that holds the lease.
-    pub(super) fn current_token(&self) -> Option<u64> {
+    pub(crate) fn current_token(&self) -> Option<u64> {
         self.holder.as_ref().filter(|holder| !holder.starts_with(PARKED_PREFIX)).and(self.latest_token())
     }
 
     /// The token of the latest term, even if that has ended. `None` while a Go instance holds the lease.
-    pub(super) fn latest_token(&self) -> Option<u64> {
+    pub(crate) fn latest_token(&self) -> Option<u64> {
         let is_latest = self.holder.is_none() || self.holder.as_deref() == self.field("holder");
         self.field("token").filter(|_| is_latest).and_then(parse_token)
     }
 
-    pub(super) fn last_run(&self) -> Option<RunRecord> {
+    pub(crate) fn last_run(&self) -> Option<RunRecord> {
         Some(
             self.with_output("last_output", RunRecord::parse(self.field("last_run")?, self.current_token())?),
         )
@@ -234,22 +231,22 @@ impl RawRecord {
         RunRecord { output: output.unwrap_or_default().to_owned(), ..run }
     }
 
-    pub(super) fn count(&self, name: &str) -> u64 {
+    pub(crate) fn count(&self, name: &str) -> u64 {
         self.field(name).and_then(parse_token).unwrap_or(0)
     }
 
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
+    pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.fields.get(name).map(String::as_str)
     }
 
-    pub(super) fn time_in(&self, name: &str) -> Option<SystemTime> {
+    pub(crate) fn time_in(&self, name: &str) -> Option<SystemTime> {
         self.field(name).and_then(parse_time)
     }
 
     /// Older versions record only when a completed `once_per` run was requested, in the field `run`. That counts as a
     /// success unless the run is in the log, which knows whether it failed and was merely marked as done. The start
     /// of the next run stores this result, and notes in `run_seen` that it has.
-    pub(super) fn last_success(&self) -> Option<SystemTime> {
+    pub(crate) fn last_success(&self) -> Option<SystemTime> {
         let is_logged = self.field("run") == self.field("run_seen")
             || self.last_run().is_some_and(|run| Some(&*run.instance) == self.field("run_by"));
         self.time_in("last_success").max(self.time_in("run").filter(|_| !is_logged))

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::entries::{encode_time, parse_time};
-use crate::election::status::Leader;
+use crate::election::Leader;
 use crate::election::store::record::RawRecord;
 
 /// A standby repeats its disagreement three times as often.
@@ -33,7 +33,7 @@ impl JobState {
 }
 
 impl RawRecord {
-    pub(super) fn job_state(&self) -> JobState {
+    pub(crate) fn job_state(&self) -> JobState {
         let text = |name| self.field(name).map(str::to_owned);
         // A request names the last run, so the start of the next one answers it.
         let is_open = |name| self.field(name) == Some(&self.last_start());
@@ -48,7 +48,7 @@ impl RawRecord {
     }
 
     /// The field is `SINCE SEEN TEXT`.
-    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
+    pub(crate) fn disagreement(&self) -> Option<(SystemTime, String)> {
         let mut words = self.field("disagreement")?.splitn(3, ' ');
         let (since, seen, text) = (parse_time(words.next()?)?, parse_time(words.next()?)?, words.next()?);
         self.now()
@@ -57,7 +57,7 @@ impl RawRecord {
             .then(|| (since, text.to_owned()))
     }
 
-    pub(super) fn last_start(&self) -> String {
+    pub(crate) fn last_start(&self) -> String {
         encode_time(self.last_run().map(|run| run.started_at))
     }
 }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::{Fields, RunLog};
-use crate::election::error::{Error, Operation};
-use crate::election::key::Group;
-use crate::election::record::crontab::CrontabRecord;
-use crate::election::record::snapshot::{history_fields, status_fields};
+use super::run_log::{Fields, RunLog};
 use crate::election::store::CallError;
 use crate::election::store::record::RawRecord;
+use crate::election::{Error, Group, Operation};
+use crate::records::crontab::CrontabRecord;
+use crate::records::snapshot::{history_fields, status_fields};
 
 /// What a renamed job takes along, besides its runs.
 const MOVED: &str = "runs last_run last_output last_success run run_by run_seen \

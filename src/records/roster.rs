@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use super::entries::parse_time;
-use crate::election::key::Group;
+use crate::election::Group;
 use crate::election::store::record::RecordSession;
 use crate::redis::CallError;
 

@@ -1,12 +1,11 @@
 //! Passes an operator's requests to a scheduled command.
 
-use super::crontab::JobNames;
-use super::entries::{RunOutcome, encode_time};
-use super::groups::read;
-use super::snapshot::status_fields;
-use crate::election::error::Error;
-use crate::election::key::Group;
 use crate::election::store::{IntoLeaseStore, lend_records};
+use crate::election::{Error, Group};
+use crate::records::crontab::JobNames;
+use crate::records::entries::{RunOutcome, encode_time};
+use crate::records::groups::read;
+use crate::records::snapshot::status_fields;
 
 /// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,9 @@ use super::crontab::JobNames;
 use super::entries::RunOutcome;
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History, history_fields, status_fields};
-use crate::election::error::Error;
-use crate::election::key::Group;
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
 use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records};
+use crate::election::{Error, Group};
 use crate::log;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
@@ -158,7 +157,7 @@ fn is_about_key(error: &CallError) -> bool {
 }
 
 /// Returns the record with its lease key. If no group has the name, it may be that of a crontab's job.
-pub(super) fn read(
+pub(crate) fn read(
     store: &impl LeaseStore,
     group: &Group,
     fields: &[String],

@@ -4,20 +4,17 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, thread};
 
-use super::driver::WorkResult;
-use super::elector::Elector;
-use super::error::{Error, Operation};
-use super::key::Group;
-use super::leadership::Leadership;
-use super::options::RenewErrorPolicy;
-use super::record::{RunLog, RunOutcome};
-use super::store::record::{RawRecord, RecordSession};
-use super::store::sealed::Open;
-use super::store::{CallError, ErrorClass, IntoLeaseStore};
-use super::term::parse_token;
+use super::run_log::RunLog;
 use crate::clock::Instant;
+use crate::election::store::record::{RawRecord, RecordSession};
+use crate::election::store::sealed::Open;
+use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
+use crate::election::{
+    Elector, Error, Group, Leadership, Operation, RenewErrorPolicy, WorkResult, parse_token,
+};
 use crate::log;
 use crate::panics::locked;
+use crate::records::RunOutcome;
 
 /// How long to wait before a call that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -34,12 +31,12 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 /// There are no fixed slots. A run is skipped if a successful one was requested less than half a period before it, or after
 /// it. So the instances may start up to half a period apart.
 ///
-/// The run and its outcome appear in the group's [`history`](super::history).
+/// The run and its outcome appear in the group's [`history`](crate::election::history).
 ///
 /// # Errors
 ///
-/// - [`Failed`](super::ErrorKind::Failed) if the work returned an error.
-/// - [`NotLeading`](super::ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
+/// - [`Failed`](crate::election::ErrorKind::Failed) if the work returned an error.
+/// - [`NotLeading`](crate::election::ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
 /// - Why the store did not answer, after a quarter of the period or a minute.
 ///
 /// # Examples
@@ -181,7 +178,7 @@ impl PeriodicRun {
     ///
     /// # Errors
     ///
-    /// [`NotLeading`](super::ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
+    /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
     pub fn record(&self, leadership: &Leadership) -> Result<(), Error> {
         loop {
             match self.write(leadership.token()) {

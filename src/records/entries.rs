@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::election::event::Reason;
+use crate::election::Reason;
 use crate::election::store::record::UNUSED;
 
 /// One term of a group. Times are by the store's clock.
@@ -162,7 +162,7 @@ impl fmt::Display for RunOutcome {
 
 impl TermRecord {
     /// Parses a stored term. `current` is the token that holds the lease.
-    pub(super) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+    pub(crate) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
         let [token, since, ended, reason, instance] = words(text)?;
         let token = token.parse().ok()?;
         let end = if reason == "open" { TermEnd::Abandoned } else { TermEnd::parse(reason) };
@@ -177,7 +177,7 @@ impl TermRecord {
 }
 
 impl TermFailure {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (head, error) = text.split_once('\n')?;
         let [token, at, instance] = words(head)?;
         Some(Self {
@@ -213,7 +213,7 @@ impl RunRecord {
     }
 
     /// Parses a stored run. `current` is the token that holds the lease.
-    pub(super) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+    pub(crate) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
         let (head, detail) = text.split_once('\n')?;
         let [number, token, due, started, ended, outcome, instance] = words(head)?;
         let token = token.parse().ok()?;
@@ -235,7 +235,7 @@ impl RunRecord {
     }
 
     /// An instance id may contain spaces, but no line break.
-    pub(super) fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let Self { number, token, outcome, instance, detail, .. } = self;
         let times = [self.due, Some(self.started_at), self.ended_at].map(encode_time).join(" ");
         format!("{number} {token} {times} {} {instance}\n{detail}", outcome.as_str())
@@ -260,11 +260,11 @@ fn words<const N: usize>(text: &str) -> Option<[&str; N]> {
     text.splitn(N, ' ').collect::<Vec<_>>().try_into().ok()
 }
 
-pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
+pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_micros(text.parse().ok()?))
 }
 
-pub(super) fn encode_time(time: Option<SystemTime>) -> String {
+pub(crate) fn encode_time(time: Option<SystemTime>) -> String {
     let Some(time) = time else { return "-".to_owned() };
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros().to_string()
 }

@@ -4,10 +4,8 @@ use super::crontab::CrontabRecord;
 use super::entries::parse_time;
 use super::roster::Roster;
 use super::streak::FailedTerms;
-use crate::election::error::Error;
-use crate::election::key::Group;
-use crate::election::shards::ShardInspection;
 use crate::election::store::{LeaseStore, lend_records};
+use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;

@@ -1,21 +1,17 @@
 //! Writes a job's runs and due times to its group's record.
 
-mod edits;
-
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
-use super::entries::{RunOutcome, RunRecord, encode_time};
-use super::snapshot::{GroupStatus, fields_without_standbys, history_fields, status_fields};
 use crate::clock::Instant;
-use crate::election::error::{Error, Operation};
-use crate::election::key::Group;
-use crate::election::leadership::Leadership;
 use crate::election::store::record::{KEPT, RawRecord, RecordSession, ring_field};
 use crate::election::store::sealed::Open;
 use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
+use crate::election::{Error, Group, Leadership, Operation};
 use crate::panics::locked;
+use crate::records::entries::{RunOutcome, RunRecord, encode_time};
+use crate::records::snapshot::{GroupStatus, fields_without_standbys, history_fields, status_fields};
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
@@ -23,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// In characters.
 const LONGEST_DETAIL: usize = 200;
 
-/// Records the runs of a job, for [`group_status`](super::group_status), [`history`](super::history) and the command
+/// Records the runs of a job, for [`group_status`](crate::election::group_status), [`history`](crate::election::history) and the command
 /// line.
 ///
 /// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
@@ -33,8 +29,8 @@ const LONGEST_DETAIL: usize = 200;
 /// is ending a run as [`Running`](RunOutcome::Running).
 #[derive(Clone)]
 pub struct RunLog {
-    session: Arc<Mutex<SharedSession>>,
-    group: Group,
+    pub(super) session: Arc<Mutex<SharedSession>>,
+    pub(super) group: Group,
 }
 
 /// For the command line: what one write changes in a job's record.
@@ -61,12 +57,12 @@ pub struct EndedRun<'a> {
     pub output: &'a str,
 }
 
-struct SharedSession {
+pub(super) struct SharedSession {
     session: Box<dyn RecordSession>,
     timed_out_at: Option<Instant>,
 }
 
-type Fields = Vec<(String, String)>;
+pub(super) type Fields = Vec<(String, String)>;
 
 impl RunLog {
     /// Opens the log of a group. It connects on first use, and keeps the connection.
@@ -212,7 +208,7 @@ impl RunLog {
 
     /// Reads the record, and writes the fields that `change` derives from it. The revision keeps a request that timed
     /// out and arrives late from overwriting a newer one.
-    fn update<T>(
+    pub(super) fn update<T>(
         &self,
         token: u64,
         change: impl Fn(&RawRecord, &mut Fields) -> Result<T, Error>,
@@ -244,13 +240,13 @@ impl RunLog {
         }
     }
 
-    fn read(&self, lease: &str, fields: &[String]) -> Result<RawRecord, Error> {
+    pub(super) fn read(&self, lease: &str, fields: &[String]) -> Result<RawRecord, Error> {
         let record = self.call(|it| it.read_one(lease, fields, true));
         record.map_err(|error| Error::reading("read the runs of", self.group.name(), error))
     }
 
     /// A call that times out also fails those that wait for it, so that many jobs do not each take their turn.
-    fn call<T>(
+    pub(super) fn call<T>(
         &self,
         call: impl FnOnce(&mut dyn RecordSession) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
