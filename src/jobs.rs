@@ -2,11 +2,15 @@
 //!
 //! This folder writes what `records` reads. It may use an election, and nothing of `runner`.
 
-mod cli;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
 mod control;
+#[cfg(feature = "runner")]
+pub(crate) mod crontab;
 mod periodic;
 mod run_log;
 
 pub use control::{JobControl, control_job};
 pub use periodic::{PastRun, PeriodicRun, once_per};
-pub use run_log::{EndedRun, JobChange, RunLog};
+pub use run_log::RunLog;

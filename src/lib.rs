@@ -81,6 +81,10 @@ mod redis;
 #[cfg(all(unix, feature = "runner"))]
 pub mod runner;
 
+#[cfg(all(unix, feature = "cli"))]
+#[doc(hidden)]
+pub use jobs::cli;
+
 // Starts Redis servers for unit tests. The integration tests use the same file.
 #[cfg(test)]
 #[path = "../tests/support/server.rs"]

@@ -1,28 +1,33 @@
-//! What has happened in a group: its terms, runs and standbys.
+//! What has happened in a group: its terms, runs and standbys. [`fields`] declares what is stored.
 //!
-//! This folder reaches a store only through `store::record`, and takes no part in an election.
+//! This folder reaches a store only through its record session, and takes no part in an election.
 
+// Only the command line uses all of a crontab's entries and fields.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub))]
 pub(crate) mod crontab;
-pub(crate) mod entries;
+mod entries;
+#[cfg_attr(not(feature = "runner"), allow(dead_code))]
+pub(crate) mod fields;
 pub(crate) mod groups;
 mod job_state;
 #[cfg(feature = "runner")]
 mod monitoring;
 mod roster;
-pub(crate) mod snapshot;
+#[cfg(feature = "runner")]
+mod run_text;
+mod snapshot;
 mod standby;
 mod streak;
+pub(crate) mod value;
 
-pub use crontab::{CrontabMachine, CrontabRecord, MachineState};
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub use groups::{group_status, groups, history};
-pub use job_state::JobState;
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, forget_records, has_shards, read_crontab, read_roster},
+    monitoring::{failed_shards, forget_records, has_shards, read_roster},
     roster::Roster,
     streak::FailedTerms,
 };

@@ -73,17 +73,14 @@ pub use store::{Credentials, Finding, IntoLeaseStore, LeaseStore, MemoryStore, R
 // For `records` and `jobs`.
 pub(crate) use key::Group;
 pub(crate) use measurements::{render_gauges, render_standbys};
+pub(crate) use model::UNUSED;
 pub(crate) use term::parse_token;
 
 // Those two build on this folder, and only this file may name them.
-#[doc(hidden)]
-pub use crate::jobs::{EndedRun, JobChange};
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};
-#[doc(hidden)]
-pub use crate::records::{CrontabMachine, CrontabRecord, JobState, MachineState};
 #[cfg(feature = "runner")]
 pub(crate) use crate::records::{
-    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_crontab, read_roster,
+    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_roster,
 };
 pub use crate::records::{
     GroupStatus, History, RunOutcome, RunRecord, Standby, TermEnd, TermFailure, TermRecord, group_status,

@@ -27,7 +27,7 @@ pub use source::IntoLeaseStore;
 use super::key::Group;
 pub(crate) use super::model::{Action, Answer, EndReason, LeaseOperation};
 pub use crate::redis::Credentials;
-pub(crate) use crate::redis::{CallError, Deadline, ErrorClass, Lookups, Waker};
+pub(crate) use crate::redis::{CallError, Deadline, Lookups, Waker};
 
 /// A store that keeps leases: [`RedisStore`] or [`MemoryStore`].
 ///

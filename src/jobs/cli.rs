@@ -1,27 +1,92 @@
-//! For the command line: the reads and writes that follow the edits of a crontab.
+//! What only the command line does with a job's record. None of it is a stable interface.
 
+#![allow(clippy::missing_errors_doc, reason = "it is hidden")]
+
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::run_log::{Fields, RunLog};
-use crate::election::store::CallError;
-use crate::election::store::record::RawRecord;
-use crate::election::{Error, Group, Operation};
-use crate::records::crontab::CrontabRecord;
-use crate::records::snapshot::{history_fields, status_fields};
+pub use super::crontab::CrontabRecord;
+pub use super::run_log::EndedRun;
+use super::run_log::{RunLog, announce, new_run};
+use crate::election::store::record::{KEPT, RawRecord};
+use crate::election::{Error, Group};
+pub use crate::records::crontab::{CatalogEntry, CrontabMachine, Listed, MachineState};
+use crate::records::fields::*;
+use crate::records::value::Update;
+use crate::records::{RunOutcome, RunRecord};
 
-/// What a renamed job takes along, besides its runs.
-const MOVED: &str = "runs last_run last_output last_success run run_by run_seen \
-    schedule last_due next_due announced paused resumed run_request";
-const PROGRESS: [&str; 3] = ["last_due", "next_due", "announced"];
+/// What makes a job run. A renamed job takes it away from its old name.
+fn progress() -> [Cow<'static, str>; 4] {
+    [LAST_DUE.name, NEXT_DUE.name, ANNOUNCED.name, RUN_REQUEST.name]
+}
+
+/// What one write changes in a job's record.
+#[derive(Debug, Default)]
+pub struct JobChange<'a> {
+    /// The schedule, and a digest of the command.
+    pub definition: Option<(&'a str, &'a str)>,
+    pub ended: Option<EndedRun<'a>>,
+    /// The first of the due times up to `last_due` that get no run, and why.
+    pub skipped: Option<(SystemTime, &'a str)>,
+    pub last_due: Option<SystemTime>,
+    pub next_due: Option<Option<SystemTime>>,
+    /// Marks the run in progress.
+    pub is_hung: bool,
+}
 
 #[doc(hidden)]
-#[allow(clippy::missing_errors_doc, reason = "they are hidden")]
 impl RunLog {
+    /// The log of a job of this crontab, on the same connection.
+    #[must_use]
+    pub fn of_job(&self, name: &str) -> Self {
+        Self { session: Arc::clone(&self.session), group: self.group.shard(name) }
+    }
+
     /// The log of another job of this job's crontab.
     pub fn sibling(&self, name: &str) -> Result<Self, Error> {
         let (crontab, _) = self.group.name().rsplit_once('/').unwrap_or_default();
         Ok(Self { session: Arc::clone(&self.session), group: Group::new(crontab)?.shard(name) })
+    }
+
+    pub fn runs(&self) -> Result<Vec<RunRecord>, Error> {
+        let (lease, name) = (self.group.lease(), self.group.name());
+        Ok(self.read(lease, &of_history())?.history(lease, name).runs)
+    }
+
+    pub fn restore_pause(&self, since: Option<SystemTime>, resumed: Option<SystemTime>) -> Result<(), Error> {
+        self.set(&[PAUSED.set(since), RESUMED.set(resumed)])
+    }
+
+    pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {
+        self.set(&[DISAGREEMENT.set((since, (now, text.to_owned())))])
+    }
+
+    /// It is safe to repeat.
+    pub fn change(&self, token: u64, change: &JobChange<'_>) -> Result<(), Error> {
+        self.update(token, |record, updates| {
+            let mut runs = record.get(RUNS).unwrap_or(0);
+            if let Some((schedule, command)) = change.definition {
+                updates.extend([SCHEDULE.set(schedule.to_owned()), COMMAND.set(command.to_owned())]);
+                // Acquiring a shard records no name.
+                updates.extend([DECLARED_BY.set(record.get(HOLDER)), NAME.set(self.group.name().to_owned())]);
+            }
+            if let Some(ended) = change.ended {
+                ended.write(record, updates);
+                runs = runs.max(ended.run.number);
+            }
+            if let Some((due, why)) = change.skipped.filter(|_| !record.has(LAST_DUE, change.last_due)) {
+                let new = new_run(record, runs + 1, Some(due));
+                let (ended_at, detail) = (Some(new.started_at), why.to_owned());
+                let skipped = RunRecord { ended_at, outcome: RunOutcome::Skipped, detail, ..new };
+                // It does not replace the last run, whose failure it would hide.
+                updates.extend([RUNS.set(skipped.number), run(skipped.number).set(skipped)]);
+            }
+            updates.extend(change.is_hung.then(|| HUNG.set(record.last_start())));
+            updates.extend(change.last_due.map(|due| LAST_DUE.set(due)));
+            updates.extend(change.next_due.into_iter().flat_map(announce));
+            Ok(())
+        })
     }
 
     pub fn read_crontab(&self, with_catalog: bool) -> Result<CrontabRecord, Error> {
@@ -32,63 +97,68 @@ impl RunLog {
 
     /// Fails if another machine has written since the record was read.
     pub fn write_crontab(&self, record: &CrontabRecord) -> Result<(), Error> {
-        self.write_once(&Group::crontab_of(self.group.lease()), 0, &record.revision, record.encode())
+        let mut updates = vec![EDITION.set(record.edition.clone()), MACHINES.set(record.machines.clone())];
+        updates.extend(record.catalog.clone().map(|catalog| CATALOG.set(catalog)));
+        let written = self.write(&Group::crontab_of(self.group.lease()), 0, Some(&record.revision), updates);
+        written.map_err(|error| self.write_error(error))
     }
 
     /// Moves here the record that this job has under another name. It is safe to repeat after an error.
     pub fn adopt(&self, token: u64, other: &Self) -> Result<(), Error> {
-        let source = self.read(other.group.lease(), &history_fields())?;
-        if source.field("schedule").is_none_or(str::is_empty) {
+        let source = self.read(other.group.lease(), &of_history())?;
+        if source.schedule().is_none() {
             return Ok(());
         }
-        self.update(token, |record, fields| {
+        self.update(token, |record, updates| {
             // Without the lease, the other name may have the job again.
             record.current_token().ok_or_else(|| Error::not_leading(token))?;
-            let runs =
-                source.fields.keys().filter(|name| name.starts_with("run:") || name.starts_with("output:"));
-            let names = MOVED.split(' ').chain(runs.map(String::as_str));
-            fields.extend(
-                names.map(|name| (name.to_owned(), source.field(name).unwrap_or_default().to_owned())),
-            );
-            fields.push(("name".to_owned(), self.group.name().to_owned()));
+            let rings = (0..KEPT).flat_map(|number| [run(number).name, output(number).name]);
+            let moved = rings
+                .filter(|name| source.fields.contains_key(&**name))
+                .chain([
+                    RUNS.name,
+                    LAST_RUN.name,
+                    LAST_OUTPUT.name,
+                    LAST_SUCCESS.name,
+                    RUN.name,
+                    RUN_BY.name,
+                    RUN_SEEN.name,
+                ])
+                .chain([SCHEDULE.name, PAUSED.name, RESUMED.name])
+                .chain(progress());
+            for name in moved {
+                updates.push((name.to_string(), source.fields.get(&*name).cloned().unwrap_or_default()));
+            }
+            updates.push(NAME.set(self.group.name().to_owned()));
             Ok(())
         })?;
-        other.clear(&source, PROGRESS.into_iter().chain(["schedule", "run_request"]))
+        other.clear(&source, &[&progress()[..], &[SCHEDULE.name]].concat())
     }
 
     /// Makes a job start from scratch if it returns to the file, even under a release that knows no catalog. One that left
     /// with an open due time keeps it, to be recorded as skipped. Returns false while a machine holds the job.
     pub fn retire(&self, removed_at: SystemTime) -> Result<bool, Error> {
-        let record = self.read(self.group.lease(), &status_fields())?;
-        let has_open_run = record.last_run().is_some_and(|run| run.due > record.time_in("last_due"));
+        let record = self.read(self.group.lease(), &of_group())?;
+        let has_open_run = record.last_run().is_some_and(|run| run.due > record.get(LAST_DUE));
         if record.holder.is_some() {
             return Ok(false);
         }
         if record.job_state().announced > Some(removed_at) && !has_open_run {
-            self.clear(&record, PROGRESS.into_iter().chain(["run_request"]))?;
+            self.clear(&record, &progress())?;
         } else if record.job_state().is_run_requested {
-            self.clear(&record, ["run_request"])?;
+            self.clear(&record, &[RUN_REQUEST.name])?;
         }
         Ok(true)
     }
 
-    fn clear(&self, record: &RawRecord, names: impl IntoIterator<Item = &'static str>) -> Result<(), Error> {
-        let fields: Fields = names.into_iter().map(|name| (name.to_owned(), String::new())).collect();
-        self.write_once(
-            self.group.lease(),
-            record.count("token"),
-            record.field("revision").unwrap_or_default(),
-            fields,
-        )
+    fn clear(&self, record: &RawRecord, names: &[Cow<'_, str>]) -> Result<(), Error> {
+        let updates = names.iter().map(|name| (name.to_string(), String::new())).collect();
+        let token = record.get(TOKEN).unwrap_or(0);
+        self.write(self.group.lease(), token, record.text(REVISION), updates)
+            .map_err(|it| self.write_error(it))
     }
 
-    fn write_once(&self, lease: &str, token: u64, revision: &str, mut fields: Fields) -> Result<(), Error> {
-        fields.push(("revision".to_owned(), revision.parse().unwrap_or(0_u64).wrapping_add(1).to_string()));
-        let error = match self.call(|it| it.write(lease, token, revision, &fields)) {
-            Ok(true) => return Ok(()),
-            Ok(false) => CallError::not_sent("the record changed during the update"),
-            Err(error) => error,
-        };
-        Err(Error::store(Operation::Record, self.group.name(), error))
+    fn set(&self, updates: &[Update]) -> Result<(), Error> {
+        self.call(|it| it.set(self.group.lease(), updates)).map_err(|error| self.write_error(error))
     }
 }

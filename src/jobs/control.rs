@@ -2,10 +2,9 @@
 
 use crate::election::store::{IntoLeaseStore, lend_records};
 use crate::election::{Error, Group};
-use crate::records::crontab::JobNames;
-use crate::records::entries::{RunOutcome, encode_time};
-use crate::records::groups::read;
-use crate::records::snapshot::status_fields;
+use crate::records::groups::{names_of_job, read};
+use crate::records::value::Update;
+use crate::records::{RunOutcome, fields};
 
 /// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +33,7 @@ pub fn control_job(
     control: JobControl,
 ) -> Result<bool, Error> {
     let (store, named) = (&*store.as_store()?, Group::new(group)?);
-    let (lease, record) = read(store, &named, &status_fields(), "read the job of")?;
+    let (lease, record) = read(store, &named, &fields::of_status(), "read the job of")?;
     let status = record.status(&lease, Some(group));
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.
@@ -43,30 +42,30 @@ pub fn control_job(
             "group {group:?} has no scheduled command, or its leader is of an older version; a job of a crontab is GROUP/JOB"
         )));
     }
-    let (now, run) = (encode_time(Some(status.now)), record.last_start());
+    let (now, run) = (status.now, record.last_start());
     let is_running = status.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
-    let fields = match (control, status.paused_since) {
-        (JobControl::RunNow, _) if !status.job.is_run_requested => vec![("run_request", run)],
-        (JobControl::Pause, None) => vec![("paused", now.clone())],
-        (JobControl::Resume, Some(_)) => vec![("paused", encode_time(None)), ("resumed", now.clone())],
-        (JobControl::Abort, _) if is_running => vec![("abort", run)],
+    let updates = match (control, status.paused_since) {
+        (JobControl::RunNow, _) if !status.job.is_run_requested => vec![fields::RUN_REQUEST.set(run)],
+        (JobControl::Pause, None) => vec![fields::PAUSED.set(now)],
+        (JobControl::Resume, Some(_)) => vec![fields::PAUSED.set(None), fields::RESUMED.set(now)],
+        (JobControl::Abort, _) if is_running => vec![fields::ABORT.set(run)],
         _ => return Ok(false),
     };
     let mut session = lend_records(store).map_err(Error::session)?;
     let crontab: Option<(&str, &str)> = group.rsplit_once('/').filter(|_| lease != named.lease());
     if let (JobControl::RunNow, None, Some((crontab, name))) = (control, &status.lease.leader, crontab)
-        && JobNames::read(&mut *session, &Group::new(crontab)?, name).is_some_and(|it| it.is_removed)
+        && let Some(names) = names_of_job(&mut *session, &Group::new(crontab)?, name)
+        && names.iter().all(|entry| entry.removed_at.is_some())
     {
         return Err(Error::options(format!("job {group:?} was removed from its crontab; restore it first")));
     }
-    let mut set = |lease: &str, fields: Vec<(&str, String)>| {
-        let fields = Vec::from_iter(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
-        session.set(lease, &fields).map_err(|error| Error::reading("send a request to", group, error))
+    let mut set = |lease: &str, updates: &[Update]| {
+        session.set(lease, updates).map_err(|error| Error::reading("send a request to", group, error))
     };
-    set(&lease, fields)?;
+    set(&lease, &updates)?;
     // The instances of a crontab poll only its own record.
     if let Some((crontab, _)) = crontab {
-        set(&Group::crontab_of(Group::new(crontab)?.lease()), vec![("requested", now)])?;
+        set(&Group::crontab_of(Group::new(crontab)?.lease()), &[fields::REQUESTED.set(now)])?;
     }
     Ok(true)
 }

@@ -1,20 +1,15 @@
 //! Work that a group does once in each period, whichever of its instances asks first.
 
-use std::sync::Mutex;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use super::run_log::RunLog;
 use crate::clock::Instant;
-use crate::election::store::record::{RawRecord, RecordSession};
-use crate::election::store::sealed::Open;
-use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
-use crate::election::{
-    Elector, Error, Group, Leadership, Operation, RenewErrorPolicy, WorkResult, parse_token,
-};
+use crate::election::store::record::RawRecord;
+use crate::election::{Elector, Error, ErrorKind, IntoLeaseStore, Leadership, RenewErrorPolicy, WorkResult};
 use crate::log;
-use crate::panics::locked;
-use crate::records::RunOutcome;
+use crate::records::{RunOutcome, fields};
+use crate::redis::ErrorClass;
 
 /// How long to wait before a call that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -61,14 +56,13 @@ pub fn once_per(
     if let Some(past) = run.past_run()? {
         return Ok(Some(past));
     }
-    let runs = RunLog::open(store, group)?;
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
     let (mut work, mut result) = (Some(work), None);
     let ended = elector.run(|leadership| {
         if let Some(work) = work.take() {
             result = Some(match run.past_run() {
-                Ok(None) => run_recorded(&run, &runs, &leadership, work).map(|()| None),
+                Ok(None) => run_recorded(&run, &leadership, work).map(|()| None),
                 done => done,
             });
         }
@@ -82,11 +76,10 @@ pub fn once_per(
 /// Runs the work even if it cannot be recorded. Its error is not stored, because it may contain secrets.
 fn run_recorded(
     request: &PeriodicRun,
-    runs: &RunLog,
     leadership: &Leadership,
     work: impl FnOnce(&Leadership) -> WorkResult,
 ) -> Result<(), Error> {
-    let run = runs.start(leadership, None);
+    let run = request.log.start(leadership, None);
     leadership.check()?;
     let result = work(leadership);
     let outcome = match &result {
@@ -98,7 +91,7 @@ fn run_recorded(
     let result = leadership.check().and_then(|()| result.map_err(Error::work_failed));
     // Before the history: this write keeps others from repeating the work, and it waits out an outage.
     let result = result.and_then(|()| request.record(leadership));
-    if let Err(error) = run.and_then(|run| runs.finish(&run, outcome, "")) {
+    if let Err(error) = run.and_then(|run| request.log.finish(&run, outcome, "")) {
         log::warn!("the history lacks the outcome of a run: {error}");
     }
     result
@@ -106,17 +99,16 @@ fn run_recorded(
 
 /// A request to do something once in a period. [`once_per`] does all of these steps.
 pub struct PeriodicRun {
-    session: Mutex<Box<dyn RecordSession>>,
-    group: Group,
+    log: RunLog,
     period: Duration,
-    /// In µs by the store's clock.
-    requested: u64,
+    /// By the store's clock.
+    requested: SystemTime,
 }
 
 impl fmt::Debug for PeriodicRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeriodicRun")
-            .field("group", &self.group.name())
+            .field("group", &self.log.group.name())
             .field("period", &self.period)
             .finish_non_exhaustive()
     }
@@ -151,9 +143,8 @@ impl PeriodicRun {
         group: &str,
         period: Duration,
     ) -> Result<Self, Error> {
-        let session = Mutex::new(store.as_store()?.open_records().map_err(Error::session)?);
-        let mut run = Self { session, group: Group::new(group)?, period, requested: 0 };
-        run.requested = run.last()?.0;
+        let mut run = Self { log: RunLog::open(store, group)?, period, requested: SystemTime::UNIX_EPOCH };
+        run.requested = run.read()?.now();
         Ok(run)
     }
 
@@ -163,15 +154,12 @@ impl PeriodicRun {
     ///
     /// Why the store did not answer.
     pub fn past_run(&self) -> Result<Option<PastRun>, Error> {
-        let half = u64::try_from(self.period.as_micros() / 2).unwrap_or(u64::MAX);
-        let (time, run) = self.last()?;
+        let record = self.read()?;
+        let is_recent =
+            |at: SystemTime| at.checked_add(self.period / 2).is_none_or(|end| end > self.requested);
         // A run in the future was recorded before the store's clock was set back.
-        let past = run
-            .filter(|(requested, _)| *requested <= time && requested.saturating_add(half) > self.requested);
-        Ok(past.map(|(requested, by)| PastRun {
-            by,
-            requested_at: UNIX_EPOCH + Duration::from_micros(requested),
-        }))
+        let requested = record.get(fields::RUN).filter(|at| *at <= record.now() && is_recent(*at));
+        Ok(requested.zip(record.get(fields::RUN_BY)).map(|(requested_at, by)| PastRun { by, requested_at }))
     }
 
     /// Records that this run has succeeded, so that others skip theirs. Tries until the leadership ends.
@@ -181,51 +169,28 @@ impl PeriodicRun {
     /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
     pub fn record(&self, leadership: &Leadership) -> Result<(), Error> {
         loop {
-            match self.write(leadership.token()) {
-                Ok(true) => return Ok(()),
-                Ok(false) => return Err(Error::not_leading(leadership.token())),
-                Err(error) if error.class() == ErrorClass::Permanent => {
-                    return Err(Error::store(Operation::Record, self.group.name(), error));
-                }
+            let written = self.log.update(leadership.token(), |record, updates| {
+                record.current_token().ok_or_else(|| Error::not_leading(leadership.token()))?;
+                updates.extend([fields::RUN.set(self.requested), fields::RUN_BY.set(record.holder.clone())]);
+                Ok(())
+            });
+            match written.as_ref().map_err(Error::kind) {
+                Ok(()) | Err(ErrorKind::NotLeading | ErrorKind::Permanent) => return written,
                 Err(_) => leadership.sleep(RETRY_PAUSE)?,
             }
         }
     }
 
-    /// The store's time, and the last run. A failover must not cost the run of a whole period, so this tries for a quarter of
-    /// the period, and for a minute at most.
-    fn last(&self) -> Result<(u64, Option<(u64, String)>), Error> {
-        let until = Instant::now() + RETRY_LIMIT.min(self.period / 4);
-        let record = loop {
-            match self.read() {
-                Ok(record) => break record,
+    /// A failover must not cost the run of a whole period, so this tries for a quarter of the period, and for a minute at most.
+    fn read(&self) -> Result<RawRecord, Error> {
+        let (group, until) = (&self.log.group, Instant::now() + RETRY_LIMIT.min(self.period / 4));
+        loop {
+            match self.log.call(|it| it.read_one(group.lease(), &fields::of_group(), true)) {
                 Err(error) if error.class() != ErrorClass::Permanent && Instant::now() < until => {
                     thread::sleep(RETRY_PAUSE);
                 }
-                Err(error) => return Err(Error::reading("read the last run of", self.group.name(), error)),
+                read => return read.map_err(|it| Error::reading("read the last run of", group.name(), it)),
             }
-        };
-        let local = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok();
-        let requested = record.fields.get("run").and_then(|run| parse_token(run));
-        Ok((record.time.or_else(local).unwrap_or(0), requested.zip(record.fields.get("run_by").cloned())))
-    }
-
-    /// Writes the run, if the term with this token holds the lease. Returns whether it does.
-    fn write(&self, token: u64) -> Result<bool, CallError> {
-        let record = self.read()?;
-        let field = |name| record.fields.get(name).map_or("", String::as_str);
-        if parse_token(field("token")) != Some(token) || record.holder.as_deref() != Some(field("holder")) {
-            return Ok(false);
         }
-        let run = [("run".into(), self.requested.to_string()), ("run_by".into(), field("holder").into())];
-        match locked(&self.session).write(self.group.lease(), token, field("revision"), &run)? {
-            true => Ok(true),
-            false => Err(CallError::not_sent("the record changed during the update")),
-        }
-    }
-
-    fn read(&self) -> Result<RawRecord, CallError> {
-        let fields = ["token", "holder", "revision", "run", "run_by"].map(str::to_owned);
-        locked(&self.session).read_one(self.group.lease(), &fields, true)
     }
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use crate::clock::Instant;
-use crate::election::store::record::{KEPT, RawRecord, RecordSession, ring_field};
+use crate::election::store::record::{KEPT, RawRecord, RecordSession};
 use crate::election::store::sealed::Open;
-use crate::election::store::{CallError, ErrorClass, IntoLeaseStore};
-use crate::election::{Error, Group, Leadership, Operation};
+use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::panics::locked;
-use crate::records::entries::{RunOutcome, RunRecord, encode_time};
-use crate::records::snapshot::{GroupStatus, fields_without_standbys, history_fields, status_fields};
+use crate::records::value::{Encode, Parse, Update};
+use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
+use crate::redis::{CallError, ErrorClass};
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
@@ -33,22 +33,8 @@ pub struct RunLog {
     pub(super) group: Group,
 }
 
-/// For the command line: what one write changes in a job's record.
 #[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct JobChange<'a> {
-    /// The schedule, and a digest of the command.
-    pub definition: Option<(&'a str, &'a str)>,
-    pub ended: Option<EndedRun<'a>>,
-    /// The first of the due times up to `last_due` that get no run, and why.
-    pub skipped: Option<(SystemTime, &'a str)>,
-    pub last_due: Option<SystemTime>,
-    pub next_due: Option<Option<SystemTime>>,
-    /// Marks the run in progress.
-    pub is_hung: bool,
-}
-
-#[doc(hidden)]
+#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 #[derive(Clone, Copy, Debug)]
 pub struct EndedRun<'a> {
     pub run: &'a RunRecord,
@@ -61,8 +47,6 @@ pub(super) struct SharedSession {
     session: Box<dyn RecordSession>,
     timed_out_at: Option<Instant>,
 }
-
-pub(super) type Fields = Vec<(String, String)>;
 
 impl RunLog {
     /// Opens the log of a group. It connects on first use, and keeps the connection.
@@ -86,9 +70,8 @@ impl RunLog {
     /// Why the store did not answer. A replica is an error too, because it may not have the last run yet.
     pub fn status(&self) -> Result<GroupStatus, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
-        let fields: Vec<String> =
-            if self.group.is_shard() { fields_without_standbys() } else { status_fields() };
-        Ok(self.read(lease, &fields)?.status(lease, Some(name)))
+        let names = if self.group.is_shard() { fields::of_group() } else { fields::of_status() };
+        Ok(self.read(lease, &names)?.status(lease, Some(name)))
     }
 
     /// Announces a schedule's next due time. With `last_due`, also marks all times up to that one as done.
@@ -103,10 +86,11 @@ impl RunLog {
         last_due: Option<SystemTime>,
         next_due: Option<SystemTime>,
     ) -> Result<(), Error> {
-        self.change(
-            self.token_of(leadership)?,
-            &JobChange { last_due, next_due: Some(next_due), ..JobChange::default() },
-        )
+        self.update(self.token_of(leadership)?, |_, updates| {
+            updates.extend(last_due.map(|due| fields::LAST_DUE.set(due)));
+            updates.extend(announce(next_due));
+            Ok(())
+        })
     }
 
     /// Records the start of a run. Without a due time the job counts as unscheduled, and its next due time is cleared.
@@ -119,35 +103,24 @@ impl RunLog {
     /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term has ended, or why the store did not answer.
     pub fn start(&self, leadership: &Leadership, due: Option<SystemTime>) -> Result<RunRecord, Error> {
         let token = self.token_of(leadership)?;
-        self.update(token, |record, fields| {
+        self.update(token, |record, updates| {
             leadership.check()?;
-            let instance = record.current_token().and(record.holder.clone());
-            let is_repeat = record.last_run().is_some_and(|last| {
-                last.outcome == RunOutcome::Running && encode_time(last.due) == encode_time(due)
-            });
-            let run = RunRecord {
-                instance: instance.ok_or_else(|| Error::not_leading(token))?,
-                token,
-                due,
-                started_at: record.now(),
-                ended_at: None,
-                outcome: RunOutcome::Running,
-                detail: String::new(),
-                output: String::new(),
-                number: record.count("runs") + u64::from(!is_repeat),
-            };
-            fields.extend([
-                ("runs".to_owned(), run.number.to_string()),
-                ("last_run".to_owned(), run.encode()),
-                (ring_field("run", run.number), run.encode()),
-                time_field("last_success", record.last_success()),
-                ("run_seen".to_owned(), record.field("run").unwrap_or_default().to_owned()),
+            record.current_token().ok_or_else(|| Error::not_leading(token))?;
+            let is_repeat = record
+                .last_run()
+                .is_some_and(|last| last.outcome == RunOutcome::Running && last.due.encode() == due.encode());
+            let number = record.get(fields::RUNS).unwrap_or(0) + u64::from(!is_repeat);
+            let run = new_run(record, number, due);
+            updates.extend([
+                fields::RUNS.set(number),
+                fields::LAST_RUN.set(run.clone()),
+                fields::run(number).set(run.clone()),
+                fields::LAST_SUCCESS.set(record.last_success()),
+                fields::RUN_SEEN.set(record.text(fields::RUN).unwrap_or_default().to_owned()),
             ]);
             if due.is_none() {
-                fields.extend([
-                    time_field("announced", record.job_state().announced),
-                    time_field("next_due", None),
-                ]);
+                updates.push(fields::ANNOUNCED.set(record.job_state().announced));
+                updates.push(fields::NEXT_DUE.set(None));
             }
             Ok(run)
         })
@@ -202,42 +175,57 @@ impl RunLog {
         if outcome == RunOutcome::Running {
             return Err(Error::options("a run cannot end with the outcome Running"));
         }
-        let ended = Some(EndedRun { run, outcome, detail, output: "" });
-        self.change(run.token, &JobChange { ended, last_due: done, ..JobChange::default() })
+        self.update(run.token, |record, updates| {
+            EndedRun { run, outcome, detail, output: "" }.write(record, updates);
+            updates.extend(done.map(|due| fields::LAST_DUE.set(due)));
+            Ok(())
+        })
     }
 
-    /// Reads the record, and writes the fields that `change` derives from it. The revision keeps a request that timed
-    /// out and arrives late from overwriting a newer one.
+    /// Reads the record, and writes the fields that `change` derives from it.
     pub(super) fn update<T>(
         &self,
         token: u64,
-        change: impl Fn(&RawRecord, &mut Fields) -> Result<T, Error>,
+        change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let lease = self.group.lease();
         let until = Instant::now() + RETRY_LIMIT;
         loop {
-            let record = self.call(|it| it.read_one(lease, &fields_without_standbys(), true));
+            let record = self.call(|it| it.read_one(lease, &fields::of_group(), true));
             let error = match record {
                 Ok(record) if record.latest_token() != Some(token) => return Err(Error::not_leading(token)),
                 Ok(record) => {
-                    let mut fields =
-                        vec![("revision".to_owned(), (record.count("revision") + 1).to_string())];
-                    let result = change(&record, &mut fields)?;
-                    match self.call(|it| {
-                        it.write(lease, token, record.field("revision").unwrap_or_default(), &fields)
-                    }) {
-                        Ok(true) => return Ok(result),
-                        Ok(false) => CallError::not_sent("the record changed during the update"),
+                    let mut updates = Vec::new();
+                    let result = change(&record, &mut updates)?;
+                    match self.write(lease, token, record.text(fields::REVISION), updates) {
+                        Ok(()) => return Ok(result),
                         Err(error) => error,
                     }
                 }
                 Err(error) => error,
             };
             if error.class() == ErrorClass::Permanent || Instant::now() + RETRY_PAUSE >= until {
-                return Err(Error::store(Operation::Record, self.group.name(), error));
+                return Err(self.write_error(error));
             }
             thread::sleep(RETRY_PAUSE);
         }
+    }
+
+    /// The revision keeps a request that timed out and arrives late from overwriting a newer one.
+    pub(super) fn write(
+        &self,
+        lease: &str,
+        token: u64,
+        revision: Option<&str>,
+        mut updates: Vec<Update>,
+    ) -> Result<(), CallError> {
+        updates.push(fields::REVISION.set(revision.and_then(u64::parse).unwrap_or(0) + 1));
+        let is_written = self.call(|it| it.write(lease, token, revision.unwrap_or_default(), &updates))?;
+        is_written.then_some(()).ok_or_else(|| CallError::not_sent("the record changed during the update"))
+    }
+
+    pub(super) fn write_error(&self, error: CallError) -> Error {
+        Error::store(Operation::Record, self.group.name(), error)
     }
 
     pub(super) fn read(&self, lease: &str, fields: &[String]) -> Result<RawRecord, Error> {
@@ -265,110 +253,28 @@ impl RunLog {
     }
 }
 
-/// For the command line.
-#[doc(hidden)]
-#[allow(clippy::missing_errors_doc, reason = "they are hidden")]
-impl RunLog {
-    /// The log of a job of this crontab, on the same connection.
-    #[must_use]
-    pub fn of_job(&self, name: &str) -> Self {
-        Self { session: Arc::clone(&self.session), group: self.group.shard(name) }
-    }
-
-    pub fn restore_pause(
-        &self,
-        since: Option<SystemTime>,
-        resumed_at: Option<SystemTime>,
-    ) -> Result<(), Error> {
-        let fields = [time_field("paused", since), time_field("resumed", resumed_at)];
-        let set = self.call(|it| it.set(self.group.lease(), &fields));
-        set.map_err(|error| Error::store(Operation::Record, self.group.name(), error))
-    }
-
-    pub fn runs(&self) -> Result<Vec<RunRecord>, Error> {
-        let (lease, name) = (self.group.lease(), self.group.name());
-        Ok(self.read(lease, &history_fields())?.history(lease, name).runs)
-    }
-
-    pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {
-        let value = format!("{} {} {text}", encode_time(Some(since)), encode_time(Some(now)));
-        let set = self.call(|it| it.set(self.group.lease(), &[("disagreement".to_owned(), value)]));
-        set.map_err(|error| Error::store(Operation::Record, self.group.name(), error))
-    }
-
-    /// It is safe to repeat.
-    pub fn change(&self, token: u64, change: &JobChange<'_>) -> Result<(), Error> {
-        self.update(token, |record, fields| {
-            let instance = record.field("holder").unwrap_or_default();
-            let mut runs = record.count("runs");
-            if let Some((schedule, command)) = change.definition {
-                let texts = [("schedule", schedule), ("command", command), ("declared_by", instance)];
-                // Acquiring a shard records no name.
-                let texts = texts.into_iter().chain([("name", self.group.name())]);
-                fields.extend(texts.map(|(name, text)| (name.to_owned(), text.to_owned())));
-            }
-            if let Some(ended) = change.ended {
-                ended.write(record, fields);
-                runs = runs.max(ended.run.number);
-            }
-            let is_new = record.field("last_due") != Some(&encode_time(change.last_due));
-            if let Some((due, why)) = change.skipped.filter(|_| is_new) {
-                let (now, number) = (record.now(), runs + 1);
-                let skipped = RunRecord {
-                    instance: instance.to_owned(),
-                    token,
-                    due: Some(due),
-                    started_at: now,
-                    ended_at: Some(now),
-                    outcome: RunOutcome::Skipped,
-                    detail: why.to_owned(),
-                    output: String::new(),
-                    number,
-                };
-                // It does not replace the last run, whose failure it would hide.
-                fields.extend([
-                    ("runs".to_owned(), number.to_string()),
-                    (ring_field("run", number), skipped.encode()),
-                ]);
-            }
-            fields.extend(change.is_hung.then(|| ("hung".to_owned(), record.last_start())));
-            fields.extend(change.last_due.map(|due| time_field("last_due", Some(due))));
-            fields.extend(
-                change
-                    .next_due
-                    .into_iter()
-                    .flat_map(|due| ["next_due", "announced"].map(|it| time_field(it, due))),
-            );
-            Ok(())
-        })
-    }
-}
-
 impl EndedRun<'_> {
-    fn write(self, record: &RawRecord, fields: &mut Fields) {
+    pub(super) fn write(self, record: &RawRecord, updates: &mut Vec<Update>) {
         let Self { run, outcome, detail, output } = self;
         let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
-        let entry = RunRecord { ended_at, outcome, detail, ..run.clone() }.encode();
-        let output = (!output.is_empty()).then(|| format!("{} {output}", run.number));
-        let later_runs = record.count("runs").saturating_sub(run.number);
+        let entry = RunRecord { ended_at, outcome, detail, ..run.clone() };
+        let output = (!output.is_empty()).then(|| (run.number, output.to_owned()));
+        let later_runs = record.get(fields::RUNS).unwrap_or(0).saturating_sub(run.number);
         if later_runs == 0 {
             // A failover may have lost the start.
-            fields.extend([
-                ("runs".to_owned(), run.number.to_string()),
-                ("last_run".to_owned(), entry.clone()),
-            ]);
-            fields.extend(output.clone().map(|output| ("last_output".to_owned(), output)));
+            updates.extend([fields::RUNS.set(run.number), fields::LAST_RUN.set(entry.clone())]);
+            updates.extend(output.clone().map(|output| fields::LAST_OUTPUT.set(output)));
         }
         if later_runs < KEPT {
-            fields.push((ring_field("run", run.number), entry));
-            fields.extend(output.map(|output| (ring_field("output", run.number), output)));
+            updates.push(fields::run(run.number).set(entry));
+            updates.extend(output.map(|output| fields::output(run.number).set(output)));
         }
         if outcome == RunOutcome::Succeeded {
-            fields.push(time_field("last_success", ended_at));
+            updates.push(fields::LAST_SUCCESS.set(ended_at));
             // So that `once_per` on another machine does not repeat it.
             if run.due.is_some() {
-                fields.extend(["run", "run_seen"].map(|name| time_field(name, Some(run.started_at))));
-                fields.push(("run_by".to_owned(), run.instance.clone()));
+                updates.extend([fields::RUN.set(run.started_at), fields::RUN_BY.set(run.instance.clone())]);
+                updates.push(fields::RUN_SEEN.set(run.started_at.encode()));
             }
         }
     }
@@ -380,6 +286,21 @@ impl fmt::Debug for RunLog {
     }
 }
 
-fn time_field(name: &str, time: Option<SystemTime>) -> (String, String) {
-    (name.to_owned(), encode_time(time))
+/// A run that the record's latest term starts now.
+pub(super) fn new_run(record: &RawRecord, number: u64, due: Option<SystemTime>) -> RunRecord {
+    RunRecord {
+        instance: record.get(fields::HOLDER).unwrap_or_default(),
+        token: record.get(fields::TOKEN).unwrap_or(0),
+        due,
+        started_at: record.now(),
+        ended_at: None,
+        outcome: RunOutcome::Running,
+        detail: String::new(),
+        output: String::new(),
+        number,
+    }
+}
+
+pub(super) fn announce(next_due: Option<SystemTime>) -> [Update; 2] {
+    [fields::NEXT_DUE.set(next_due), fields::ANNOUNCED.set(next_due)]
 }

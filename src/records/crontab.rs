@@ -1,31 +1,27 @@
-//! What the machines of a crontab share, besides its jobs' records.
+//! The entries of a crontab's record: its machines, and the catalog of its jobs' names.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::entries::{encode_time, parse_time};
-use crate::election::Group;
-use crate::election::store::record::{RawRecord, RecordSession};
+use super::value::{Encode, Parse, words};
 
-/// A machine renews its entry three times as often.
-const ENTRY_LASTS: Duration = Duration::from_secs(30);
-/// For how long the files may differ.
-const DEPLOY: Duration = Duration::from_secs(60);
+/// A job in a file, with digests of its command and its schedule.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub name: String,
+    pub command: String,
+    pub timing: String,
+}
 
-/// For the command line: the record of a crontab.
+/// Stored as a line `NAME JOB COMMAND TIMING SINCE REMOVED`, with times in Unix ms.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct CrontabRecord {
-    pub now: SystemTime,
-    /// When one of its jobs last got a request.
-    pub requested: Option<SystemTime>,
-    /// Changes with the catalog. Empty if there is none.
-    pub edition: String,
-    /// It is large, so it is read and written only on demand.
-    pub catalog: Option<String>,
-    /// The live ones.
-    pub machines: Vec<CrontabMachine>,
-    pub(crate) revision: String,
+pub struct CatalogEntry {
+    pub line: Listed,
+    /// The same for all names of one job, of which at most one is in the file.
+    pub job: u64,
+    pub since: Option<SystemTime>,
+    pub removed_at: Option<SystemTime>,
 }
 
 /// Stored as a line `SEEN LOADED FILE STATE ID`.
@@ -64,97 +60,48 @@ impl MachineState {
     }
 }
 
-impl CrontabRecord {
-    /// Since when the machines have had different files, and which, if that has outlasted a deploy.
-    #[must_use]
-    pub fn disagreement(&self) -> Option<(SystemTime, String)> {
-        let staying = self.machines.iter().filter(|machine| machine.state != MachineState::Stopping);
-        let latest = &staying.clone().max_by_key(|machine| machine.loaded_at)?.file;
-        let [old, new] =
-            [false, true].map(|is_new| staying.clone().filter(move |it| (it.file == *latest) == is_new));
-        let since = old.clone().map(|it| it.loaded_at).min()?.max(new.clone().map(|it| it.loaded_at).min()?);
-        // The entry of a stopped machine stays for a while.
-        let [old, new] = [old, new].map(|side| {
-            let ids = side.filter(|it| it.seen_at >= since + DEPLOY).map(|it| &*it.id);
-            Vec::from_iter(BTreeSet::from_iter(
-                ids.map(|id| id.rsplit_once('/').map_or(id, |(name, _)| name)),
-            ))
-            .join(", ")
-        });
-        (!old.is_empty() && !new.is_empty())
-            .then(|| (since, format!("the crontab on {old} has differed from the one loaded later on {new}")))
-    }
-
-    pub(crate) fn field_names(with_catalog: bool) -> Vec<String> {
-        let names = ["requested", "edition", "machines", "revision"].into_iter();
-        names.chain(with_catalog.then_some("catalog")).map(str::to_owned).collect()
-    }
-
-    pub(crate) fn parse(record: &RawRecord) -> Self {
-        let (now, text) = (record.now(), |name| record.field(name).unwrap_or_default());
-        let machine = |line: &str| {
-            let [seen, loaded, file, state, id] = Vec::from_iter(line.splitn(5, ' '))[..] else {
-                return None;
-            };
-            let seen_at =
-                parse_time(seen).filter(|at| now.duration_since(*at).is_ok_and(|age| age < ENTRY_LASTS))?;
-            Some(CrontabMachine {
-                id: id.to_owned(),
-                file: file.to_owned(),
-                loaded_at: parse_time(loaded)?,
-                seen_at,
-                state: MachineState::parse(state),
-            })
-        };
-        Self {
-            now,
-            requested: record.time_in("requested"),
-            edition: text("edition").to_owned(),
-            catalog: record.field("catalog").map(str::to_owned),
-            machines: text("machines").lines().filter_map(machine).collect(),
-            revision: text("revision").to_owned(),
-        }
-    }
-
-    pub(crate) fn encode(&self) -> Vec<(String, String)> {
-        let line = |it: &CrontabMachine| {
-            format!(
-                "{} {} {} {} {}\n",
-                encode_time(Some(it.seen_at)),
-                encode_time(Some(it.loaded_at)),
-                it.file,
-                it.state.as_str(),
-                it.id
-            )
-        };
-        let fields =
-            [("edition", self.edition.clone()), ("machines", self.machines.iter().map(line).collect())];
-        let fields = fields.into_iter().chain(self.catalog.clone().map(|catalog| ("catalog", catalog)));
-        fields.map(|(name, value)| (name.to_owned(), value)).collect()
+impl Parse for CrontabMachine {
+    fn parse(text: &str) -> Option<Self> {
+        let [seen, loaded, file, state, id] = words(text)?;
+        let (seen_at, loaded_at) = (SystemTime::parse(seen)?, SystemTime::parse(loaded)?);
+        Some(Self { id: id.into(), file: file.into(), loaded_at, seen_at, state: MachineState::parse(state) })
     }
 }
 
-/// What a crontab's catalog says about the names of one job.
-pub(crate) struct JobNames {
-    pub(crate) others: Vec<String>,
-    /// Whether all of them have left the file.
-    pub(crate) is_removed: bool,
+impl Encode for CrontabMachine {
+    fn encode(&self) -> String {
+        let Self { id, file, loaded_at, seen_at, state } = self;
+        format!("{} {} {file} {} {id}", seen_at.encode(), loaded_at.encode(), state.as_str())
+    }
 }
 
-impl JobNames {
-    /// `None` if the catalog lacks this name, or cannot be read.
-    pub(crate) fn read(session: &mut dyn RecordSession, crontab: &Group, name: &str) -> Option<Self> {
-        let record: RawRecord =
-            session.read_one(&Group::crontab_of(crontab.lease()), &["catalog".to_owned()], false).ok()?;
-        let entries = record.field("catalog")?.lines().filter_map(|line| {
-            let [name, job, _, _, _, removed, ..] = Vec::from_iter(line.split(' '))[..] else { return None };
-            Some((name, job, removed != "-"))
-        });
-        let (_, own_job, _) = entries.clone().find(|(other, ..)| *other == name)?;
-        let mut entries = entries.filter(|(_, job, _)| *job == own_job);
-        Some(Self {
-            others: entries.clone().map(|(other, ..)| other.to_owned()).filter(|it| it != name).collect(),
-            is_removed: entries.all(|(.., is_removed)| is_removed),
-        })
+impl Parse for CatalogEntry {
+    fn parse(text: &str) -> Option<Self> {
+        let time = |word: &str| UNIX_EPOCH.checked_add(Duration::from_millis(word.parse().ok()?));
+        let [name, job, command, timing, since, removed] = *Vec::from_iter(text.split(' ')).first_chunk()?;
+        let line = Listed { name: name.to_owned(), command: command.to_owned(), timing: timing.to_owned() };
+        Some(Self { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed) })
+    }
+}
+
+impl Encode for CatalogEntry {
+    fn encode(&self) -> String {
+        let millis = |time: SystemTime| Some(time.duration_since(UNIX_EPOCH).ok()?.as_millis().to_string());
+        let [since, removed] = [self.since, self.removed_at].map(|time| time.and_then(millis).encode());
+        let Listed { name, command, timing } = &self.line;
+        format!("{name} {} {command} {timing} {since} {removed}", self.job)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_catalog_is_written_as_it_was_read_without_damaged_lines_or_later_columns() {
+        let catalog =
+            Vec::<CatalogEntry>::parse("a 0 c t - -\ndamaged\nb 0 c t 1000 2000 later\n").expect("a list");
+        assert_eq!(catalog[1].removed_at, Some(UNIX_EPOCH + Duration::from_secs(2)));
+        assert_eq!(catalog.encode(), "a 0 c t - -\nb 0 c t 1000 2000\n");
     }
 }

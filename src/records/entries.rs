@@ -1,10 +1,10 @@
-//! The entries of a record, and their stored form: words separated by spaces, times in µs, and `-` for no time.
+//! The entries of a record.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
-use crate::election::Reason;
-use crate::election::store::record::UNUSED;
+use super::value::{Encode, Parse, words};
+use crate::election::{Reason, UNUSED};
 
 /// One term of a group. Times are by the store's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,111 +160,56 @@ impl fmt::Display for RunOutcome {
     }
 }
 
-impl TermRecord {
-    /// Parses a stored term. `current` is the token that holds the lease.
-    pub(crate) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+impl Parse for TermRecord {
+    fn parse(text: &str) -> Option<Self> {
         let [token, since, ended, reason, instance] = words(text)?;
-        let token = token.parse().ok()?;
         let end = if reason == "open" { TermEnd::Abandoned } else { TermEnd::parse(reason) };
         Some(Self {
             instance: instance.to_owned(),
-            token,
-            started_at: parse_time(since)?,
-            ended_at: parse_time(ended),
-            end: (current != Some(token)).then_some(end),
+            token: token.parse().ok()?,
+            started_at: SystemTime::parse(since)?,
+            ended_at: SystemTime::parse(ended),
+            end: Some(end),
         })
     }
 }
 
-impl TermFailure {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+impl Parse for TermFailure {
+    fn parse(text: &str) -> Option<Self> {
         let (head, error) = text.split_once('\n')?;
         let [token, at, instance] = words(head)?;
         Some(Self {
             instance: instance.to_owned(),
             token: token.parse().ok()?,
-            at: parse_time(at)?,
+            at: SystemTime::parse(at)?,
             error: error.to_owned(),
         })
     }
 }
 
-impl RunRecord {
-    /// For the command line: a part of the detail. If the user has not accepted that, a colon and their names follow.
-    #[doc(hidden)]
-    pub const LEFTOVERS: &str = "leftover processes were terminated";
-
-    /// For the command line: the detail and the last line of the output, as in `exit status 3: disk full`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn detail_with_last_line(&self) -> String {
-        match self.plain_output().lines().map(str::trim).rfind(|line| !line.is_empty()) {
-            Some(line) => format!("{}: {line:.100}", self.detail),
-            None => self.detail.clone(),
-        }
-    }
-
-    /// For the command line: the output without the escape sequences of a terminal, such as colours.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn plain_output(&self) -> String {
-        let mut parts = self.output.split('\x1b');
-        parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
-    }
-
-    /// Parses a stored run. `current` is the token that holds the lease.
-    pub(crate) fn parse(text: &str, current: Option<u64>) -> Option<Self> {
+impl Parse for RunRecord {
+    fn parse(text: &str) -> Option<Self> {
         let (head, detail) = text.split_once('\n')?;
         let [number, token, due, started, ended, outcome, instance] = words(head)?;
-        let token = token.parse().ok()?;
-        let outcome = match RunOutcome::parse(outcome) {
-            RunOutcome::Running if current != Some(token) => RunOutcome::Abandoned,
-            outcome => outcome,
-        };
         Some(Self {
             instance: instance.to_owned(),
-            token,
-            due: parse_time(due),
-            started_at: parse_time(started)?,
-            ended_at: parse_time(ended),
-            outcome,
+            token: token.parse().ok()?,
+            due: SystemTime::parse(due),
+            started_at: SystemTime::parse(started)?,
+            ended_at: SystemTime::parse(ended),
+            outcome: RunOutcome::parse(outcome),
             detail: detail.to_owned(),
             output: String::new(),
             number: number.parse().ok()?,
         })
     }
+}
 
+impl Encode for RunRecord {
     /// An instance id may contain spaces, but no line break.
-    pub(crate) fn encode(&self) -> String {
+    fn encode(&self) -> String {
         let Self { number, token, outcome, instance, detail, .. } = self;
-        let times = [self.due, Some(self.started_at), self.ended_at].map(encode_time).join(" ");
+        let times = [self.due, Some(self.started_at), self.ended_at].map(|time| time.encode()).join(" ");
         format!("{number} {token} {times} {} {instance}\n{detail}", outcome.as_str())
     }
-}
-
-/// Skips the sequence at the start of a text that follows an ESC, as ECMA-48 defines it.
-fn after_escape_sequence(text: &str) -> &str {
-    let rest = match text.split_at_checked(1) {
-        // A title or a link ends with BEL, or with the next ESC.
-        Some(("]", rest)) => {
-            return rest.trim_start_matches(|it| it != '\x07' && it != '\n').trim_start_matches('\x07');
-        }
-        Some(("[", rest)) => rest.trim_start_matches(|it| matches!(it, ' '..='?')),
-        _ => text.trim_start_matches(|it| matches!(it, ' '..='/')),
-    };
-    rest.strip_prefix(|it| matches!(it, '0'..='~')).unwrap_or(rest)
-}
-
-/// The last word takes the rest of the text.
-fn words<const N: usize>(text: &str) -> Option<[&str; N]> {
-    text.splitn(N, ' ').collect::<Vec<_>>().try_into().ok()
-}
-
-pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
-    UNIX_EPOCH.checked_add(Duration::from_micros(text.parse().ok()?))
-}
-
-pub(crate) fn encode_time(time: Option<SystemTime>) -> String {
-    let Some(time) = time else { return "-".to_owned() };
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros().to_string()
 }

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use super::crontab::JobNames;
+use super::crontab::CatalogEntry;
 use super::entries::RunOutcome;
+use super::fields;
 use super::roster::Roster;
-use super::snapshot::{GroupStatus, History, history_fields, status_fields};
+use super::snapshot::{GroupStatus, History};
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
-use crate::election::store::{CallError, IntoLeaseStore, LeaseStore, lend_records};
+use crate::election::store::{IntoLeaseStore, LeaseStore, lend_records};
 use crate::election::{Error, Group};
 use crate::log;
+use crate::redis::CallError;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
 /// most five requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
@@ -22,7 +24,7 @@ use crate::log;
 pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<GroupStatus, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let (lease, record) = read(store, &group, &status_fields(), "look up the leader of")?;
+    let (lease, record) = read(store, &group, &fields::of_status(), "look up the leader of")?;
     Ok(record.status(&lease, Some(group.name())))
 }
 
@@ -37,7 +39,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<History, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let (lease, record) = read(store, &group, &history_fields(), "read the history of")?;
+    let (lease, record) = read(store, &group, &fields::of_history(), "read the history of")?;
     Ok(record.history(&lease, group.name()))
 }
 
@@ -89,15 +91,14 @@ impl GroupKeyList {
         let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0.leases);
         let leases: Vec<_> = has_shards.keys().cloned().collect();
         let mut groups = Vec::from_iter(self.0.missed.iter().map(|(slots, error)| unreadable(slots, error)));
-        for (lease, record) in leases.iter().zip(session.read(&leases, &status_fields(), false)) {
+        for (lease, record) in leases.iter().zip(session.read(&leases, &fields::of_status(), false)) {
             let record = record.and_then(|mut record| {
                 if has_shards[lease]
                     && let Some(name) = session.sharded_name(lease)?
                 {
                     // An election of the same name is a separate group.
                     groups.push(record.status(lease, None));
-                    record =
-                        RawRecord { holder: None, remaining: None, fields: Default::default(), ..record };
+                    record = RawRecord { time: record.time, ..RawRecord::default() };
                     record.mark_sharded(name);
                 }
                 Ok(record)
@@ -121,7 +122,7 @@ impl GroupKeyList {
                 true => !has_just_failed(job),
                 false => roster.as_ref().zip(job.name.as_ref()).is_some_and(|(it, name)| !it.has_job(name)),
             };
-            for (shard, record) in shards.iter().zip(session.read(&shards, &status_fields(), false)) {
+            for (shard, record) in shards.iter().zip(session.read(&shards, &fields::of_status(), false)) {
                 match record.map(|record| record.status(shard, None)) {
                     Ok(job) if job.lease.leader.is_none() && is_removed(&job) => {}
                     Ok(job) if job.schedule.is_none() => {}
@@ -147,8 +148,7 @@ fn has_just_failed(job: &GroupStatus) -> bool {
 }
 
 fn unreadable(key: &str, error: &CallError) -> GroupStatus {
-    let empty = RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
-    GroupStatus { exists: true, error: Some(error.to_string()), ..empty.status(key, None) }
+    GroupStatus { exists: true, error: Some(error.to_string()), ..RawRecord::default().status(key, None) }
 }
 
 fn is_about_key(error: &CallError) -> bool {
@@ -190,17 +190,29 @@ fn read_job(
     fields: &[String],
 ) -> Option<(String, RawRecord)> {
     let lease = |name: &str| crontab.shard(name).lease().to_owned();
-    let has_job = |record: &RawRecord| record.field("schedule").is_some_and(|it| !it.is_empty());
+    let has_job = |record: &RawRecord| record.schedule().is_some();
     let own: RawRecord = session.read_one(&lease(name), fields, false).ok().filter(RawRecord::exists)?;
     if !has_job(&own)
-        && let Some(names) = JobNames::read(session, crontab, name)
+        && let Some(names) = names_of_job(session, crontab, name)
     {
-        let leases: Vec<String> = names.others.iter().map(|name| lease(name)).collect();
+        let leases: Vec<String> = names.iter().map(|entry| lease(&entry.line.name)).collect();
         for (record, lease) in session.read(&leases, fields, false).into_iter().zip(leases) {
             if let Some(record) = record.ok().filter(has_job) {
                 return Some((lease, record));
             }
         }
     }
-    own.field("schedule").is_some().then(|| (lease(name), own))
+    own.text(fields::SCHEDULE).is_some().then(|| (lease(name), own))
+}
+
+/// The present and former names of a job. `None` if the catalog lacks this name, or cannot be read.
+pub(crate) fn names_of_job(
+    session: &mut dyn RecordSession,
+    crontab: &Group,
+    name: &str,
+) -> Option<Vec<CatalogEntry>> {
+    let record = session.read_one(&Group::crontab_of(crontab.lease()), &fields::of_catalog(), false).ok()?;
+    let catalog = record.get(fields::CATALOG)?;
+    let job = catalog.iter().find(|entry| entry.line.name == name)?.job;
+    Some(catalog.into_iter().filter(|entry| entry.job == job).collect())
 }

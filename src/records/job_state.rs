@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::entries::{encode_time, parse_time};
+use super::fields;
 use crate::election::Leader;
 use crate::election::store::record::RawRecord;
 
@@ -34,30 +34,23 @@ impl JobState {
 
 impl RawRecord {
     pub(crate) fn job_state(&self) -> JobState {
-        let text = |name| self.field(name).map(str::to_owned);
-        // A request names the last run, so the start of the next one answers it.
-        let is_open = |name| self.field(name) == Some(&self.last_start());
+        let last_start = self.last_start();
         JobState {
-            announced: self.time_in("next_due").or(self.time_in("announced")),
-            declared: text("command").zip(text("declared_by")),
-            resumed_at: self.time_in("resumed").filter(|at| *at <= self.now()),
-            is_run_requested: is_open("run_request"),
-            is_hung: is_open("hung"),
-            is_abort_requested: is_open("abort"),
+            announced: self.get(fields::NEXT_DUE).or(self.get(fields::ANNOUNCED)),
+            declared: self.get(fields::COMMAND).zip(self.get(fields::DECLARED_BY)),
+            resumed_at: self.get(fields::RESUMED).filter(|at| *at <= self.now()),
+            is_run_requested: self.has(fields::RUN_REQUEST, last_start),
+            is_hung: self.has(fields::HUNG, last_start),
+            is_abort_requested: self.has(fields::ABORT, last_start),
         }
     }
 
-    /// The field is `SINCE SEEN TEXT`.
-    pub(crate) fn disagreement(&self) -> Option<(SystemTime, String)> {
-        let mut words = self.field("disagreement")?.splitn(3, ' ');
-        let (since, seen, text) = (parse_time(words.next()?)?, parse_time(words.next()?)?, words.next()?);
-        self.now()
-            .duration_since(seen)
-            .is_ok_and(|age| age < DISAGREEMENT_LASTS)
-            .then(|| (since, text.to_owned()))
+    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
+        let (since, (seen, text)) = self.get(fields::DISAGREEMENT)?;
+        (self.now().duration_since(seen).ok()? < DISAGREEMENT_LASTS).then_some((since, text))
     }
 
-    pub(crate) fn last_start(&self) -> String {
-        encode_time(self.last_run().map(|run| run.started_at))
+    pub(crate) fn last_start(&self) -> Option<SystemTime> {
+        self.get(fields::LAST_RUN).map(|run| run.started_at)
     }
 }

@@ -1,14 +1,34 @@
 //! What only a monitor does with records.
 
-use super::crontab::CrontabRecord;
-use super::entries::parse_time;
+use std::time::{Duration, SystemTime};
+
+use super::fields;
 use super::roster::Roster;
+use super::snapshot::GroupStatus;
 use super::streak::FailedTerms;
+use super::value::Parse;
+use crate::election::store::record::RawRecord;
 use crate::election::store::{LeaseStore, lend_records};
 use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
+
+impl GroupStatus {
+    /// For the command line: a [disagreement](Self::disagreement) that has outlasted a deploy's minute.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
+        self.disagreement.as_ref().filter(|(since, _)| *since + Duration::from_secs(60) <= self.now)
+    }
+
+    /// The status of the sharded group with the same name.
+    pub(crate) fn as_sharded(&self) -> Self {
+        let mut record = RawRecord::default();
+        record.mark_sharded(self.label().to_owned());
+        Self { now: self.now, ..record.status(&self.lease.key, None) }
+    }
+}
 
 /// Whether a sharded group has this name. False if that cannot be read.
 pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
@@ -19,16 +39,6 @@ pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
 /// `None` also if it cannot be read.
 pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster> {
     Roster::read(&mut *lend_records(store).ok()?, lease).ok()?
-}
-
-/// `None` if this sharded group is not a crontab, or if that cannot be read.
-pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<CrontabRecord> {
-    let record = lend_records(store).ok()?.read_one(
-        &Group::crontab_of(lease),
-        &CrontabRecord::field_names(false),
-        false,
-    );
-    record.ok().filter(|record| record.exists()).as_ref().map(CrontabRecord::parse)
 }
 
 /// Deletes the records of the group or job with this lease key, and those of its shards. Returns how many shards it had, or
@@ -46,7 +56,7 @@ pub(crate) fn forget_records(
         return Err(failed(error));
     }
     let shards = Vec::from_iter(scan.shards.remove(lease).unwrap_or_default());
-    let records = Result::<Vec<_>, _>::from_iter(session.read(&shards, &["holder".to_owned()], true))
+    let records = Result::<Vec<_>, _>::from_iter(session.read(&shards, &[fields::HOLDER.name.into()], true))
         .map_err(failed)?;
     if records.iter().any(|record| record.holder.is_some()) {
         return Ok(None);
@@ -68,12 +78,14 @@ pub(crate) fn failed_shards(
     let (mut session, mut failed) = (lend_records(store).map_err(Error::session)?, Vec::new());
     for shards in shards.chunks(BATCH) {
         let keys = Vec::from_iter(shards.iter().map(|shard| format!("{}:term", shard.key)));
-        let rows = session.read_hashes(&keys, &["streak", "since", "schedule"]);
+        let rows =
+            session.read_hashes(&keys, &[&fields::STREAK.name, &fields::SINCE.name, &fields::SCHEDULE.name]);
         let rows = rows.map_err(|error| Error::reading("list the shards of", group, error))?;
         for (shard, row) in shards.iter().zip(rows) {
             if let [Some(streak), since, None] = &row[..] {
-                let since = shard.leader.as_ref().and(since.as_deref()).and_then(parse_time);
-                failed.extend(FailedTerms::parse(streak, since).map(|terms| (shard.name.clone(), terms)));
+                let leader_since = shard.leader.as_ref().and(since.as_deref()).and_then(SystemTime::parse);
+                let terms = FailedTerms::parse(streak).map(|terms| FailedTerms { leader_since, ..terms });
+                failed.extend(terms.map(|terms| (shard.name.clone(), terms)));
             }
         }
     }

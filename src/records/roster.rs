@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use super::entries::parse_time;
+use super::value::Parse;
 use crate::election::Group;
 use crate::election::store::record::RecordSession;
 use crate::redis::CallError;
@@ -21,7 +21,7 @@ impl Roster {
         let row = session.read_hashes(&[Group::roster_of(lease)], &["seen", "stopped", "shards"])?.pop();
         let Some([Some(seen), Some(stopped), Some(shards)]) = row.as_deref() else { return Ok(None) };
         let shards = shards.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect();
-        Ok(parse_time(seen).map(|seen| Self { seen, is_stopped: stopped == "1", shards }))
+        Ok(SystemTime::parse(seen).map(|seen| Self { seen, is_stopped: stopped == "1", shards }))
     }
 
     /// Whether it has the job `GROUP/JOB`.

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::entries::{RunRecord, TermEnd, TermFailure, TermRecord, parse_time};
+use super::entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
+use super::fields::{self, Output};
 use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use super::streak::FailedTerms;
-use crate::election::store::record::{KEPT, RawRecord, ring_field};
-use crate::election::store::standbys::slot_fields;
+use super::value::Field;
+use crate::election::store::record::{KEPT, RawRecord};
 use crate::election::store::strict::PARKED_PREFIX;
-use crate::election::{GroupKind, Inspection, Leader, parse_token, render_gauges};
+use crate::election::{GroupKind, Inspection, Leader, render_gauges};
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
@@ -64,13 +65,6 @@ impl GroupStatus {
         self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
     }
 
-    /// For the command line: a [disagreement](Self::disagreement) that has outlasted a deploy's minute.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
-        self.disagreement.as_ref().filter(|(since, _)| *since + Duration::from_secs(60) <= self.now)
-    }
-
     /// The last success, the next due time and the standbys, in the text format of Prometheus.
     #[must_use]
     pub fn metrics(&self) -> String {
@@ -94,15 +88,7 @@ impl GroupStatus {
         standby_metrics(self.label(), &self.standbys)
     }
 
-    /// The status of the sharded group with the same name.
-    #[cfg(feature = "runner")]
-    pub(crate) fn as_sharded(&self) -> Self {
-        let mut record = RawRecord { time: None, holder: None, remaining: None, fields: Default::default() };
-        record.mark_sharded(self.label().to_owned());
-        Self { now: self.now, ..record.status(&self.lease.key, None) }
-    }
-
-    fn label(&self) -> &str {
+    pub(super) fn label(&self) -> &str {
         self.name.as_ref().unwrap_or(&self.lease.key)
     }
 }
@@ -119,57 +105,38 @@ pub struct History {
     pub runs: Vec<RunRecord>,
 }
 
-/// The fields that [`RawRecord::status`] needs.
-pub(crate) fn status_fields() -> Vec<String> {
-    fields_without_standbys().into_iter().chain(slot_fields().flatten()).collect()
-}
-
-/// Enough for an update, and for the status of a crontab's job.
-pub(crate) fn fields_without_standbys() -> Vec<String> {
-    let names = "name kind token holder since metadata metadata_by failure streak \
-        run run_by run_seen runs last_run last_success last_due next_due revision \
-        last_output schedule command declared_by announced paused resumed run_request abort hung disagreement";
-    names.split(' ').map(str::to_owned).collect()
-}
-
-/// The fields that [`RawRecord::history`] needs.
-pub(crate) fn history_fields() -> Vec<String> {
-    let rings = (0..KEPT).flat_map(|number| ["term", "run", "output"].map(|ring| ring_field(ring, number)));
-    rings.chain(status_fields()).chain(["terms".to_owned()]).collect()
-}
-
 impl RawRecord {
     pub(crate) fn status(&self, key: &str, name: Option<&str>) -> GroupStatus {
         let token = self.current_token();
         let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
-        let metadata =
-            self.field("metadata").filter(|_| self.field("metadata_by") == holder).map(str::to_owned);
+        let metadata = self.get(fields::METADATA).filter(|_| self.text(fields::METADATA_BY) == holder);
         let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token, metadata });
-        let is_job = ["runs", "next_due", "run"].iter().any(|name| self.field(name).is_some());
-        let kind = match self.field("kind").and_then(GroupKind::parse) {
+        let is_job =
+            self.text(fields::RUNS).or(self.text(fields::NEXT_DUE)).or(self.text(fields::RUN)).is_some();
+        let kind = match self.text(fields::KIND).and_then(GroupKind::parse) {
             Some(GroupKind::Election) | None if is_job => Some(GroupKind::Job),
             kind => kind,
         };
-        let (paused_since, job) = (self.time_in("paused"), self.job_state());
+        let (paused_since, job) = (self.get(fields::PAUSED), self.job_state());
         let obeys_pause = job.is_obeyed_by(leader.as_ref());
-        let leader_since = token.and(self.time_in("since"));
+        let leader_since = token.and(self.get(fields::SINCE));
         GroupStatus {
-            name: name.or(self.field("name")).map(str::to_owned),
+            name: name.or(self.text(fields::NAME)).map(str::to_owned),
             kind,
             exists: self.exists(),
             now: self.now(),
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since,
-            failed_terms: self.field("streak").and_then(|it| FailedTerms::parse(it, leader_since)),
-            last_failure: self.field("failure").and_then(TermFailure::parse),
+            failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
+            last_failure: self.get(fields::FAILURE),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.
             last_success: self.last_success().filter(|at| *at < self.now() + MAX_CLOCK_ERROR),
-            last_due: self.time_in("last_due"),
+            last_due: self.get(fields::LAST_DUE),
             next_due: self
-                .time_in("next_due")
+                .get(fields::NEXT_DUE)
                 .filter(|due| !(obeys_pause && paused_since.is_some()) && Some(*due) > job.resumed_at),
-            schedule: self.field("schedule").filter(|it| !it.is_empty()).map(str::to_owned),
+            schedule: self.schedule(),
             paused_since,
             disagreement: self.disagreement(),
             job,
@@ -180,17 +147,18 @@ impl RawRecord {
 
     /// A sharded group has no term key of its own that could name it.
     pub(crate) fn mark_sharded(&mut self, name: String) {
-        self.fields.extend([("name".to_owned(), name), ("kind".to_owned(), GroupKind::Shards.to_string())]);
+        self.fields.extend([fields::NAME.set(name), fields::KIND.set(GroupKind::Shards.to_string())]);
     }
 
     /// A group that was forgotten has only its token.
     pub(crate) fn exists(&self) -> bool {
-        self.holder.is_some() || self.fields.keys().any(|name| name != "token")
+        self.holder.is_some() || self.fields.keys().any(|name| *name != fields::TOKEN.name)
     }
 
     pub(crate) fn history(&self, key: &str, name: &str) -> History {
-        let current = self.current_token();
-        let mut terms: Vec<_> = self.ring("term").filter_map(|it| TermRecord::parse(it, current)).collect();
+        let mut terms =
+            Vec::from_iter(self.recent(fields::TERMS).filter_map(|it| self.get(fields::term(it))));
+        terms.iter_mut().filter(|it| Some(it.token) == self.current_token()).for_each(|it| it.end = None);
         // Older versions leave only their latest term. So do shards, which record no reason for its end.
         if let Some(latest) = self.latest_term().filter(|term| term.end.is_none() || !key.contains(":shard:"))
             && terms.first().is_none_or(|newest| newest.token != latest.token)
@@ -198,9 +166,8 @@ impl RawRecord {
             terms.insert(0, latest);
             terms.truncate(KEPT as usize);
         }
-        let runs = self.ring("run").filter_map(|it| RunRecord::parse(it, current));
-        let runs = runs.map(|run| self.with_output(&ring_field("output", run.number), run)).collect();
-        History { status: self.status(key, Some(name)), terms, runs }
+        let runs = self.recent(fields::RUNS).filter_map(|it| self.run(fields::run(it), fields::output(it)));
+        History { status: self.status(key, Some(name)), terms, runs: runs.collect() }
     }
 
     pub(crate) fn now(&self) -> SystemTime {
@@ -215,56 +182,48 @@ impl RawRecord {
 
     /// The token of the latest term, even if that has ended. `None` while a Go instance holds the lease.
     pub(crate) fn latest_token(&self) -> Option<u64> {
-        let is_latest = self.holder.is_none() || self.holder.as_deref() == self.field("holder");
-        self.field("token").filter(|_| is_latest).and_then(parse_token)
+        let is_latest = self.holder.is_none() || self.holder.as_deref() == self.text(fields::HOLDER);
+        self.get(fields::TOKEN).filter(|_| is_latest)
     }
 
     pub(crate) fn last_run(&self) -> Option<RunRecord> {
-        Some(
-            self.with_output("last_output", RunRecord::parse(self.field("last_run")?, self.current_token())?),
-        )
+        self.run(fields::LAST_RUN, fields::LAST_OUTPUT)
     }
 
-    /// An output begins with the number of its run, since older versions overwrite only the run.
-    fn with_output(&self, field: &str, run: RunRecord) -> RunRecord {
-        let output = self.field(field).and_then(|it| it.strip_prefix(&format!("{} ", run.number)));
-        RunRecord { output: output.unwrap_or_default().to_owned(), ..run }
+    fn run(&self, entry: Field<RunRecord>, output: Field<Output>) -> Option<RunRecord> {
+        let mut run = self.get(entry)?;
+        if run.outcome == RunOutcome::Running && self.current_token() != Some(run.token) {
+            run.outcome = RunOutcome::Abandoned;
+        }
+        (_, run.output) = self.get(output).filter(|(number, _)| *number == run.number).unwrap_or_default();
+        Some(run)
     }
 
-    pub(crate) fn count(&self, name: &str) -> u64 {
-        self.field(name).and_then(parse_token).unwrap_or(0)
-    }
-
-    pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        self.fields.get(name).map(String::as_str)
-    }
-
-    pub(crate) fn time_in(&self, name: &str) -> Option<SystemTime> {
-        self.field(name).and_then(parse_time)
+    pub(crate) fn schedule(&self) -> Option<String> {
+        self.get(fields::SCHEDULE).filter(|it| !it.is_empty())
     }
 
     /// Older versions record only when a completed `once_per` run was requested, in the field `run`. That counts as a
     /// success unless the run is in the log, which knows whether it failed and was merely marked as done. The start
     /// of the next run stores this result, and notes in `run_seen` that it has.
     pub(crate) fn last_success(&self) -> Option<SystemTime> {
-        let is_logged = self.field("run") == self.field("run_seen")
-            || self.last_run().is_some_and(|run| Some(&*run.instance) == self.field("run_by"));
-        self.time_in("last_success").max(self.time_in("run").filter(|_| !is_logged))
+        let is_logged = self.text(fields::RUN) == self.text(fields::RUN_SEEN)
+            || self.last_run().is_some_and(|run| Some(&*run.instance) == self.text(fields::RUN_BY));
+        self.get(fields::LAST_SUCCESS).max(self.get(fields::RUN).filter(|_| !is_logged))
     }
 
     fn latest_term(&self) -> Option<TermRecord> {
         Some(TermRecord {
-            instance: self.field("holder").filter(|holder| !holder.starts_with(PARKED_PREFIX))?.to_owned(),
-            token: parse_token(self.field("token")?)?,
-            started_at: self.time_in("since")?,
+            instance: self.get(fields::HOLDER).filter(|holder| !holder.starts_with(PARKED_PREFIX))?,
+            token: self.get(fields::TOKEN)?,
+            started_at: self.get(fields::SINCE)?,
             ended_at: None,
             end: self.current_token().is_none().then_some(TermEnd::Unknown),
         })
     }
 
-    /// The entries of the ring `term` or `run`, newest first.
-    fn ring(&self, ring: &str) -> impl Iterator<Item = &str> {
-        let numbers = (1..=self.count(&format!("{ring}s"))).rev().take(KEPT as usize);
-        numbers.filter_map(move |number| self.field(&ring_field(ring, number)))
+    /// The numbers of the terms or runs that are kept, newest first.
+    fn recent(&self, count: Field<u64>) -> impl Iterator<Item = u64> {
+        (1..=self.get(count).unwrap_or(0)).rev().take(KEPT as usize)
     }
 }

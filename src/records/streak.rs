@@ -6,7 +6,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::entries::parse_time;
+use super::value::Parse;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FailedTerms {
@@ -21,17 +21,17 @@ pub(crate) struct FailedTerms {
     pub(crate) leader_since: Option<SystemTime>,
 }
 
-impl FailedTerms {
-    pub(super) fn parse(field: &str, leader_since: Option<SystemTime>) -> Option<Self> {
+impl Parse for FailedTerms {
+    fn parse(field: &str) -> Option<Self> {
         let mut lines = field.lines();
         let mut words = lines.next()?.split(' ');
         Some(Self {
             count: words.next()?.parse().ok()?,
-            first: parse_time(words.next()?)?,
-            last: parse_time(words.next()?)?,
+            first: SystemTime::parse(words.next()?)?,
+            last: SystemTime::parse(words.next()?)?,
             lasted: Duration::from_micros(words.next()?.parse().ok()?),
             errors: lines.map(str::to_owned).collect(),
-            leader_since,
+            leader_since: None,
         })
     }
 }

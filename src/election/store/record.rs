@@ -15,9 +15,6 @@ use crate::redis::CallError;
 /// How many terms, and how many runs, a group keeps. The scripts have the same number.
 pub(crate) const KEPT: u64 = 50;
 
-/// The recorded reason for releasing a lease under which nobody was promoted.
-pub(crate) const UNUSED: &str = "unused";
-
 /// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
 pub trait RecordSession: Send {
     /// Reads these fields of each group. With `for_update`, a replica is an error, because its data may be stale.
@@ -85,7 +82,7 @@ pub struct LeaseScan {
 }
 
 /// A lease and fields of its term key, read atomically.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RawRecord {
     /// The store's clock in µs, if the user may read it.
     pub(crate) time: Option<u64>,

@@ -10,6 +10,7 @@ use crate::clock::Instant;
 use crate::election::{
     self, GroupKind, GroupStatus, Reason, RedisStore, RunOutcome, TermEnd, group_status, inspect_shards,
 };
+use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::panics::locked;
 use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
 use crate::runner::error::Error;
@@ -107,10 +108,9 @@ impl Monitor {
             if found.members.is_empty() {
                 group.roster = election::read_roster(self.store(), &group.status.lease.key);
             }
-            group.crontab = election::read_crontab(self.store(), &group.status.lease.key);
+            group.crontab = read_crontab(self.store(), &group.status.lease.key);
             if found.members.len() > 1 {
-                group.status.disagreement =
-                    group.crontab.as_ref().and_then(election::CrontabRecord::disagreement);
+                group.status.disagreement = group.crontab.as_ref().and_then(CrontabRecord::disagreement);
             }
             group.shards = Some(found);
             return Ok(());

@@ -3,7 +3,8 @@
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER};
-use crate::election::{MachineState, ShardsInspection};
+use crate::election::ShardsInspection;
+use crate::records::crontab::MachineState;
 use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{counted, excerpt, instance_name};
 

@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use crate::election::{
-    self, CrontabRecord, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
+    self, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
 };
+use crate::jobs::crontab::CrontabRecord;
 use crate::runner::error::Error;
 use crate::runner::model::{
     BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo, TaskStreaks,

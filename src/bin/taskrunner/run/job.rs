@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, never};
-use taskrunner::election::{EndedRun, JobChange, RunLog, RunOutcome, RunRecord};
+use taskrunner::cli::{EndedRun, JobChange};
+use taskrunner::election::{RunLog, RunOutcome, RunRecord};
 
 use super::children::Keepers;
 use super::exit::{EarlyExit, Ending};

@@ -14,7 +14,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub(super) use self::catalog::{Catalog, Listed, Listing};
+pub(super) use self::catalog::{Catalog, Listing};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
 pub(super) use self::state::{

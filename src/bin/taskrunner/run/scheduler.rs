@@ -4,7 +4,8 @@ mod work;
 
 use std::time::Duration;
 
-use taskrunner::election::{Error, GroupStatus, JobChange, Leadership, RunLog};
+use taskrunner::cli::JobChange;
+use taskrunner::election::{Error, GroupStatus, Leadership, RunLog};
 
 use super::invocation::Invocation;
 use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};

@@ -117,9 +117,6 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     if let Some(term) = keys.term {
         fields.extend([("token".into(), term.token.to_string()), ("holder".into(), term.holder.to_string())]);
     }
-    if let Some((requested, by)) = keys.run {
-        fields.extend([("run".into(), requested.to_string()), ("run_by".into(), by)]);
-    }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
     RawRecord { time: None, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

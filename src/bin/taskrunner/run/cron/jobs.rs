@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Sender;
 use signal_hook::consts::SIGTERM;
-use taskrunner::election::{Leadership, MachineState, RunLog, Shards};
+use taskrunner::cli::MachineState;
+use taskrunner::election::{Leadership, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use super::open_files::make_room;

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use taskrunner::election::{CrontabMachine, CrontabRecord, Error, MachineState, RunLog, Shards};
+use taskrunner::cli::{CrontabMachine, CrontabRecord, Listed, MachineState};
+use taskrunner::election::{Error, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use crate::output::report;
 use crate::run::invocation::short_digest;
-use crate::run::planner::{Catalog, Listed};
+use crate::run::planner::Catalog;
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.
@@ -59,8 +60,8 @@ impl<'a> Register<'a> {
         if self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition) {
             record = self.log.read_crontab(true)?;
             // If Redis has lost the catalog, this machine's copy replaces it.
-            if let Some(text) = record.catalog.take() {
-                self.note(&record.edition, Catalog::parse(&text));
+            if let Some(entries) = record.catalog.take() {
+                self.note(&record.edition, Catalog(entries));
             }
         }
         let is_heartbeat_due = self.renew_entry(&mut record, state);
@@ -78,8 +79,7 @@ impl<'a> Register<'a> {
                 None => Catalog::first(&self.file),
             };
             let micros = record.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-            (record.edition, record.catalog) =
-                (format!("{} {micros}", self.digest), Some(catalog.to_string()));
+            (record.edition, record.catalog) = (format!("{} {micros}", self.digest), Some(catalog.0.clone()));
             self.log.write_crontab(&record)?;
             self.note(&record.edition, catalog);
         } else if is_heartbeat_due {

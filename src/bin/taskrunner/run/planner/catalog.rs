@@ -1,22 +1,13 @@
 //! Which jobs a crontab has and had, since when, and which names belong to one job.
-//!
-//! The stored form has a line for each name: `NAME JOB COMMAND TIMING SINCE REMOVED`, with times in Unix ms or `-`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
+
+use taskrunner::cli::{CatalogEntry as Entry, Listed};
 
 /// How many names that have left the file are remembered.
 const MAX_REMOVED: usize = 1000;
-
-/// A job in a file, with digests of its command and its schedule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
-    pub(crate) name: String,
-    pub(crate) command: String,
-    pub(crate) timing: String,
-}
 
 /// What the catalog says about a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,16 +22,7 @@ pub(crate) struct Listing {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Catalog(Vec<Entry>);
-
-#[derive(Clone, Debug)]
-struct Entry {
-    line: Listed,
-    /// The same for all names of one job, of which at most one is in the file.
-    job: u64,
-    since: Option<SystemTime>,
-    removed_at: Option<SystemTime>,
-}
+pub(crate) struct Catalog(pub(crate) Vec<Entry>);
 
 impl Catalog {
     /// The catalog of a crontab that has none. An older release may have run its jobs.
@@ -51,19 +33,6 @@ impl Catalog {
                 .map(|(job, line)| Entry { line: line.clone(), job, since: None, removed_at: None })
                 .collect(),
         )
-    }
-
-    pub(crate) fn parse(text: &str) -> Self {
-        let time = |word: &str| UNIX_EPOCH.checked_add(Duration::from_millis(word.parse().ok()?));
-        let entry = |line: &str| {
-            let [name, job, command, timing, since, removed, ..] = Vec::from_iter(line.split(' '))[..] else {
-                return None;
-            };
-            let line =
-                Listed { name: name.to_owned(), command: command.to_owned(), timing: timing.to_owned() };
-            Some(Entry { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed) })
-        };
-        Self(text.lines().filter_map(entry).collect())
     }
 
     /// Whether the file that was loaded last has exactly these lines.
@@ -149,19 +118,5 @@ impl Catalog {
         let mut jobs = BTreeMap::<_, Vec<_>>::new();
         self.0.iter().for_each(|entry| jobs.entry(entry.job).or_default().push(entry));
         jobs
-    }
-}
-
-impl fmt::Display for Catalog {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |time: &Option<SystemTime>| {
-            time.and_then(|it| it.duration_since(UNIX_EPOCH).ok())
-                .map_or("-".to_owned(), |it| it.as_millis().to_string())
-        };
-        self.0.iter().try_for_each(
-            |Entry { line: Listed { name, command, timing }, job, since, removed_at }| {
-                writeln!(f, "{name} {job} {command} {timing} {} {}", time(since), time(removed_at))
-            },
-        )
     }
 }

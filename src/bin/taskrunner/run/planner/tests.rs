@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
+use taskrunner::cli::Listed;
 use taskrunner::runner::Missed;
 
 use self::world::{Bug, Event, File, MACHINES, World};

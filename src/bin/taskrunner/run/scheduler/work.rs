@@ -4,7 +4,8 @@ use std::thread;
 use std::time::SystemTime;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
-use taskrunner::election::{Error, JobChange, RunLog, RunOutcome};
+use taskrunner::cli::JobChange;
+use taskrunner::election::{Error, RunLog, RunOutcome};
 
 use super::{RETRY_PAUSE, Scheduler, job_change};
 use crate::lines::rfc3339;

@@ -6,6 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
+use taskrunner::cli::Listed;
 use taskrunner::election::RunOutcome;
 use taskrunner::runner::{Missed, Schedule};
 
@@ -166,7 +167,7 @@ impl World {
     fn load(&mut self, machine: usize, file: File) {
         self.files[machine] = file;
         if self.is_alive[machine] {
-            self.catalog = Catalog::parse(&self.catalog.with_file(&file.listed(), self.now).to_string());
+            self.catalog = self.catalog.with_file(&file.listed(), self.now);
             self.last_loaded = file;
         }
     }

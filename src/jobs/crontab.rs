@@ -1,0 +1,81 @@
+//! What the machines of a crontab share, besides its jobs' records.
+
+// A monitor reads only a part of it.
+#![cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub))]
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use crate::election::store::lend_records;
+use crate::election::store::record::RawRecord;
+use crate::election::{Group, LeaseStore};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
+use crate::records::fields;
+
+/// A machine renews its entry three times as often.
+const ENTRY_LASTS: Duration = Duration::from_secs(30);
+/// For how long the files may differ.
+const DEPLOY: Duration = Duration::from_secs(60);
+
+/// For the command line: the record of a crontab.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct CrontabRecord {
+    pub now: SystemTime,
+    /// When one of its jobs last got a request.
+    pub requested: Option<SystemTime>,
+    /// Changes with the catalog. Empty if there is none.
+    pub edition: String,
+    /// It is large, so it is read and written only on demand.
+    pub catalog: Option<Vec<CatalogEntry>>,
+    /// The live ones.
+    pub machines: Vec<CrontabMachine>,
+    pub(super) revision: String,
+}
+
+/// `None` if this sharded group is not a crontab, or if that cannot be read.
+pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<CrontabRecord> {
+    let names = CrontabRecord::field_names(false);
+    let record = lend_records(store).ok()?.read_one(&Group::crontab_of(lease), &names, false).ok()?;
+    record.exists().then(|| CrontabRecord::parse(&record))
+}
+
+impl CrontabRecord {
+    /// Since when the machines have had different files, and which, if that has outlasted a deploy.
+    #[must_use]
+    pub fn disagreement(&self) -> Option<(SystemTime, String)> {
+        let staying = self.machines.iter().filter(|machine| machine.state != MachineState::Stopping);
+        let latest = &staying.clone().max_by_key(|machine| machine.loaded_at)?.file;
+        let [old, new] =
+            [false, true].map(|is_new| staying.clone().filter(move |it| (it.file == *latest) == is_new));
+        let since = old.clone().map(|it| it.loaded_at).min()?.max(new.clone().map(|it| it.loaded_at).min()?);
+        // The entry of a stopped machine stays for a while.
+        let [old, new] = [old, new].map(|side| {
+            let ids = side.filter(|it| it.seen_at >= since + DEPLOY).map(|it| &*it.id);
+            Vec::from_iter(BTreeSet::from_iter(
+                ids.map(|id| id.rsplit_once('/').map_or(id, |(name, _)| name)),
+            ))
+            .join(", ")
+        });
+        (!old.is_empty() && !new.is_empty())
+            .then(|| (since, format!("the crontab on {old} has differed from the one loaded later on {new}")))
+    }
+
+    pub(super) fn field_names(with_catalog: bool) -> Vec<String> {
+        let catalog = if with_catalog { fields::of_catalog() } else { Vec::new() };
+        [fields::of_crontab(), vec![fields::REVISION.name.into()], catalog].concat()
+    }
+
+    pub(super) fn parse(record: &RawRecord) -> Self {
+        let (now, mut machines) = (record.now(), record.get(fields::MACHINES).unwrap_or_default());
+        machines.retain(|it| now.duration_since(it.seen_at).is_ok_and(|age| age < ENTRY_LASTS));
+        Self {
+            now,
+            requested: record.get(fields::REQUESTED),
+            edition: record.get(fields::EDITION).unwrap_or_default(),
+            catalog: record.get(fields::CATALOG),
+            machines,
+            revision: record.text(fields::REVISION).unwrap_or_default().to_owned(),
+        }
+    }
+}

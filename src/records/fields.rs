@@ -1,0 +1,105 @@
+//! Every field of a record, with its type. To add a field, declare it here: that also makes every read fetch it.
+
+use std::borrow::Cow;
+use std::marker::PhantomData;
+use std::time::SystemTime;
+
+use super::crontab::{CatalogEntry, CrontabMachine};
+use super::entries::{RunRecord, TermFailure, TermRecord};
+use super::streak::FailedTerms;
+use super::value::Field;
+use crate::election::store::record::{KEPT, ring_field};
+use crate::election::store::standbys::slot_fields;
+
+/// Declares a constant for each field, and a function that lists their names.
+macro_rules! fields {
+    ($list:ident: $($(#[$doc:meta])* $field:ident: $type:ty = $name:literal,)*) => {
+        $($(#[$doc])* pub(crate) const $field: Field<$type> = Field { name: Cow::Borrowed($name), value: PhantomData };)*
+
+        pub(crate) fn $list() -> Vec<String> {
+            vec![$($field.name.into_owned()),*]
+        }
+    };
+}
+
+fields! { of_group:
+    // The election's scripts write these.
+    NAME: String = "name",
+    KIND: String = "kind",
+    TOKEN: u64 = "token",
+    HOLDER: String = "holder",
+    SINCE: SystemTime = "since",
+    METADATA: String = "metadata",
+    METADATA_BY: String = "metadata_by",
+    FAILURE: TermFailure = "failure",
+    STREAK: FailedTerms = "streak",
+    TERMS: u64 = "terms",
+
+    // Only the latest term may write these.
+    /// Counts the writes, so that one that arrives late is refused. A crontab's record has it too.
+    REVISION: u64 = "revision",
+    /// When the last completed run of `once_per` was requested.
+    RUN: SystemTime = "run",
+    RUN_BY: String = "run_by",
+    /// The text of `run` that `last_success` takes into account.
+    RUN_SEEN: String = "run_seen",
+    RUNS: u64 = "runs",
+    LAST_RUN: RunRecord = "last_run",
+    LAST_OUTPUT: Output = "last_output",
+    LAST_SUCCESS: SystemTime = "last_success",
+    LAST_DUE: SystemTime = "last_due",
+    NEXT_DUE: SystemTime = "next_due",
+    ANNOUNCED: SystemTime = "announced",
+    /// Empty once the job has moved to another name.
+    SCHEDULE: String = "schedule",
+    COMMAND: String = "command",
+    DECLARED_BY: String = "declared_by",
+    HUNG: RunStart = "hung",
+
+    // Anybody may write these.
+    PAUSED: SystemTime = "paused",
+    RESUMED: SystemTime = "resumed",
+    RUN_REQUEST: RunStart = "run_request",
+    ABORT: RunStart = "abort",
+    /// Since when a standby has disagreed, when it last said so, and about what.
+    DISAGREEMENT: (SystemTime, (SystemTime, String)) = "disagreement",
+}
+
+fields! { of_crontab:
+    REQUESTED: SystemTime = "requested",
+    EDITION: String = "edition",
+    MACHINES: Vec<CrontabMachine> = "machines",
+}
+
+// It is in the crontab's record too, but is large.
+fields! { of_catalog:
+    CATALOG: Vec<CatalogEntry> = "catalog",
+}
+
+/// It begins with the number of its run, since older versions overwrite only the run.
+pub(super) type Output = (u64, String);
+/// Names the last run, so the field counts only until the next one starts.
+type RunStart = SystemTime;
+
+pub(crate) fn term(number: u64) -> Field<TermRecord> {
+    Field { name: ring_field("term", number).into(), value: PhantomData }
+}
+
+pub(crate) fn run(number: u64) -> Field<RunRecord> {
+    Field { name: ring_field("run", number).into(), value: PhantomData }
+}
+
+pub(crate) fn output(number: u64) -> Field<Output> {
+    Field { name: ring_field("output", number).into(), value: PhantomData }
+}
+
+/// A group's fields and its standbys.
+pub(crate) fn of_status() -> Vec<String> {
+    of_group().into_iter().chain(slot_fields().flatten()).collect()
+}
+
+/// The same, and its recent terms and runs.
+pub(crate) fn of_history() -> Vec<String> {
+    let rings = (0..KEPT).flat_map(|number| [term(number).name, run(number).name, output(number).name]);
+    rings.map(Cow::into_owned).chain(of_status()).collect()
+}
