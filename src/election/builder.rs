@@ -178,16 +178,16 @@ impl Builder {
     /// this often. The job's own time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
     ///
     /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
-    /// leads as soon as the leader work, guards and awaited callbacks have ended, and otherwise within one ttl. This instance
-    /// contends again one `wait` after they have ended.
+    /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
+    /// contends again one `wait` after the clean-up.
     ///
     /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
     /// from its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
     ///
-    /// `alive()` counts from any thread, but one thread's sleep does not excuse another's hang. A thread sets the job's
-    /// pace if it runs the leader work, or calls both `alive()` and `sleep()`. Only the sleep of the last such thread to
-    /// call either counts. Until a thread that still runs is known to belong to the job, every sleep counts.
+    /// All threads of a job share one heartbeat. If a thread's sleep should count, call `alive()` on that thread, too.
+    /// The sleep of any other thread is ignored once the job evidently runs elsewhere, so that it cannot excuse a hang.
+    /// A hang in a thread pool goes unnoticed while the leader work sleeps, because the pool may just be idle.
     ///
     /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
     ///
@@ -260,7 +260,10 @@ impl Builder {
     /// settings that would cover it.
     ///
     /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is reported, too. Until it
-    /// returns, [`Elector::health`] fails, and this instance does not contend.
+    /// returns, [`Elector::health`] fails, and this instance does not contend. [`Elector::wait_for_leadership`] and
+    /// [`Elector::run`] keep waiting meanwhile.
+    ///
+    /// [`Elector::stop`] waits for this callback, so a job that it joins must call [`Leadership::step_down`] instead.
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {

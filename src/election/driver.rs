@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-pub(crate) use callbacks::Callbacks;
+pub(crate) use callbacks::{Callbacks, HAS_WAITED_FOR_RELEASE};
 pub(crate) use calls::{CallQueue, CallbackWait};
 pub(crate) use commands::{Command, Commands, ElectionId, Subscriber};
 pub(crate) use election::Election;

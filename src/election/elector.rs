@@ -316,7 +316,7 @@ impl Elector {
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
-    /// only ends the term. So it does from a callback, if the elector uses guards or `wait_for_callbacks(true)`. From any
+    /// only ends the term. The same applies to a callback if the elector uses guards or `wait_for_callbacks(true)`. From any
     /// other callback it waits for the release, but not for the callbacks.
     ///
     /// # Errors

@@ -287,17 +287,10 @@ impl Error {
         cause.into_iter().fold(Self::new(ErrorKind::Timeout, message), Self::with_source)
     }
 
-    /// The callback for promotions still runs.
-    pub(crate) fn callback_blocks_work(since: Duration) -> Self {
+    /// `on_promote` still runs. `next` says what happens only after it.
+    pub(crate) fn callback_blocks(next: &str, since: Duration) -> Self {
         let message = format!(
-            "on_promote has not returned within {since:?}, and the leader work begins only then; let it return sooner"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    pub(crate) fn callback_blocks_shards(since: Duration) -> Self {
-        let message = format!(
-            "on_promote has not returned within {since:.1?}, and the other shards start only then; \
+            "on_promote has not returned within {since:.1?}, and {next} only then; \
              run a long job with lead() or on its own thread"
         );
         Self::new(ErrorKind::Overrun, message)
@@ -333,11 +326,11 @@ impl Error {
     pub(crate) fn overrun(token: u64, since: Duration, is_guarded: bool) -> Self {
         let message = match is_guarded {
             true => format!(
-                "a callback or release guard under token {token} has not finished {since:?} after its term ended; \
+                "a callback or release guard under token {token} has not finished {since:.1?} after its term ended; \
                  this instance does not contend until it does",
             ),
             false => format!(
-                "the leader work under token {token} still runs {since:?} after its term ended; \
+                "the leader work under token {token} still runs {since:.1?} after its term ended; \
                  this instance does not contend until it returns",
             ),
         };

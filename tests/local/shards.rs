@@ -322,6 +322,16 @@ fn behind_a_stuck_callback_only_the_shards_that_have_started_stay() {
 }
 
 #[test]
+fn under_a_heartbeat_a_shard_that_cannot_start_behind_another_moves_on() {
+    let store = MemoryStore::new();
+    let builder = feeds(&store, 2).grace_period(500 * MS).heartbeat(50 * MS);
+    let one = start(builder.on_promote(|_, leadership| _ = leadership.sleep(HOUR)));
+    reports(&one, "terms_total", 2);
+    holds(&start(feeds(&store, 2)), 1);
+    holds(&one, 1);
+}
+
+#[test]
 fn a_term_whose_grace_period_passes_behind_another_callback_is_skipped() {
     let (gate, (sender, calls)) = (Gate::new(), unbounded());
     let (blocked, demoted) = (gate.clone(), sender.clone());

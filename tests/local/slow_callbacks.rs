@@ -7,7 +7,8 @@ use crossbeam_channel::{Sender, bounded, unbounded};
 use taskrunner::election::{MemoryStore, Shards};
 
 use crate::support::electors::{leads, steady};
-use crate::support::{CAP, Gate, wait_until};
+use crate::support::warnings::warnings;
+use crate::support::{CAP, Gate, in_own_process, wait_until};
 
 #[test]
 fn a_blocked_on_new_leader_delays_no_demotion_and_learns_the_last_leader() {
@@ -72,6 +73,20 @@ fn a_shards_demotion_goes_ahead_of_waiting_promotions() {
         wait_until(|| shards.health().is_ok());
     });
     assert_eq!([(); 3].map(|()| calls.recv_timeout(CAP).expect("a call")), ["+a", "-a", "+b"]);
+}
+
+#[test]
+fn an_on_promote_that_never_returns_is_logged_during_its_term_and_at_a_stop() {
+    in_own_process(|| {
+        let (logged, (_unblock, blocked)) = (warnings(), bounded::<()>(0));
+        let count = |part| logged.lock().expect("no panic").iter().filter(|it| it.contains(part)).count();
+        let builder = steady(&MemoryStore::new()).grace_period(Duration::ZERO);
+        let elector = builder.on_promote(move |_| _ = blocked.recv()).start().expect("good options");
+        wait_until(|| count("on_promote has not returned within") == 1);
+        assert!(elector.is_leader() && elector.health().is_ok());
+        elector.stop().expect_err("the callback runs");
+        assert_eq!(count("the job may run twice"), 1);
+    });
 }
 
 /// An error that reports on which threads its code runs.

@@ -1,5 +1,6 @@
 //! The thread that calls `on_promote` and `on_demote`, for an elector or for all shards of an instance.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,11 @@ use crate::election::guard::ReleaseGuard;
 use crate::election::leadership::Leadership;
 use crate::election::options::{Timing, ttl_for};
 use crate::panics::caught;
+
+thread_local! {
+    /// Whether a callback on this thread has waited for a release, which in turn waited for the callback.
+    pub(crate) static HAS_WAITED_FOR_RELEASE: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Gets the shard's name.
 type Callback<T> = Box<dyn FnMut(&str, T) + Send>;
@@ -45,7 +51,7 @@ impl Callbacks {
             }
             // Shards that end together get one report, with the time that covers them all.
             if let Some((took, election)) = caller.slowest.take_if(|_| !queue.has_demotion()) {
-                election.warn(slow_clean_up(took, &queue.rules.timing));
+                election.warn(slow_clean_up(took, &queue.rules, election.group.is_shard()));
             }
         }
     }
@@ -88,7 +94,10 @@ impl Caller<'_> {
         if let Some(on_demote) = &mut self.callbacks.on_demote
             && let Err(panic) = caught(|| on_demote(&election.shard, demotion))
         {
-            let error = Error::panicked("on_demote", &panic);
+            let error = Error::panicked(
+                "on_demote",
+                &format!("{panic}; if it was to stop a job, that may still run"),
+            );
             if rules.wait == CallbackWait::GracePeriod {
                 // The job may still run, so its guard stays.
                 election.shared.update_status(|status| status.overrun = Some(ended));
@@ -98,7 +107,13 @@ impl Caller<'_> {
         }
         let took = term.queued_at.elapsed();
         let to_beat = self.slowest.as_ref().map_or(rules.slow_after(), |(longest, _)| *longest);
-        if rules.wait == CallbackWait::SafetyMargin && took > to_beat && !term.leadership.is_protected() {
+        let is_unreported = match rules.wait {
+            CallbackWait::Never => false,
+            CallbackWait::SafetyMargin => true,
+            // After that, the machine has reported an overrun.
+            CallbackWait::GracePeriod => took < rules.timing.grace_period,
+        };
+        if is_unreported && took > to_beat && !term.leadership.is_protected() {
             self.slowest = Some((took, Arc::clone(election)));
         }
         self.finish(term);
@@ -112,21 +127,37 @@ impl Caller<'_> {
     }
 }
 
-fn slow_clean_up(took: Duration, timing: &Timing) -> Error {
+fn slow_clean_up(took: Duration, rules: &CallbackRules, is_shard: bool) -> Error {
+    if HAS_WAITED_FOR_RELEASE.take() {
+        let message = "a callback called stop(), step_down() or set_candidate() and waited for the release, \
+             so the lease was released before the callbacks had returned; \
+             set wait_for_callbacks(true) if they stop a job, or wait_for_callbacks(false) if they only notify";
+        return Error::new(ErrorKind::Overrun, message);
+    }
     // A fifth more, in tenths of a second.
-    let enough = Duration::from_millis((took.as_secs_f64() * 12.0).ceil() as u64 * 100);
-    let grace_period = (enough > timing.grace_period).then_some(enough);
-    let margin = enough.max(timing.safety_margin);
-    let ttl = ttl_for(Some(margin), timing.jitter, timing.ttl).filter(|ttl| *ttl != timing.ttl);
-    let also =
-        |name, value: Option<Duration>| value.map(|it| format!(" and {name} to {it:?}")).unwrap_or_default();
-    let message = format!(
-        "the callbacks took {took:.2?} to return after their term ended, but the lease waits only {:?} for them, \
-         so the job may have run twice; set wait_for_callbacks(true){}; to cover an outage of Redis too, \
-         set safety_margin to {margin:?}{}; if the callbacks only notify, set wait_for_callbacks(false)",
-        timing.callback_limit(),
-        also("grace_period", grace_period),
-        also("ttl", ttl),
+    let (timing, enough) =
+        (&rules.timing, Duration::from_millis((took.as_secs_f64() * 12.0).ceil() as u64 * 100));
+    let mut message = format!(
+        "the callbacks took {took:.2?} to return after their term ended and outlasted its lease, \
+         so the job may have run twice; "
     );
+    if rules.wait == CallbackWait::SafetyMargin {
+        message += &format!(
+            "a release waits only {:?} unless you set wait_for_callbacks(true)",
+            timing.callback_limit()
+        );
+        if enough > timing.grace_period {
+            message += &format!(" and grace_period to {enough:?}");
+        }
+        message += "; if they only notify, set wait_for_callbacks(false); ";
+    }
+    let margin = enough.max(timing.safety_margin);
+    message += &format!("to cover an outage of Redis, set safety_margin to {margin:?}");
+    if let Some(ttl) = ttl_for(Some(margin), timing.jitter, timing.ttl).filter(|ttl| *ttl != timing.ttl) {
+        message += &format!(" and ttl to {ttl:?}");
+    }
+    if is_shard {
+        message += "; allow more if further shards can end together, as all do in a stop or an outage";
+    }
     Error::new(ErrorKind::Overrun, message)
 }

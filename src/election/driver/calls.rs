@@ -16,8 +16,9 @@ use crate::panics::locked;
 
 /// How long the queue can be before whole terms are skipped.
 const BACKLOG: usize = 256;
-/// No callback counts as stuck sooner, so that a grace period of zero does not report every one.
-const SHORTEST_OVERRUN: Duration = Duration::from_millis(100);
+/// No callback counts as slow or stuck sooner, so that a grace period of zero does not report every one.
+const SHORTEST_SLOW: Duration = Duration::from_millis(20);
+const SHORTEST_STUCK: Duration = Duration::from_millis(100);
 
 /// How long a release waits for the callbacks of its term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,11 +52,11 @@ impl CallbackRules {
     }
 
     pub(super) fn slow_after(&self) -> Duration {
-        self.timing.safety_margin.min(self.stuck_after())
+        self.timing.callback_limit().max(SHORTEST_SLOW)
     }
 
     fn stuck_after(&self) -> Duration {
-        self.timing.grace_period.max(SHORTEST_OVERRUN)
+        self.timing.grace_period.max(SHORTEST_STUCK)
     }
 }
 
@@ -89,6 +90,8 @@ struct PendingCalls {
     calls: BTreeMap<u64, Call>,
     last_place: u64,
     running: Option<RunningCall>,
+    /// Whether the log has said that `on_promote` does not return.
+    has_warned: bool,
     is_closed: bool,
 }
 
@@ -175,14 +178,19 @@ impl CallQueue {
 
     /// Judges the call in progress. A backlog that moves is slow, but not stuck.
     pub(super) fn check_progress(&self) -> CallProgress {
-        let PendingCalls { calls, running, .. } = &mut *locked(&self.pending);
+        let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
         let next = calls.values().find_map(Call::term);
         let Some(running) = running else {
             return CallProgress { is_pending: next.is_some(), ..Default::default() };
         };
         let Some((held_up, is_demotion)) = running.is_demotion.then_some((&running.term, true)).or(next)
         else {
-            return CallProgress::default();
+            // It holds up nothing yet, and it may be a job that returns when its term ends.
+            let waited = running.since.elapsed();
+            if waited > self.rules.stuck_after() && !std::mem::replace(has_warned, true) {
+                running.term.election.log(&Error::callback_blocks("on_demote can be called", waited));
+            }
+            return CallProgress { is_pending: !*has_warned, ..Default::default() };
         };
         let (waited, mut error) = (running.since.max(held_up.queued_at).elapsed(), None);
         if waited > self.rules.stuck_after() && running.overrun.is_none() {
@@ -191,11 +199,24 @@ impl CallQueue {
                 // The machine reports the overrun of a guard.
                 error = running.error().filter(|_| self.rules.wait != CallbackWait::GracePeriod);
             } else if !std::mem::replace(&mut running.is_reported, true) {
-                error = Some(Error::callback_blocks_shards(waited));
+                error = Some(Error::callback_blocks("the other shards start", waited));
             }
         }
         let report = error.map(|error| (Arc::clone(&running.term.election), error));
-        CallProgress { is_pending: true, is_stuck: running.overrun.is_some(), report }
+        // Only a heartbeat says how long is too long for a start.
+        let hangs = self.rules.timing.max_silence.is_some_and(|it| {
+            running.is_reported && running.since.elapsed().saturating_sub(it) > self.rules.stuck_after()
+        });
+        CallProgress { is_pending: true, is_stuck: hangs || running.overrun.is_some(), report }
+    }
+
+    /// Logs a callback that has become stuck since the driver ended.
+    pub(crate) fn log_if_stuck(&self) {
+        if self.rules.wait != CallbackWait::Never
+            && let Some((election, error)) = self.check_progress().report
+        {
+            election.log(&error);
+        }
     }
 
     /// While a callback is stuck: the token of the term whose clean-up waits for it, and when that term ended.
@@ -239,9 +260,9 @@ impl CallQueue {
         drop(returned);
     }
 
-    /// Whether a demotion comes next.
+    /// Whether a demotion waits.
     pub(super) fn has_demotion(&self) -> bool {
-        matches!(locked(&self.pending).calls.first_key_value(), Some((_, Call::Demote(..))))
+        locked(&self.pending).calls.values().any(|call| matches!(call, Call::Demote(..)))
     }
 }
 

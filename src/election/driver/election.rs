@@ -256,8 +256,12 @@ impl Election {
     /// nothing could stop it.
     pub(super) fn yield_unstarted_term(&mut self) -> Option<Input> {
         let (calls, term) = self.calls.as_ref().zip(self.called.as_ref())?;
-        self.failure =
-            Some(calls.check_health().err().filter(|_| self.term.is_some() && calls.is_waiting(term))?);
+        let has_started = !calls.is_waiting(term) || self.work_runs && !calls.rules.has_on_promote;
+        self.term.filter(|_| !has_started)?;
+        self.failure = Some(Error::new(
+            ErrorKind::Failed,
+            "the job could not start, because an earlier callback has not returned",
+        ));
         Some(Input::StepDownFailed { pause: Duration::ZERO })
     }
 

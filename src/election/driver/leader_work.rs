@@ -141,7 +141,7 @@ impl LeaderWork {
 /// Returns false if the term ends before `on_promote` has returned.
 fn wait_for_on_promote(commands: &Commands, leadership: &Leadership) -> bool {
     leadership.wait_until_started(Instant::now() + LONG_CALLBACK).unwrap_or_else(|| {
-        commands.send(Command::Report(Error::callback_blocks_work(LONG_CALLBACK)));
+        commands.send(Command::Report(Error::callback_blocks("the leader work begins", LONG_CALLBACK)));
         leadership.wait_until_started(Instant::NEVER) == Some(true)
     })
 }

@@ -1,7 +1,7 @@
 //! A job's signs of life in one term.
 //!
-//! `alive()` counts from every thread. A sleep counts only on the thread that sets the job's pace, so that a bystander
-//! cannot excuse a hang.
+//! `alive()` counts from every thread, and so does a sleep, unless its thread is a bystander. An idle thread looks like
+//! one that hangs, so it takes evidence to call a thread a bystander.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,47 +18,54 @@ pub(crate) struct Heartbeat {
     /// Until `on_promote` has started the job: when silence begins to count anyway.
     starts_by: Option<Instant>,
     last_sign: Instant,
-    /// The end of the longest sleep on any thread. It counts while no thread is known to belong to the job.
-    sleeps_until: Instant,
-    leader_work: Option<Weak<()>>,
-    /// The threads that have called `alive()`, and that of the leader work once it has slept. The most recent is last.
     threads: Vec<JobThread>,
 }
 
+/// A thread that runs the leader work, or has called `alive()` or `sleep()`.
+#[derive(Default)]
 struct JobThread {
     thread: Weak<()>,
-    /// When its last sleep ends. `None` for a thread that sets no pace, such as a pool's, which may be idle.
+    is_leader_work: bool,
+    calls_alive: bool,
+    /// When its last sleep ends.
     sleeps_until: Option<Instant>,
+    /// Whether another thread has called `alive()` during one of its sleeps.
+    has_slept_through_work: bool,
 }
 
 impl Heartbeat {
     pub(super) fn new(now: Instant, is_watched: bool) -> Self {
-        Self {
-            is_watched,
-            starts_by: None,
-            last_sign: now,
-            sleeps_until: now,
-            leader_work: None,
-            threads: Vec::new(),
-        }
+        Self { is_watched, starts_by: None, last_sign: now, threads: Vec::new() }
     }
 
     /// The last sign of life, if the job is watched. It is in the future while the job sleeps or has yet to start.
     pub(super) fn alive_at(&self) -> Option<Instant> {
-        let mut running = self.threads.iter().rev().filter(|it| it.is_running()).peekable();
-        let sleeps_until = match running.peek() {
-            Some(_) => running.find_map(|it| it.sleeps_until),
-            None => Some(self.sleeps_until),
+        let sleeps = self.threads.iter().filter(|it| !self.is_bystander(it)).filter_map(|it| it.sleeps_until);
+        sleeps.chain(self.starts_by).chain([self.last_sign]).max().filter(|_| self.is_watched)
+    }
+
+    /// Whether a thread never calls `alive()`, and the job evidently runs on another.
+    fn is_bystander(&self, sleeper: &JobThread) -> bool {
+        let runs_job = |other: &JobThread| {
+            let has_worked_meanwhile = other.calls_alive && sleeper.has_slept_through_work;
+            match (sleeper.is_leader_work, other.is_leader_work) {
+                // Leader work may sleep while its pool is idle. A thread that sleeps itself has a loop of its own.
+                (true, _) => has_worked_meanwhile && other.sleeps_until.is_some(),
+                (false, true) => other.calls_alive || other.sleeps_until.is_some(),
+                (false, false) => has_worked_meanwhile,
+            }
         };
-        sleeps_until.max(self.starts_by).max(Some(self.last_sign)).filter(|_| self.is_watched)
+        !sleeper.calls_alive && self.threads.iter().any(|other| other.is_running() && runs_job(other))
     }
 
     /// Notes a call of `alive()`. Returns whether the job was not watched before.
     pub(super) fn alive(&mut self) -> bool {
         self.progress();
         self.starts_by = None;
-        let known = self.take_caller();
-        self.threads.push(known.unwrap_or_else(|| JobThread { thread: caller(), sleeps_until: None }));
+        self.caller().calls_alive = true;
+        for thread in &mut self.threads {
+            thread.has_slept_through_work |= thread.sleeps_until > Some(self.last_sign);
+        }
         !std::mem::replace(&mut self.is_watched, true)
     }
 
@@ -68,14 +75,13 @@ impl Heartbeat {
     }
 
     pub(super) fn sleep_until(&mut self, end: Instant) {
-        self.sleeps_until = self.sleeps_until.max(end);
-        let known = self.take_caller();
-        self.threads.extend(known.map(|it| JobThread { sleeps_until: Some(end), ..it }));
+        self.caller().sleeps_until = Some(end);
     }
 
     /// Notes that the leader work begins on the calling thread, or has ended.
     pub(super) fn set_working(&mut self, works: bool) {
-        *self = Self { leader_work: works.then(caller), ..Self::new(Instant::now(), works) };
+        *self = Self::new(Instant::now(), works);
+        self.caller().is_leader_work = works;
     }
 
     /// Notes that the job waits for its `on_promote`.
@@ -90,21 +96,20 @@ impl Heartbeat {
 
     /// Notes that `on_promote` has returned, so the calling thread no longer belongs to the job.
     pub(super) fn end_start(&mut self) {
-        self.take_caller();
-        if self.starts_by.take().is_some() {
-            self.progress();
-        }
+        let thread = current_thread();
+        self.threads.retain(|it| !it.thread.ptr_eq(&thread));
+        self.starts_by = None;
+        self.progress();
     }
 
-    /// Removes the calling thread from the list, and returns its entry if it belongs to the job.
-    fn take_caller(&mut self) -> Option<JobThread> {
-        let thread = caller();
-        if let Some(at) = self.threads.iter().rposition(|it| it.thread.ptr_eq(&thread)) {
-            return Some(self.threads.remove(at));
-        }
-        self.threads.retain(JobThread::is_running);
-        let is_leader_work = self.leader_work.as_ref().is_some_and(|it| it.ptr_eq(&thread));
-        is_leader_work.then_some(JobThread { thread, sleeps_until: Some(self.last_sign) })
+    fn caller(&mut self) -> &mut JobThread {
+        let thread = current_thread();
+        let at = self.threads.iter().position(|it| it.thread.ptr_eq(&thread)).unwrap_or_else(|| {
+            self.threads.retain(JobThread::is_running);
+            self.threads.push(JobThread { thread, ..JobThread::default() });
+            self.threads.len() - 1
+        });
+        &mut self.threads[at]
     }
 }
 
@@ -115,6 +120,6 @@ impl JobThread {
 }
 
 /// A thread that is already running its destructors counts as ended.
-fn caller() -> Weak<()> {
+fn current_thread() -> Weak<()> {
     THREAD.try_with(Arc::downgrade).unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::Runtime;
 use crate::clock::Instant;
-use crate::election::driver::{CallbackWait, PING_LIMIT, Thread, ThreadRole};
+use crate::election::driver::{CallbackWait, HAS_WAITED_FOR_RELEASE, PING_LIMIT, Thread, ThreadRole};
 use crate::election::error::{Error, ErrorKind};
 use crate::log;
 use crate::panics::locked;
@@ -25,7 +25,7 @@ pub(crate) struct Stopper {
     /// Those that are not joined yet, in the order of their starts.
     threads: Mutex<Vec<Thread>>,
     pub(crate) lookups: Vec<Lookups>,
-    /// Tells a further thread to stop, and by when.
+    /// Tells the shards' coordinator to stop, and by when.
     pub(crate) on_stop: Option<Box<dyn Fn(Instant) + Send + Sync>>,
     is_stopping: AtomicBool,
     /// Whether `stop()` has returned its outcome to a caller.
@@ -81,7 +81,7 @@ impl Stopper {
             false => Instant::now() + runtime.grace_period() + runtime.timing.release_limit(),
         };
         self.on_stop.iter().for_each(|on_stop| on_stop(until));
-        runtime.driver.stop(SLACK);
+        runtime.driver.stop(PING_LIMIT);
         if runtime.would_wait_for_itself() {
             return Ok(());
         }
@@ -92,6 +92,7 @@ impl Stopper {
             Err(error) if error.kind() == ErrorKind::Crashed => Err(error),
             outcome if running.is_empty() => outcome,
             outcome => {
+                runtime.calls.iter().for_each(|calls| calls.log_if_stuck());
                 let error = Error::threads_left(runtime.group.name(), &running, outcome.err());
                 // The driver may be held up. This instance does not lead any more, whatever the driver does later.
                 runtime.elections().values().for_each(|it| it.shared.end_elector(Err(error.clone())));
@@ -150,7 +151,8 @@ impl Drop for Stopper {
         if let Err(error) = self.stop()
             && !is_reported
         {
-            log::flushing(|| log::warn!("dropping an elector: {error}"));
+            let what = if self.on_stop.is_some() { "shards" } else { "an elector" };
+            log::flushing(|| log::warn!("dropping {what}: {error}"));
         }
     }
 }
@@ -197,7 +199,11 @@ impl Runtime {
             Some(ThreadRole::Engine) => return true,
             Some(ThreadRole::LeaderWork) => true,
             // `on_demote` may be what drops a guard.
-            Some(ThreadRole::Callback) => self.uses_guards(),
+            Some(ThreadRole::Callback) if self.uses_guards() => true,
+            Some(ThreadRole::Callback) => {
+                HAS_WAITED_FOR_RELEASE.set(true);
+                false
+            }
             None => false,
         };
         if holds_release {

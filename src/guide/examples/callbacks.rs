@@ -8,6 +8,7 @@ use std::{sync::mpsc, thread, time::Duration};
 use taskrunner::election::{Elector, Leadership};
 
 fn send_invoices(leadership: &Leadership) {
+    let Ok(_guard) = leadership.hold_release() else { return }; // Hands over if this thread panics.
     println!("job started");
     // The sleep fails as soon as this instance stops leading.
     while leadership.sleep(Duration::from_secs(2)).is_ok() {
@@ -23,7 +24,6 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (started, jobs) = mpsc::channel();
     let elector = Elector::builder(&url, "invoices")
         .on_promote(move |leadership| _ = started.send(thread::spawn(move || send_invoices(&leadership))))
-        // The next leader starts after this has returned, if that takes under 250 ms.
         .on_demote(move |_| _ = jobs.try_recv().map(|job| job.join()))
         .start()?;
     signals.forever().next(); // The rest of your program runs on every instance.

@@ -66,6 +66,24 @@ fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings
 }
 
 #[test]
+fn an_awaited_clean_up_that_outlasts_its_lease_in_an_outage_is_reported() {
+    for_both(&[Some(true)], |program| {
+        let ((store, switch), gate) = (program.store.with_switch(), Gate::new());
+        let one =
+            Program { store, ttl: SAFE_TTL, wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
+        let leadership = one.promoted();
+        switch.cut();
+        leadership.step_down();
+        gate.hold(|| wait_until(|| leadership.lease_remaining().is_zero()));
+        switch.mend();
+        let report =
+            eventually(CAP, || one.errors.try_iter().find(|it| it.kind() == ErrorKind::Overrun).ok_or(()))
+                .to_string();
+        assert!(report.contains("safety_margin") && !report.contains("wait_for_callbacks"), "{report}");
+    });
+}
+
+#[test]
 fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns() {
     side_by_side(["on_promote", "on_demote"], |name| {
         for_both(&[None], |program| {

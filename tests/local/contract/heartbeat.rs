@@ -16,11 +16,17 @@ fn sleep_elsewhere(leadership: &Leadership, step: Duration) -> thread::JoinHandl
 
 #[test]
 fn the_sleep_of_another_thread_does_not_excuse_a_hang() {
-    let jobs: [fn(&Leadership); 4] = [
+    let jobs: [fn(&Leadership); 5] = [
         |it| _ = (sleep_elsewhere(it, HOUR), it.alive(), hang(it)),
         |it| _ = (sleep_elsewhere(it, 10 * MS), it.alive(), hang(it)),
         |it| _ = (sleep_elsewhere(it, HOUR), it.sleep(MS), hang(it)),
         // The first sign of life may come before the other thread has begun to sleep.
+        |it| {
+            sleep_elsewhere(it, HOUR);
+            thread::scope(|scope| {
+                _ = scope.spawn(|| (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it)))
+            });
+        },
         |it| {
             let worker = || (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it));
             thread::scope(|scope| _ = (scope.spawn(worker), it.sleep(HOUR)));
@@ -47,7 +53,22 @@ fn a_job_may_move_to_another_thread_and_sleep_there() {
             leadership.sleep(HOUR).ok();
         });
     }
+    fn wait_for_a_pool_and_sleep(leadership: Leadership) {
+        let (done, step) = unbounded();
+        thread::scope(|scope| {
+            scope.spawn(|| (leadership.alive(), leadership.sleep(MS), done.send(()), hang(&leadership)));
+            _ = (step.recv(), leadership.sleep(HOUR));
+        });
+    }
     let jobs = [
+        (None, code(|_, it| wait_for_a_pool_and_sleep(it.clone()))),
+        (
+            code(|_, it| {
+                let it = it.clone();
+                thread::spawn(|| wait_for_a_pool_and_sleep(it));
+            }),
+            None,
+        ),
         (code(|_, it| _ = (it.alive(), sleep_elsewhere(it, HOUR))), None),
         (code(|_, it| _ = (sleep_elsewhere(it, HOUR), alive_on_a_short_thread(it))), None),
         (None, code(|_, it| _ = sleep_elsewhere(it, HOUR).join())),

@@ -30,12 +30,15 @@ fn a_callback_or_the_leader_work_can_stop_its_instance() {
             );
             instance.handle.stop().expect("a clean stop");
             assert_eq!((instance.calls.len(), program.lease()), (2, None), "{caller}");
+            if caller != "lead" && program.waits.is_none() {
+                assert!(instance.next_error(ErrorKind::Overrun).contains("a callback called stop()"));
+            }
         });
     });
 }
 
 #[test]
-fn a_job_that_on_demote_joins_can_drain_its_instance() {
+fn a_thread_that_on_demote_waits_for_can_drain_its_instance() {
     for_both(&[None, Some(false)], |program| {
         let (job, on_demote) = blocking();
         let program = Program { ttl: SAFE_TTL, on_demote, ..program };
