@@ -7,13 +7,12 @@
 
 use std::time::Duration;
 
-use super::builder::Builder;
-use super::error::{Error, ErrorKind, Operation};
-use super::event::Reason;
+use super::elector::Builder;
+use super::model::{Error, ErrorKind, Operation, Reason};
 // A type alias could warn, but `use RenewError::Retry` does not work through one.
 #[doc(hidden)]
-pub use super::options::RenewErrorPolicy as RenewError;
-use super::status::Role;
+pub use super::model::RenewErrorPolicy as RenewError;
+use super::model::Role;
 
 #[doc(hidden)]
 impl Builder {

@@ -1,4 +1,8 @@
-//! The public handle of one instance.
+//! The public handles of a single election. This folder only configures the runtime and forwards calls to it.
+
+mod builder;
+mod inspect;
+mod observer;
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,18 +10,18 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
-use super::builder::Builder;
-use super::driver::{
-    Command, ElectionHandle, EventReceivers, PING_LIMIT, SUBSCRIPTION_CAPACITY, Subscriber, WorkResult,
-};
-use super::error::{Error, ErrorKind};
-use super::event::{Demotion, Event};
+use super::leadership::{Event, Leadership};
+use super::model::{Demotion, Error, ErrorKind, Inspection, Status};
 #[cfg(feature = "runner")]
-use super::key::{Group, InstanceId};
-use super::leadership::Leadership;
-use super::runtime::{Runtime, SLACK, Stopper};
-use super::status::{Inspection, Status};
+use super::model::{Group, InstanceId};
+use super::runtime::{
+    Command, ElectionHandle, EventReceivers, PING_LIMIT, Runtime, SLACK, SUBSCRIPTION_CAPACITY, Stopper,
+    Subscriber, WorkResult,
+};
 use super::store::IntoLeaseStore;
+pub use builder::Builder;
+pub use inspect::{inspect, resign, resign_to};
+pub use observer::Observer;
 
 /// One instance of a group. It tries to win the group's lease, and leads while it can prove that it holds the lease.
 ///
@@ -51,10 +55,10 @@ use super::store::IntoLeaseStore;
 /// ```
 #[must_use = "dropping an elector stops it, so it would never lead; keep it in a variable"]
 pub struct Elector {
-    pub(super) stopper: Stopper,
-    pub(super) runtime: Arc<Runtime>,
-    pub(super) election: Arc<ElectionHandle>,
-    pub(super) receivers: EventReceivers,
+    stopper: Stopper,
+    runtime: Arc<Runtime>,
+    election: Arc<ElectionHandle>,
+    receivers: EventReceivers,
 }
 
 impl Elector {
@@ -365,7 +369,7 @@ impl fmt::Debug for Elector {
 mod tests {
     use super::*;
     use crate::election::MemoryStore;
-    use crate::election::driver::IS_FORKED;
+    use crate::election::runtime::IS_FORKED;
 
     #[test]
     fn after_a_fork_every_call_that_would_wait_names_the_fork() {

@@ -1,6 +1,12 @@
 //! The proof of leadership: a token, and a deadline that every call compares with the clock.
+//!
+//! This folder has what the user's code holds. It decides nothing about the lease, and knows no thread of the runtime.
 
 mod common;
+mod ended;
+mod event;
+mod fence;
+mod guard;
 mod heartbeat;
 mod state;
 
@@ -10,10 +16,12 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::error::{Error, ErrorKind};
-use super::key::Group;
+use super::model::{Error, ErrorKind, Group};
 use crate::clock::Instant;
 pub(crate) use common::CommonState;
+pub use event::Event;
+pub use fence::Fence;
+pub use guard::ReleaseGuard;
 use heartbeat::Heartbeat;
 use state::ProvenTerm;
 pub(crate) use state::{DriverLink, SharedState};
@@ -317,7 +325,7 @@ mod loom_models;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::status::{Counters, Role};
+    use crate::election::model::{Counters, Role};
 
     const HOUR: Duration = Duration::from_secs(3600);
 

@@ -1,9 +1,34 @@
-//! Plain values. Nothing in this folder does I/O, or imports another folder of the election.
+//! Plain values. Nothing in this folder talks to a store, or imports another folder of the election.
 
 mod answer;
+mod error;
+mod event;
+mod identity;
+mod key;
+mod kind;
+mod measurements;
+mod metrics_page;
+pub(crate) mod names;
+mod options;
+mod rank;
 mod request;
+mod status;
 mod strictness;
+mod term;
 
 pub(crate) use answer::{Answer, HeldLease, PARKED_PREFIX, ScriptReply, StrictHolder};
+pub use error::{Error, ErrorKind, Operation};
+pub use event::{Demotion, Reason};
+pub(crate) use identity::Identity;
+pub(crate) use key::{Group, InstanceId, digest};
+pub use kind::GroupKind;
+pub(crate) use measurements::{Measurements, render_gauges, render_standbys};
+pub use metrics_page::join_metrics;
+pub(crate) use options::{Options, Timing, ttl_for};
+pub use options::{RenewErrorPolicy, Strict};
+pub(crate) use rank::Rank;
 pub(crate) use request::{Action, EndReason, LeaseOperation, UNUSED, look};
+pub use status::{Counters, Inspection, Leader, Role, Status};
+pub(crate) use status::{INSPECT_LIMIT, inspection};
 pub(crate) use strictness::{CountedReplicas, DataSetId, Strictness, most_replicas};
+pub(crate) use term::{LONGEST_TOKEN, next_token, parse_token};

@@ -1,23 +1,48 @@
 //! One instance at run time: its threads and its elections. An [`Elector`](super::Elector) has a single election, and
 //! [`Shards`](super::Shards) has one for each shard. Both start here, and end in `stop`.
+//!
+//! This folder carries out what `rules` decides. It builds no Redis command.
 
+mod callbacks;
+mod calls;
+mod commands;
+mod driver;
+mod election;
+mod events;
+mod handle;
+mod inbox;
+mod leader_work;
+mod listener;
+mod reports;
 mod stop;
+mod thread;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use callbacks::Callbacks;
+use calls::CallQueue;
+pub(crate) use calls::CallbackWait;
+pub(crate) use commands::{Command, Subscriber};
+use driver::Driver;
+pub(crate) use driver::PING_LIMIT;
+use election::Election;
+pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
+pub(crate) use handle::ElectionHandle;
+pub use leader_work::WorkResult;
+use leader_work::{LeaderWork, WorkFunction};
+use reports::{ReportCallbacks, Reports, ReportsOpen};
 pub(crate) use stop::{SLACK, Stopper};
+use thread::ElectorId;
+#[cfg(test)]
+pub(crate) use thread::IS_FORKED;
+pub(crate) use thread::ThreadRole;
+pub(crate) use warnings::Warnings;
 
-use super::driver::{
-    CallQueue, CallbackWait, Callbacks, Driver, Election, ElectionHandle, ElectorId, EventSenders,
-    LeaderWork, ReportCallbacks, Reports, ReportsOpen, ThreadRole, WorkFunction,
-};
-use super::error::Error;
-use super::identity::Identity;
-use super::key::{Group, InstanceId};
 use super::leadership::CommonState;
-use super::options::{Options, Timing};
+use super::model::{Error, Group, Identity, InstanceId, Options, Timing};
 use super::store::LeaseStore;
 use crate::panics::locked;
 

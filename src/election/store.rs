@@ -24,8 +24,8 @@ pub use redis::Tls;
 pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
 
-use super::key::Group;
-pub(crate) use super::model::{Action, Answer, EndReason, LeaseOperation};
+use super::model::Group;
+use super::model::{Answer, LeaseOperation};
 pub use crate::redis::Credentials;
 pub(crate) use crate::redis::{CallError, Deadline, Lookups, Waker};
 

@@ -8,8 +8,8 @@ use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
 use super::streak::FailedTerms;
 use super::value::Field;
+use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::{KEPT, RawRecord};
-use crate::election::store::strict::PARKED_PREFIX;
 use crate::election::{GroupKind, Inspection, Leader, render_gauges};
 use crate::redis::shortened;
 

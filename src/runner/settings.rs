@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::Error;
 use super::model::Retention;
-use crate::election::names::warn_if_odd;
+use crate::election::model::names::warn_if_odd;
 
 /// A queue: the stream that has its tasks, and how it is used. All instances that serve it need the same reclaim delay
 /// and `delete_on_ack`.

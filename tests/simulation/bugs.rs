@@ -10,9 +10,8 @@ use super::instance::Instance;
 use super::plan::{Conditions, Nanos, Plan};
 use super::server::{Ask, Server};
 use super::world::run;
-use crate::election::key::InstanceId;
-use crate::election::machine::{Effect, Input, Moment};
-use crate::election::model::{Action, Answer, CountedReplicas, LeaseOperation, ScriptReply};
+use crate::election::model::{Action, Answer, CountedReplicas, InstanceId, LeaseOperation, ScriptReply};
+use crate::election::rules::machine::{Effect, Input, Moment};
 use crate::election::store::Lease;
 use crate::redis::CallError;
 

@@ -11,7 +11,7 @@ use super::chance::{Chance, Delivery, ExtraFault};
 use super::checker::Figures;
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, OldPrimary, PacketFaults, Plan, Settings, Sides};
 use super::world::run;
-use crate::election::options::{Options, RenewErrorPolicy, Strict};
+use crate::election::model::{Options, RenewErrorPolicy, Strict};
 
 /// How much a search has covered.
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::clock::Instant;
-use crate::election::event::Reason;
-use crate::election::key::{Group, InstanceId};
-use crate::election::machine::Machine;
-use crate::election::model::{Action, LeaseOperation};
+use crate::election::model::{Action, Group, InstanceId, LeaseOperation, Reason};
+use crate::election::rules::machine::Machine;
 use crate::election::store::strict::{Evaluation, StrictState};
 
 /// One instance. Each of its lives is a new process with a new id.

@@ -1,6 +1,6 @@
 //! Simulated worlds: the real machine in virtual time, with every fault that the promises cover, and some that they do not.
 //!
-//! The instances run the crate's own [`Machine`](crate::election::machine::Machine). The servers run the model of the
+//! The instances run the crate's own [`Machine`](super::rules::machine::Machine). The servers run the model of the
 //! scripts that `MemoryStore` uses, and [`model`] compares that with the scripts on a real server. Clocks, threads, the
 //! network and replication are simulated ([`world`]), and each step is checked against the promises ([`checker`]). The faults
 //! are drawn from a seed ([`random`]), chosen exhaustively in small worlds ([`explore`]), or listed by hand

@@ -7,12 +7,12 @@ use super::plan::Nanos;
 use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::clock::Instant;
-use crate::election::key::{Group, InstanceId};
-use crate::election::model::{Action, Answer, CountedReplicas, DataSetId, LeaseOperation, Strictness};
+use crate::election::model::{
+    Action, Answer, CountedReplicas, DataSetId, Group, InstanceId, LeaseOperation, Rank, Strictness,
+};
 use crate::election::store::sealed::Open;
 use crate::election::store::strict::StrictState;
 use crate::election::store::{GroupKeys, Lease, RedisStore, Session, StoredTerm};
-use crate::election::succession::Rank;
 use crate::redis::{CallError, Deadline, ErrorClass};
 use crate::server::wait::wait_until;
 use crate::server::{Admin, Reply, Server};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::bugs::Bug;
 use super::chance::Seed;
-use crate::election::options::{Options, RenewErrorPolicy, Strict, Timing};
+use crate::election::model::{Options, RenewErrorPolicy, Strict, Timing};
 use crate::redis::ErrorClass;
 
 /// Virtual nanoseconds since the world began.

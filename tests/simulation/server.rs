@@ -4,8 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use super::plan::{MS, Nanos};
-use crate::election::key::InstanceId;
-use crate::election::model::{Answer, DataSetId, LeaseOperation, PARKED_PREFIX, ScriptReply};
+use crate::election::model::{Answer, DataSetId, InstanceId, LeaseOperation, PARKED_PREFIX, ScriptReply};
 use crate::election::store::{GroupKeys, Lease, ServerState, StoredTerm};
 use crate::redis::{CallError, ErrorClass, Outcome};
 

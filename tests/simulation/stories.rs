@@ -6,7 +6,7 @@ use super::bugs::Bug;
 use super::chance::{Chance, Delivery};
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, OldPrimary, PacketFaults, Plan, Settings, Sides};
 use super::world::run;
-use crate::election::options::{Options, RenewErrorPolicy, Strict};
+use crate::election::model::{Options, RenewErrorPolicy, Strict};
 
 const TTL: Nanos = 1000 * MS;
 /// How long everything takes unless the story says otherwise.

@@ -4,7 +4,7 @@ use super::bugs::Bug;
 use super::chance::{Random, Seed};
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, OldPrimary, Plan, Settings};
 use super::world::{RunResult, run};
-use crate::election::options::Options;
+use crate::election::model::Options;
 
 /// From the promotion until every instance has left the old primary: 1.3 s for the Sentinels, and 500 ms for us.
 const SWITCH: Nanos = 1800 * MS;

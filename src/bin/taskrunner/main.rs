@@ -100,7 +100,7 @@ fn start(line: &[OsString]) -> Result<Args, clap::Error> {
         CliCommand::Campaign(options)
             if matches!(options.format, Format::Json) && env::var_os("RUST_LOG").is_none() =>
         {
-            start_log("warn,taskrunner::election::driver=off");
+            start_log("warn,taskrunner::election::runtime=off");
         }
         _ => start_log("warn"),
     }

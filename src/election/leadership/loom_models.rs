@@ -12,7 +12,7 @@ use loom::thread::{self, JoinHandle};
 
 use super::*;
 use crate::clock::modelled::pass_time_to;
-use crate::election::status::Role;
+use crate::election::model::Role;
 
 const fn at(seconds: u64) -> Instant {
     Instant::from_millis(1000 * seconds)

@@ -17,10 +17,7 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 use super::heartbeat::Heartbeat;
 use super::{CommonState, Leadership};
 use crate::clock::Instant;
-use crate::election::error::{Error, ErrorKind};
-use crate::election::key::Group;
-use crate::election::measurements::Measurements;
-use crate::election::status::{Inspection, Role, Status};
+use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Role, Status};
 use crate::log;
 use crate::panics::caught;
 

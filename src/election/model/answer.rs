@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use super::key::InstanceId;
 use super::strictness::{CountedReplicas, DataSetId, Strictness};
-use crate::election::key::InstanceId;
 
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.
 pub(crate) const PARKED_PREFIX: &str = "hold/";

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::key::{Group, InstanceId};
+use super::rank::Rank;
 use super::strictness::{DataSetId, Strictness};
-use crate::election::key::{Group, InstanceId};
-use crate::election::succession::Rank;
 
 /// The recorded reason for releasing a lease under which nobody was promoted.
 pub(crate) const UNUSED: &str = "unused";

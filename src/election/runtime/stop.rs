@@ -7,9 +7,12 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::Runtime;
+use super::callbacks::HAS_WAITED_FOR_RELEASE;
+use super::calls::CallbackWait;
+use super::driver::PING_LIMIT;
+use super::thread::{Thread, ThreadRole};
 use crate::clock::Instant;
-use crate::election::driver::{CallbackWait, HAS_WAITED_FOR_RELEASE, PING_LIMIT, Thread, ThreadRole};
-use crate::election::error::{Error, ErrorKind};
+use crate::election::model::{Error, ErrorKind};
 use crate::log;
 use crate::panics::locked;
 use crate::redis::Lookups;

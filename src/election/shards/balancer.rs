@@ -12,10 +12,8 @@ use super::assignment::{Placement, assign};
 use super::member::{KnownShard, Member, UNLIMITED};
 use super::probation::{LeaseProbation, WorkProbation};
 use crate::clock::Instant;
-use crate::election::key::{InstanceId, digest};
-use crate::election::machine::ElectionActivity;
-use crate::election::options::Timing;
-use crate::election::status::Leader;
+use crate::election::model::{InstanceId, Leader, Timing, digest};
+use crate::election::rules::machine::ElectionActivity;
 use crate::election::store::membership::{MemberEntry, MembershipReply, MembershipRequest, Texts};
 
 /// The shortest pause between rounds, so that a burst of changes causes only a few.

@@ -12,12 +12,9 @@ use super::coordinator::{Coordinator, ShardsCommand};
 use super::handle::{Shards, check_name};
 use super::state::SharedShards;
 use crate::clock::Instant;
-use crate::election::driver::{CallbackWait, ThreadRole, Warnings, WorkResult};
-use crate::election::error::Error;
-use crate::election::event::Demotion;
 use crate::election::leadership::Leadership;
-use crate::election::options::{RenewErrorPolicy, Strict};
-use crate::election::runtime::{Runtime, Settings, Started};
+use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict};
+use crate::election::runtime::{CallbackWait, Runtime, Settings, Started, ThreadRole, Warnings, WorkResult};
 use crate::election::store::LeaseStore;
 
 /// Configures [`Shards`]; made by [`Shards::builder`].

@@ -11,11 +11,10 @@ use crossbeam_channel::{Receiver, Sender, select};
 use super::balancer::{Balancer, ShardOrder};
 use super::state::SharedShards;
 use crate::clock::Instant;
-use crate::election::driver::{Command, EventSenders, Warnings};
-use crate::election::error::{Error, ErrorKind, Operation};
-use crate::election::event::Event;
-use crate::election::machine::ElectionActivity;
-use crate::election::runtime::Runtime;
+use crate::election::leadership::Event;
+use crate::election::model::{Error, ErrorKind, Operation};
+use crate::election::rules::machine::ElectionActivity;
+use crate::election::runtime::{Command, EventSenders, Runtime, Warnings};
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
 

@@ -11,12 +11,10 @@ use super::builder::ShardsBuilder;
 use super::coordinator::ShardsCommand;
 use super::state::{ShardsStatus, SharedShards};
 use crate::clock::Instant;
-use crate::election::driver::PING_LIMIT;
-use crate::election::error::{Error, ErrorKind};
 use crate::election::leadership::Leadership;
-use crate::election::names::warn_if_odd;
-use crate::election::runtime::{Runtime, Stopper};
-use crate::election::status::Leader;
+use crate::election::model::names::warn_if_odd;
+use crate::election::model::{Error, ErrorKind, Leader};
+use crate::election::runtime::{PING_LIMIT, Runtime, Stopper};
 use crate::election::store::IntoLeaseStore;
 use crate::panics::locked;
 

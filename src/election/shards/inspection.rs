@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use super::member::Member;
 use crate::clock::Instant;
-use crate::election::error::{Error, ErrorKind};
-use crate::election::key::Group;
-use crate::election::status::{INSPECT_LIMIT, Inspection, Leader, inspection, look};
+use crate::election::model::{Error, ErrorKind, Group, INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
 use crate::election::store::{Deadline, IntoLeaseStore, lend_membership, lend_session};
 

@@ -4,11 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::balancer::Holders;
 use crate::clock::Instant;
-use crate::election::error::Error;
 use crate::election::leadership::SharedState;
-use crate::election::measurements::Measurements;
+use crate::election::model::{Error, Measurements, Status};
 use crate::election::runtime::Runtime;
-use crate::election::status::Status;
 use crate::panics::locked;
 
 /// The state of one instance of a sharded group.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::election::key::Group;
+use crate::election::model::Group;
 use crate::redis::{CallError, Lookups};
 
 /// Reads and updates membership records for one thread.

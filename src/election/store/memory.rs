@@ -15,9 +15,9 @@ use super::record::RecordSession;
 use super::strict::StrictState;
 use super::{LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::clock::Instant;
-use crate::election::key::{Group, InstanceId};
-use crate::election::model::{Action, Answer, DataSetId, LeaseOperation, ScriptReply};
-use crate::election::term::LONGEST_TOKEN;
+use crate::election::model::{
+    Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
+};
 use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};

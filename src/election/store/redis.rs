@@ -33,7 +33,7 @@ use super::kept::IdleSessions;
 use super::membership::MembershipSession;
 use super::record::RecordSession;
 use super::{KeptSessions, LeaseStore, Listener, Session, sealed};
-use crate::election::error::Error;
+use crate::election::model::Error;
 use crate::redis::{Credentials, Endpoint, Resolver, Usage};
 
 /// What an election needs of its connections.

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use redis::{Client, ConnectionInfo};
 
 use super::{LeaseStore, RedisStore};
-use crate::election::error::Error;
+use crate::election::model::Error;
 use crate::redis::Endpoint;
 
 /// What an elector can start from: a [`LeaseStore`], a Redis URL, a `redis::Client` or a `redis::ConnectionInfo`.

@@ -10,8 +10,7 @@
 //! A follower's next attempt comes after its `wait` or at the lease's end, whichever is first. An entry lasts that long
 //! plus the follower's ttl, which covers its jitter and its call limit.
 
-use crate::election::succession::Rank;
-use crate::election::term::parse_token;
+use crate::election::model::{Rank, parse_token};
 
 /// How many standbys a group records. `successors.lua` has the same number.
 pub(crate) const SLOTS: usize = 32;

@@ -31,9 +31,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::election::key::Group;
-use crate::election::model::{Action, Answer, DataSetId, LeaseOperation, ScriptReply};
-pub(crate) use crate::election::model::{PARKED_PREFIX, Strictness};
+use crate::election::model::{Action, Answer, DataSetId, Group, LeaseOperation, ScriptReply, Strictness};
 use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
@@ -234,9 +232,7 @@ fn too_few_replicas(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::key::InstanceId;
-    use crate::election::model::HeldLease;
-    use crate::election::succession::Rank;
+    use crate::election::model::{HeldLease, InstanceId, Rank};
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);

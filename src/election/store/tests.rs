@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use super::sealed::Open;
 use crate::clock::Instant;
-use crate::election::key::{Group, InstanceId};
-use crate::election::model::{Action, Answer, HeldLease, LeaseOperation, Strictness};
+use crate::election::model::{
+    Action, Answer, Group, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation, Rank, Strictness,
+};
 use crate::election::store::{Listener, ListenerEvent, MemoryStore, RedisStore, Session};
-use crate::election::succession::Rank;
-use crate::election::term::LONGEST_TOKEN;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 use crate::server::wait::CAP;
 use crate::server::{Reply, Server};

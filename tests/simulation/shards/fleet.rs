@@ -8,11 +8,10 @@ use std::time::Duration;
 use super::super::chance::Seed;
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::clock::Instant;
-use crate::election::event::Reason;
-use crate::election::key::{Group, InstanceId};
-use crate::election::machine::{Effect, ElectionActivity, Input, Machine, Moment};
-use crate::election::model::{Action, DataSetId, LeaseOperation, look};
-use crate::election::options::{Options, RenewErrorPolicy, Timing};
+use crate::election::model::{
+    Action, DataSetId, Group, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing, look,
+};
+use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment};
 use crate::election::shards::balancer::{Balancer, ShardOrder};
 use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
 use crate::election::store::{GroupKeys, ServerState};

@@ -6,7 +6,7 @@ use super::super::chance::Chance;
 use super::super::checker::Cause;
 use super::super::plan::{FaultKind, Nanos, PacketFaults, Sides, millis};
 use super::{Event, SOON, World};
-use crate::election::machine::Input;
+use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
 
 impl<C: Chance> World<'_, C> {

@@ -6,8 +6,7 @@ use super::super::chance::Chance;
 use super::super::plan::{Nanos, nanos};
 use super::super::server::{Ask, GoAsk};
 use super::{Event, GO, Packet, SOON, World};
-use crate::election::key::InstanceId;
-use crate::election::model::{Answer, ScriptReply};
+use crate::election::model::{Answer, InstanceId, ScriptReply};
 use crate::redis::CallError;
 
 /// The Go version's instance.

@@ -4,7 +4,7 @@ use super::super::chance::Chance;
 use super::super::instance::JobCondition;
 use super::super::plan::Nanos;
 use super::World;
-use crate::election::machine::Input;
+use crate::election::rules::machine::Input;
 
 impl<C: Chance> World<'_, C> {
     /// Breaks the instance's running job, and each one that starts before `until`.

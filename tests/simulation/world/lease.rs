@@ -5,8 +5,8 @@ use super::super::checker::Cause;
 use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
-use crate::election::event::Reason;
-use crate::election::succession::{RESERVATION, UNSTABLE_TERMS};
+use crate::election::model::Reason;
+use crate::election::rules::succession::{RESERVATION, UNSTABLE_TERMS};
 
 impl<C: Chance> World<'_, C> {
     /// Changes a server's data, checks what that did to the lease, and replicates the change.

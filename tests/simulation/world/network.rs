@@ -6,10 +6,10 @@ use super::super::instance::Request;
 use super::super::plan::{Conditions, MS, Nanos, PacketFaults, nanos};
 use super::super::server::{Ask, GoAsk};
 use super::{Event, GO, Packet, SOON, World, passing};
-use crate::election::machine::Input;
 use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
+use crate::election::rules::machine::Input;
+use crate::election::rules::succession::HEAD_START;
 use crate::election::store::strict::{ReplicaWait, after_follow_up};
-use crate::election::succession::HEAD_START;
 use crate::redis::{CallError, Outcome};
 
 /// Marks the number of a second request, which follows from the answer to the first.

@@ -3,8 +3,8 @@
 use super::super::chance::Chance;
 use super::super::plan::{FaultKind, MS, Nanos, OldPrimary};
 use super::{Event, Packet, World};
-use crate::election::machine::Input;
 use crate::election::model::ScriptReply;
+use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
 use crate::election::store::strict::ReplicaWait;
 use crate::redis::CallError;

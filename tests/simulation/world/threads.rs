@@ -6,10 +6,8 @@ use super::super::instance::{JobCondition, LastEvent, Proof, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::clock::Instant;
-use crate::election::event::Reason;
-use crate::election::key::InstanceId;
-use crate::election::machine::{Effect, Input, Machine, Moment};
-use crate::election::model::{Action, Answer};
+use crate::election::model::{Action, Answer, InstanceId, Reason};
+use crate::election::rules::machine::{Effect, Input, Machine, Moment};
 
 impl<C: Chance> World<'_, C> {
     /// Delays an event while the instance's driver stands still.

@@ -44,7 +44,7 @@ plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/co
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'
-plant failed-job-keeps-lease one_server 'no working leader' src/election/machine.rs \
+plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine.rs \
     'self.end_term(now, Reason::WorkFailed, out);' '_ = (now, out);'
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
     '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'

@@ -47,7 +47,7 @@ impl Term<'_> {
 
 /// The elector itself logs a failed release.
 pub(super) fn report_unless_logged(error: &Error) {
-    let shows_warnings = log::log_enabled!(target: "taskrunner::election::driver", log::Level::Warn);
+    let shows_warnings = log::log_enabled!(target: "taskrunner::election::runtime", log::Level::Warn);
     if !shows_warnings || error.operation() != Some(Operation::Release) {
         report(&error.to_string());
     }

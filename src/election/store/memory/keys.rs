@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
-use crate::election::key::InstanceId;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply,
-    StrictHolder, Strictness, most_replicas,
+    Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation,
+    PARKED_PREFIX, ScriptReply, StrictHolder, Strictness, most_replicas, next_token,
 };
-use crate::election::succession::RESERVED_RETRY;
-use crate::election::term::{LONGEST_TOKEN, next_token};
+use crate::election::rules::succession::RESERVED_RETRY;
 use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// For a standby's lifetime, a lease without an expiry counts as this long.

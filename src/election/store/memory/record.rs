@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 
 use super::{MemoryConnection, MemoryState, MemoryStore};
-use crate::election::key::Group;
+use crate::election::model::{Action, Answer, Group, LeaseOperation};
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession, ring_field};
-use crate::election::store::{Action, Answer, LeaseOperation};
 use crate::redis::CallError;
 
 /// The fields of each group's record, by lease key.

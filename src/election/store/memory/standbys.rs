@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use crate::election::key::InstanceId;
+use crate::election::model::{InstanceId, Rank};
+use crate::election::rules::succession::{RESERVATION, UNSTABLE_PERIOD, UNSTABLE_TERMS};
 use crate::election::store::standbys::{SLOTS, slot_fields};
-use crate::election::succession::{RESERVATION, Rank, UNSTABLE_PERIOD, UNSTABLE_TERMS};
 
 /// Tells a standby that it should succeed the term with this token. Returns whether it is listening.
 pub(crate) type WakeFunction<'a> = &'a dyn Fn(&InstanceId, u64) -> bool;

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::election::key::InstanceId;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, HeldLease, LeaseOperation, PARKED_PREFIX, ScriptReply,
-    StrictHolder, Strictness,
+    Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
+    ScriptReply, StrictHolder, Strictness, parse_token,
 };
-use crate::election::term::parse_token;
 use crate::log;
 use crate::redis::{CallError, Reply, shortened};
 

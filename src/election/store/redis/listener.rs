@@ -1,8 +1,7 @@
 //! Receives the notifications of groups on Redis.
 
-use crate::election::key::Group;
+use crate::election::model::{Group, parse_token};
 use crate::election::store::{Listener, ListenerEvent};
-use crate::election::term::parse_token;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, PubSubEvent, Subscription, Waker};
 
 #[derive(Debug)]

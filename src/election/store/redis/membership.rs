@@ -3,7 +3,7 @@
 use redis::Value;
 
 use crate::clock::Instant;
-use crate::election::key::Group;
+use crate::election::model::Group;
 use crate::election::store::membership::{
     MemberEntry, MembershipReply, MembershipRequest, MembershipSession,
 };

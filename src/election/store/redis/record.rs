@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use crate::clock::Instant;
-use crate::election::key::Group;
+use crate::election::model::Group;
 use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 

@@ -7,8 +7,8 @@ use redis::Cmd;
 use super::codec::{command, read_reply};
 use super::eviction::take_policy;
 use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
+use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
-use crate::election::succession::HEAD_START;
 use crate::redis::{CallError, Connection, Deadline, Lookups, Outcome, Reply, Request, Waker};
 
 type Replies = Vec<Result<ScriptReply, CallError>>;

@@ -1,6 +1,6 @@
 //! The TLS settings of a store.
 
-use crate::election::error::Error;
+use crate::election::model::Error;
 use crate::redis::TlsSettings;
 
 /// TLS settings: which certificate authorities to trust, and which client certificate to send.

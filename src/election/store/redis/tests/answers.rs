@@ -10,11 +10,8 @@ use redis::{PushKind, Value};
 use super::super::codec::parse_reply;
 use super::super::listener::read_notification;
 use crate::cases::cases;
-use crate::election::key::{Group, InstanceId};
-use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::model::{Action, Answer, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, Rank};
 use crate::election::store::ListenerEvent;
-use crate::election::succession::Rank;
-use crate::election::term::LONGEST_TOKEN;
 use crate::redis::tests::message as read_message;
 use crate::redis::tests::values::value;
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::*;
-use crate::election::succession::Rank;
+use crate::election::model::Rank;
 use crate::rounds::rounds;
 use crate::server::{Reply, Server};
 

@@ -1,9 +1,7 @@
 //! The commands that call the scripts, and the scripts' replies.
 
 use super::*;
-use crate::election::model::Action;
-use crate::election::succession::Rank;
-use crate::election::term::LONGEST_TOKEN;
+use crate::election::model::{Action, LONGEST_TOKEN, Rank};
 
 const WAIT: Duration = Duration::from_secs(6);
 const RANK: &str = "6553509223372036854775808";

@@ -1,0 +1,370 @@
+//! Configures and starts an elector.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Elector;
+use crate::election::leadership::Leadership;
+use crate::election::model::{Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict};
+use crate::election::runtime::{CallbackWait, EventSenders, Runtime, Settings, Started, WorkResult};
+use crate::election::store::LeaseStore;
+
+/// Configures an [`Elector`]; made by [`Elector::builder`].
+///
+/// Every duration is accepted here. [`start`](Builder::start) checks them all.
+#[must_use = "a builder does nothing before start()"]
+pub struct Builder {
+    settings: Settings,
+    kind: GroupKind,
+    priority: i64,
+}
+
+impl Builder {
+    pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
+        Self { settings: Settings::new(store, group), kind: GroupKind::Election, priority: 0 }
+    }
+
+    /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
+    /// about this long. From 100 ms to one day; truncated to whole milliseconds.
+    ///
+    /// Defaults to 5 s.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.settings.options.ttl = ttl;
+        self
+    }
+
+    /// The longest time between two attempts of a follower to win the lease. An instance that was demoted because of an
+    /// error does not contend for this long, unless its term expired under [`RenewErrorPolicy::Retry`]. At least 10 ms.
+    ///
+    /// Defaults to 6 s.
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.settings.options.wait = wait;
+        self
+    }
+
+    /// The longest random delay of renewals and attempts, so that instances do not send them all at the same time.
+    /// Together with the safety margin at most a quarter of ttl.
+    ///
+    /// Defaults to 5 ms.
+    pub fn jitter(mut self, jitter: Duration) -> Self {
+        self.settings.options.jitter = jitter;
+        self
+    }
+
+    /// How long before the lease expires the leader stops claiming it. This covers clocks that run at different rates,
+    /// and gives leader work and [`on_demote`](Self::on_demote) time to stop.
+    /// From a fiftieth to a quarter of ttl.
+    ///
+    /// Defaults to a twentieth of ttl.
+    pub fn safety_margin(mut self, margin: Duration) -> Self {
+        self.settings.options.safety_margin = Some(margin);
+        self
+    }
+
+    /// What the leader does when a renewal fails.
+    ///
+    /// Defaults to [`RenewErrorPolicy::Demote`].
+    pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
+        self.settings.options.renew_error = policy;
+        self
+    }
+
+    /// Prevents a second leader after Redis has lost a lease. [`Strict`] says what that costs.
+    ///
+    /// Defaults to not strict.
+    pub fn strict(mut self, strict: Strict) -> Self {
+        self.settings.options.strict = Some(strict);
+        self
+    }
+
+    /// A name that is shown before the random part of the instance's id. Several instances may have the same name. At
+    /// most 256 bytes, without control characters. The name `hold`, and names that begin with `hold/`, are reserved for
+    /// parked leases.
+    ///
+    /// Defaults to no name.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.settings.identity.name = Some(name.into());
+        self
+    }
+
+    /// Text that others read in [`Leader::metadata`] while this instance leads, and in [`Standby`](crate::election::Standby) while it
+    /// stands by, such as its address. At most 1,024 bytes.
+    ///
+    /// It is stored in Redis and appears in debug logs, so it must not contain secrets.
+    ///
+    /// Defaults to none.
+    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.settings.identity.metadata = Some(metadata.into());
+        self
+    }
+
+    /// Whether this instance contends from the start. With `false`, it only follows the leader until
+    /// [`Elector::set_candidate`] is called.
+    ///
+    /// Defaults to `true`.
+    pub fn candidate(mut self, is_candidate: bool) -> Self {
+        self.settings.is_candidate = is_candidate;
+        self
+    }
+
+    /// Which standby leads next: after a release or an expiry, the one with the highest priority does. A leader is never
+    /// deposed for a better candidate.
+    ///
+    /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
+    /// [The guide](crate::guide::election#choosing-the-next-leader) has the bounds and typical uses.
+    ///
+    /// Defaults to 0.
+    pub fn priority(mut self, priority: i64) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Sets the leader work: code that runs in each term, on a thread of its own, and only while this instance leads.
+    ///
+    /// The work must return when its term ends: use [`Leadership::lost`] or [`Leadership::check`]. The elector waits for
+    /// that, up to the [`grace_period`](Self::grace_period), and releases the lease only then, so that the next leader's
+    /// work does not run at the same time. If the work runs longer, the lease is left to expire, an error of kind
+    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported, and this instance does not contend until the work returns.
+    ///
+    /// If there is a callback for promotions, the work of a term begins when it has returned.
+    ///
+    /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
+    /// returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
+    ///
+    /// Defaults to no work.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "nightly-report")
+    ///     .lead(|leadership| {
+    ///         for page in 1..=3 {
+    ///             println!("page {page}");
+    ///             // Ends the work if another instance may lead.
+    ///             leadership.sleep(Duration::from_millis(10))?;
+    ///         }
+    ///         Ok(())
+    ///     })
+    ///     .start()?;
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
+        self.settings.work = Some(Arc::new(move |_, leadership| work(leadership)));
+        self
+    }
+
+    /// How long the end of a term waits for leader work, [guards](Leadership::hold_release) and
+    /// [callbacks](Self::wait_for_callbacks). May be any value.
+    ///
+    /// Defaults to ttl.
+    pub fn grace_period(mut self, grace_period: Duration) -> Self {
+        self.settings.options.grace_period = Some(grace_period);
+        self
+    }
+
+    /// Takes the lease from a job that hangs: an instance leads only while its job calls [`Leadership::alive`] at least
+    /// this often. The job's own time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
+    ///
+    /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
+    /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
+    /// contends again one `wait` after the clean-up.
+    ///
+    /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
+    /// from its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
+    /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
+    ///
+    /// All threads of a job share one heartbeat. If a thread's sleep should count, call `alive()` on that thread, too.
+    /// The sleep of any other thread is ignored once the job evidently runs elsewhere, so that it cannot excuse a hang.
+    /// A hang in a thread pool goes unnoticed while the leader work sleeps, because the pool may just be idle.
+    ///
+    /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo")
+    ///     .heartbeat(Duration::from_secs(30))
+    ///     .lead(|leadership| {
+    ///         loop {
+    ///             // One step of the work, which may take 30 s.
+    ///             leadership.alive();
+    ///             leadership.sleep(Duration::from_secs(60))?;
+    ///         }
+    ///     })
+    ///     .start()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn heartbeat(mut self, max_silence: Duration) -> Self {
+        self.settings.options.max_silence = Some(max_silence);
+        self
+    }
+
+    /// Sets a callback for promotions. It should start the job on another thread, and return.
+    ///
+    /// If it panics, the term fails and another instance takes over. A job that it starts should hold a
+    /// [guard](Leadership::hold_release), so that a panic there does the same, and pass its errors to [`Leadership::fail`].
+    ///
+    /// One thread calls this and [`on_demote`](Self::on_demote), in pairs and in order. Neither is called for a term whose
+    /// lease may already be another's when its turn comes. Any callback may call [`Elector::step_down`] and
+    /// [`Elector::stop`].
+    ///
+    /// Defaults to no callback.
+    ///
+    /// # Examples
+    ///
+    /// Give a callback that needs the elector a weak reference. The elector owns the callback, so with a strong reference
+    /// neither would ever be dropped.
+    ///
+    /// ```
+    /// use std::sync::{Arc, OnceLock, Weak};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let cell: Arc<OnceLock<Weak<Elector>>> = Arc::default();
+    /// let cell_of_callback = Arc::clone(&cell);
+    /// let elector = Elector::builder(MemoryStore::new(), "demo")
+    ///     .on_promote(move |leadership| {
+    ///         // Waits, because the promotion can come before the cell is set below.
+    ///         let elector = cell_of_callback.wait().upgrade();
+    ///         println!("token {} of {:?}", leadership.token(), elector.map(|elector| elector.status()));
+    ///     })
+    ///     .start()?;
+    /// let elector = Arc::new(elector);
+    /// cell.set(Arc::downgrade(&elector)).expect("set once");
+    /// elector.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn on_promote(mut self, mut callback: impl FnMut(Leadership) + Send + 'static) -> Self {
+        self.settings.callbacks.on_promote = Some(Box::new(move |_, leadership| callback(leadership)));
+        self
+    }
+
+    /// Sets a callback for demotions. It should stop what [`on_promote`](Self::on_promote) has started.
+    ///
+    /// The release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
+    /// shorter, and then goes ahead. A slower clean-up is reported as an [`Overrun`](crate::election::ErrorKind::Overrun), with the
+    /// settings that would cover it.
+    ///
+    /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is reported, too. Until it
+    /// returns, [`Elector::health`] fails, and this instance does not contend. [`Elector::wait_for_leadership`] and
+    /// [`Elector::run`] keep waiting meanwhile.
+    ///
+    /// [`Elector::stop`] waits for this callback, so a job that it joins must call [`Leadership::step_down`] instead.
+    ///
+    /// Defaults to no callback.
+    pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
+        self.settings.callbacks.on_demote = Some(Box::new(move |_, demotion| callback(demotion)));
+        self
+    }
+
+    /// Changes how long a release waits for [`on_promote`](Self::on_promote) and [`on_demote`](Self::on_demote).
+    ///
+    /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
+    /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
+    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. An `on_demote` that panics
+    /// never finishes its clean-up, so [`Elector::health`] fails and this instance does not lead again.
+    ///
+    /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
+    /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call
+    /// [`Leadership::step_down`] instead.
+    ///
+    /// With `false`, the callbacks only notify. They delay no release, are never reported as slow, and are also called for
+    /// terms that have long ended, unless they fall more than 256 calls behind.
+    ///
+    /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
+    pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
+        self.settings.callbacks.wait = CallbackWait::explicit(waits);
+        self
+    }
+
+    /// Sets a callback that is called once for each term that this instance learns of, including its own and the one in
+    /// progress at the start. It runs on the thread of [`on_error`](Self::on_error), after the `on_promote` and
+    /// `on_demote` of earlier events have returned.
+    ///
+    /// A short term can go unnoticed. To learn when there is no leader, use [`Elector::events`] or [`Elector::status`].
+    ///
+    /// Defaults to no callback.
+    pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
+        self.settings.report_callbacks.on_new_leader = Some(Box::new(callback));
+        self
+    }
+
+    /// Sets a callback for errors.
+    ///
+    /// It has its own thread, so that no demotion waits for it, and can run at the same time as `on_promote` or `on_demote`.
+    /// While 256 errors wait for it, further ones are only logged and counted.
+    ///
+    /// Defaults to no callback.
+    pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
+        self.settings.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
+        self
+    }
+
+    #[cfg(feature = "runner")]
+    pub(crate) fn kind(self, kind: GroupKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    #[cfg(feature = "runner")]
+    pub(crate) fn has_leader_work(&self) -> bool {
+        self.settings.work.is_some()
+    }
+
+    /// Checks the timing options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](crate::election::ErrorKind::Permanent) if one is invalid.
+    pub fn validate(&self) -> Result<(), Error> {
+        self.settings.options.check()?;
+        Group::new(&self.settings.group)?;
+        self.settings.identity.check()
+    }
+
+    /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
+    /// reports an error and tries again.
+    ///
+    /// # Errors
+    ///
+    /// - [`Permanent`](crate::election::ErrorKind::Permanent) if the URL or the client's settings are invalid, or an option
+    ///   breaks a rule. The message names the rule.
+    /// - [`System`](crate::election::ErrorKind::System) if the system refuses a thread or a file descriptor.
+    pub fn start(self) -> Result<Elector, Error> {
+        let is_candidate = self.settings.is_candidate;
+        let Started { runtime, stopper, .. } = Runtime::start(self.settings)?;
+        let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
+        let (senders, receivers) = EventSenders::new();
+        let election = runtime
+            .add(group, Arc::default(), senders, |it| it.candidate(is_candidate).priority(self.priority));
+        Ok(Elector { stopper, runtime, election, receivers })
+    }
+}
+
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder")
+            .field("group", &self.settings.group)
+            .field("name", &self.settings.identity.name)
+            .field("options", &self.settings.options)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::election::{Elector, MemoryStore};
+
+    #[test]
+    fn validate_refuses_an_empty_group() {
+        let is_valid = |group| Elector::builder(MemoryStore::new(), group).validate().is_ok();
+        assert_eq!(["", "job"].map(is_valid), [false, true]);
+    }
+}

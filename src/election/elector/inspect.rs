@@ -1,0 +1,90 @@
+//! Looks at an election, or asks its leader to resign, without taking part.
+
+use crate::clock::Instant;
+use crate::election::model::{
+    Action, Error, Group, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, Operation, inspection, look,
+};
+use crate::election::store::{IntoLeaseStore, lend_session};
+use crate::redis::Deadline;
+
+/// Asks a store who leads a group, without taking part in the election. Blocks for at most 2 s.
+///
+/// # Errors
+///
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) for an empty group.
+///
+/// # Examples
+///
+/// ```
+/// use taskrunner::election::{MemoryStore, inspect};
+///
+/// let found = inspect(&MemoryStore::new(), "demo")?;
+/// assert_eq!(found.leader, None);
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Inspection, Error> {
+    let store = &*store.as_store()?;
+    let group = Group::new(group)?;
+    let mut session = lend_session(store).map_err(Error::session)?;
+    let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+    inspection(&group, session.execute_one(look(&group), &deadline))
+}
+
+/// Asks the leader of a group to step down, wherever it runs. Blocks for at most 2 s.
+///
+/// The leader learns this with its next renewal, at most about half a ttl later. Then it steps down as by
+/// [`Elector::step_down`](crate::election::Elector::step_down), and does not contend for one `wait`. Returns the leader that was
+/// asked, or `None` if nobody leads.
+///
+/// # Errors
+///
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if the leader is an instance of the Go version, which
+/// cannot be asked.
+///
+/// # Examples
+///
+/// ```
+/// use taskrunner::election::{Elector, MemoryStore, resign};
+///
+/// let store = MemoryStore::new();
+/// let elector = Elector::builder(store.clone(), "demo").start()?;
+/// elector.wait_for_leadership(None)?;
+/// let asked = resign(&store, "demo")?.expect("somebody leads");
+/// assert_eq!(asked.id, elector.id());
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+pub fn resign(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Option<Leader>, Error> {
+    resign_to(store, group, "")
+}
+
+/// As [`resign`], and the standby with this [id](crate::election::Standby::id) comes before all others, whatever its priority.
+///
+/// That is only advice. If no such standby answers in time, another instance leads, so check with [`inspect`].
+///
+/// # Errors
+///
+/// As [`resign`].
+pub fn resign_to(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    id: &str,
+) -> Result<Option<Leader>, Error> {
+    let store = &*store.as_store()?;
+    let group = Group::new(group)?;
+    let mut session = lend_session(store).map_err(Error::session)?;
+    let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+    let question = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
+    let answer = session.execute_one(question, &deadline);
+    let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
+    match inspection(&group, Ok(answer))?.leader {
+        Some(Leader { id, token: None, .. }) => {
+            let message = format!(
+                "{id}, which leads group {:?}, is an instance of the Go version and cannot be asked to step down; \
+                 stop it instead",
+                group.name(),
+            );
+            Err(Error::misconfigured(Operation::Resign, message))
+        }
+        leader => Ok(leader),
+    }
+}

@@ -1,0 +1,217 @@
+//! Runs the user's Redis commands only while a term is current.
+
+use std::time::Duration;
+
+use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
+
+use super::Leadership;
+use crate::election::model::Error;
+
+use crate::clock::Instant;
+use crate::log;
+use crate::lua::lua;
+
+const SCRIPT: &str = lua!("election/store/redis/scripts/fenced_write.lua");
+
+/// Lua's stack holds about 8,000 values. A longer command would fail after the ones before it had run.
+const MOST_ARGUMENTS: usize = 7000;
+
+/// Runs Redis commands on your own connection, atomically and only while a term is current.
+///
+/// [The guide](crate::guide::fenced_writes) has an example and compares the two kinds of fence.
+#[derive(Clone, Debug)]
+pub struct Fence {
+    leadership: Leadership,
+    /// The key with the highest token. Without one, the lease decides.
+    key: Option<String>,
+}
+
+impl Fence {
+    /// A fence for data in the lease's database, and in a cluster also in its slot.
+    ///
+    /// No command runs after the term has lost the lease.
+    ///
+    /// A term from [`Leadership::for_test`] or a [`MemoryStore`](crate::election::MemoryStore) has no lease in Redis. Its fence
+    /// checks the term in this process, and then sends the commands as a plain pipeline, so the two are not atomic; see
+    /// [Testing](crate::guide::testing#fenced-writes).
+    #[must_use]
+    pub fn by_lease(leadership: &Leadership) -> Self {
+        Self { leadership: leadership.clone(), key: None }
+    }
+
+    /// A fence for data on any server. `key` stores the highest token that has passed.
+    ///
+    /// No command runs after a later term has used the same key. The key must be in the data's slot, and must belong to
+    /// one group or shard alone.
+    #[must_use]
+    pub fn by_key(leadership: &Leadership, key: impl Into<String>) -> Self {
+        Self { leadership: leadership.clone(), key: Some(key.into()) }
+    }
+
+    /// Checks the fence and runs the commands in one script. Returns their replies as [`Pipeline::query`] does.
+    ///
+    /// `keys` lists the keys that the commands use, as for any Redis script. The call normally takes one round trip,
+    /// and only the connection's own timeouts limit it. If the server lacks the lease, the call also asks the elector,
+    /// which takes at most 6 s.
+    ///
+    /// Leader work, guarded code and awaited callbacks can still write during the grace period, so that they can save a last
+    /// checkpoint. A loop must therefore call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
+    ///
+    /// # Errors
+    ///
+    /// - [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term is over or the fence rejects it. No command has
+    ///   run, and an instance that still considered itself the leader steps down.
+    /// - [`Transient`](crate::election::ErrorKind::Transient) if the connection failed, or the server is unavailable or is not
+    ///   the primary [after a failover](crate::guide::fenced_writes#after-a-failover). The term goes on, so reconnect.
+    ///   The commands may have run.
+    /// - [`Permanent`](crate::election::ErrorKind::Permanent) if a command is invalid, or the replies do not convert to `T`. The
+    ///   first command that fails ends the script, and Redis does not undo the ones before it.
+    ///
+    /// An error of the `redis` crate is available as the [`source`](std::error::Error::source).
+    pub fn query<T: FromRedisValue>(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        keys: &[&str],
+        commands: &Pipeline,
+    ) -> Result<T, Error> {
+        if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
+            return Err(Error::not_leading(self.leadership.token()));
+        }
+        let words = words(commands)?;
+        let mut run = |mode: &str, own_keys: &[&str], remaining: Duration| {
+            let mut call = redis::cmd("EVAL");
+            call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
+            call.arg(mode).arg(self.leadership.token()).arg(remaining.as_millis());
+            for command in &words {
+                call.arg(command.len()).arg(command);
+            }
+            call.query(connection).map_err(Error::fenced_write)
+        };
+        let reply = match (&self.key, self.leadership.group().filter(|group| !group.is_in_memory())) {
+            (Some(key), _) => run("key", &[key], Duration::ZERO),
+            (None, Some(group)) => {
+                self.run_by_lease(|remaining| run("lease", &[group.lease(), group.term()], remaining))
+            }
+            (None, None) => return self.run_without_script(connection, commands),
+        };
+        match reply? {
+            Value::Nil => Err(self.rejected()),
+            Value::Array(replies) if !commands.is_empty() => {
+                let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
+                commands.query(&mut Replay(replies)).map_err(Error::fenced_write)
+            }
+            reply => T::from_redis_value(reply).map_err(|error| Error::fenced_write(error.into())),
+        }
+    }
+
+    /// Like [`query`](Self::query), but discards the replies.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`query`](Self::query).
+    pub fn exec(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        keys: &[&str],
+        commands: &Pipeline,
+    ) -> Result<(), Error> {
+        self.query(connection, keys, commands)
+    }
+
+    /// Runs the script, and tells a lost lease from a connection to the wrong server.
+    fn run_by_lease(&self, mut run: impl FnMut(Duration) -> Result<Value, Error>) -> Result<Value, Error> {
+        let (sent_at, remaining) = (Instant::now(), self.leadership.lease_remaining());
+        let mut reply = run(remaining)?;
+        // A lease outlasts its term. One that ends sooner has missed a renewal, unless the call was merely slow.
+        if let Value::Int(left) = reply
+            && Duration::from_millis(left.unsigned_abs()) + sent_at.elapsed() >= remaining
+        {
+            reply = run(Duration::ZERO)?;
+        }
+        match reply {
+            Value::SimpleString(_) if self.leadership.holds_lease() != Some(true) => Err(self.rejected()),
+            Value::SimpleString(status) if status == "NO_GROUP" => Err(Error::fenced_elsewhere()),
+            Value::SimpleString(_) | Value::Int(_) => Err(Error::fenced_on_old_primary()),
+            reply => Ok(reply),
+        }
+    }
+
+    /// For a term whose lease is not in Redis. A plain pipeline is what a mock connection can answer.
+    fn run_without_script<T: FromRedisValue>(
+        &self,
+        connection: &mut dyn ConnectionLike,
+        commands: &Pipeline,
+    ) -> Result<T, Error> {
+        if self.leadership.holds_lease() == Some(false) {
+            return Err(self.rejected());
+        }
+        if commands.is_empty() {
+            return T::from_redis_value(Value::Array(Vec::new()))
+                .map_err(|error| Error::fenced_write(error.into()));
+        }
+        commands.query(connection).map_err(Error::fenced_write)
+    }
+
+    /// The error ends the leader work quietly, so an instance that kept its lease would lead without working.
+    fn rejected(&self) -> Error {
+        let token = self.leadership.token();
+        let cause = match &self.key {
+            Some(key) => {
+                format!("{key:?} has a higher token, from a later term or from another group or shard")
+            }
+            None => {
+                "the server does not have its lease, which has expired, was deleted or was lost in a failover"
+                    .to_owned()
+            }
+        };
+        if self.leadership.is_valid() {
+            self.leadership.step_down();
+            log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
+        }
+        Error::fence_rejected(token, &cause)
+    }
+}
+
+/// The words of each command. Fails if the script could not run one of them.
+fn words(commands: &Pipeline) -> Result<Vec<Vec<&[u8]>>, Error> {
+    let mut all = Vec::new();
+    for command in commands.cmd_iter() {
+        let length = command.args_iter().len();
+        if !(1..=MOST_ARGUMENTS).contains(&length) {
+            return Err(Error::options(format!(
+                "a fenced command has {length} arguments, but must have from 1 to {MOST_ARGUMENTS}"
+            )));
+        }
+        let words = command.args_iter().map(|argument| match argument {
+            Arg::Simple(word) => Ok(word),
+            _ => Err(Error::options("a fenced command cannot use cursor_arg; pass the cursor with arg")),
+        });
+        all.push(words.collect::<Result<_, _>>()?);
+    }
+    Ok(all)
+}
+
+/// Hands the script's replies to the pipeline, which alone knows which of them the user has asked to ignore.
+struct Replay(Vec<Value>);
+
+impl ConnectionLike for Replay {
+    fn req_packed_commands(&mut self, _: &[u8], _: usize, _: usize) -> RedisResult<Vec<Value>> {
+        Ok(std::mem::take(&mut self.0))
+    }
+
+    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
+        Ok(self.0.pop().unwrap_or(Value::Nil))
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+
+    fn check_connection(&mut self) -> bool {
+        true
+    }
+
+    fn is_open(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,75 @@
+//! Holds the release of a lease back while the user's code cleans up.
+
+use std::thread;
+
+use super::Leadership;
+use crate::election::model::Error;
+
+/// Holds the release of a term's lease back until it is dropped. Made by [`Leadership::hold_release`].
+///
+/// It can move to another thread. If a panic drops it, the term [fails](Leadership::fail).
+#[derive(Debug)]
+#[must_use = "dropping the guard lets the release go ahead"]
+pub struct ReleaseGuard {
+    leadership: Leadership,
+    /// False for the elector's own guards, and for one that a destructor takes during an earlier panic.
+    fails_on_panic: bool,
+}
+
+impl Leadership {
+    /// Protects work that does not run in [`lead`](crate::election::Builder::lead): the lease is not released until the guard is
+    /// dropped. Does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
+    ///
+    /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
+    /// until all guards are dropped, as it does for leader work. After the
+    /// [`grace_period`](crate::election::Builder::grace_period) it reports an [`Overrun`](crate::election::ErrorKind::Overrun) and lets the
+    /// lease expire. This instance does not contend while a guard of an earlier term exists.
+    ///
+    /// The lease still expires if the store is unreachable, or if a job under a
+    /// [`heartbeat`](crate::election::Builder::heartbeat) hangs. [`lease_remaining`](Self::lease_remaining) says how long is left.
+    ///
+    /// `stop()`, `step_down()` and `set_candidate(false)` wait for the guard, so a thread must drop its guard before it
+    /// calls them. [`Leadership::step_down`] does not wait.
+    ///
+    /// # Errors
+    ///
+    /// [`NotLeading`](crate::election::ErrorKind::NotLeading) once the term has ended. Do not start the work then.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let leadership = elector.wait_for_leadership(None)?;
+    /// for invoice in 1..=3 {
+    ///     let _guard = leadership.hold_release()?;
+    ///     println!("sending invoice {invoice}");
+    /// }
+    /// elector.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
+        match self.shared().try_add_guard(self.token()) {
+            true => Ok(ReleaseGuard { leadership: self.clone(), fails_on_panic: !thread::panicking() }),
+            false => Err(Error::not_leading(self.token())),
+        }
+    }
+}
+
+impl ReleaseGuard {
+    /// A guard for a term that is just beginning. Only the driver may call this, before the machine's next input.
+    pub(crate) fn on_promotion(leadership: &Leadership) -> Self {
+        leadership.shared().add_guard();
+        Self { leadership: leadership.clone(), fails_on_panic: false }
+    }
+}
+
+impl Drop for ReleaseGuard {
+    fn drop(&mut self) {
+        if self.fails_on_panic && thread::panicking() {
+            self.leadership.report_failure(Error::guard_panicked());
+        }
+        self.leadership.shared().remove_guard(self.leadership.token());
+    }
+}

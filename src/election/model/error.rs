@@ -1,0 +1,492 @@
+//! The error of every fallible call, and of [`Event::Error`](crate::election::Event::Error).
+
+mod cause;
+
+use std::convert::Infallible;
+use std::error::Error as StdError;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::causes::with_causes;
+use crate::redis::{CallError, ErrorClass};
+use cause::Cause;
+
+/// What went wrong, where, and (in its message) what to do about it.
+///
+/// Branch on [`kind`](Error::kind). "Somebody else leads" is never an error.
+#[derive(Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    operation: Option<Operation>,
+    /// The callback that panicked, if this reports a panic.
+    panicked: Option<&'static str>,
+    /// Includes the causes, so that showing an error runs no user code.
+    message: Arc<str>,
+    /// Shared, because every subscription gets a clone of the error.
+    source: Option<Arc<Cause>>,
+}
+
+/// What a caller can do about an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The store could not be reached, did not answer in time, or cannot serve just now. The elector tries again.
+    Transient,
+    /// The server is a replica, or another node of the cluster has the group. The elector connects again.
+    WrongNode,
+    /// An option, the URL, a password, a right or a key's type is wrong. The error stays until somebody changes it.
+    Permanent,
+    /// A thread, a callback, a release guard or the leader work had not finished when its time was over.
+    Overrun,
+    /// The caller's timeout is over.
+    Timeout,
+    /// The elector has been stopped.
+    Stopped,
+    /// A callback, the leader work or a job that held a guard has panicked.
+    Panicked,
+    /// The leader's job has returned an error, has called [`fail`](crate::election::Leadership::fail), or has missed its
+    /// [`heartbeat`](crate::election::Builder::heartbeat).
+    Failed,
+    /// This instance does not lead, or its term has ended.
+    NotLeading,
+    /// The system refused a thread, a file descriptor or random bytes.
+    System,
+    /// A thread of the elector has panicked, or a fork has left its threads behind. It never leads again; drop it.
+    Crashed,
+}
+
+/// The store operation that an [`Error`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Looking up the server's name, connecting and logging in. The operation that needed the connection was not sent.
+    Connect,
+    /// Trying to win the lease.
+    Acquire,
+    /// Extending this instance's lease.
+    Renew,
+    /// Deleting this instance's lease.
+    Release,
+    /// Subscribing to release notifications.
+    Subscribe,
+    /// Reading who holds the lease, or a group's record.
+    Look,
+    /// Asking the leader to step down.
+    Resign,
+    /// Recording a run or a due time.
+    Record,
+    /// Updating this instance's membership in a sharded group.
+    Register,
+}
+
+impl Operation {
+    /// The operation's name in the command line's JSON, which is a stable interface.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Acquire => "acquire",
+            Self::Renew => "renew",
+            Self::Release => "release",
+            Self::Subscribe => "wake",
+            Self::Look => "look",
+            Self::Resign => "resign",
+            Self::Record => "record",
+            Self::Register => "register",
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Error {
+    /// What a caller can do about it.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The store operation that failed, if it was one.
+    #[must_use]
+    pub fn operation(&self) -> Option<Operation> {
+        self.operation
+    }
+
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<Arc<str>>) -> Self {
+        Self { kind, operation: None, panicked: None, message: message.into(), source: None }
+    }
+
+    fn with_operation(self, operation: Operation) -> Self {
+        Self { operation: Some(operation), ..self }
+    }
+
+    fn with_source(self, source: impl StdError + Send + Sync + 'static) -> Self {
+        self.with_cause(Cause::Ours(Box::new(source)))
+    }
+
+    fn with_cause(self, cause: Cause) -> Self {
+        Self {
+            message: with_causes(&self.message, cause.error()).into(),
+            source: Some(Arc::new(cause)),
+            ..self
+        }
+    }
+
+    pub(crate) fn options(message: impl Into<Arc<str>>) -> Self {
+        Self::new(ErrorKind::Permanent, message)
+    }
+
+    pub(crate) fn system(
+        message: impl Into<Arc<str>>,
+        source: impl StdError + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(ErrorKind::System, message).with_source(source)
+    }
+
+    /// A session with the store could not be opened.
+    pub(crate) fn session(error: std::io::Error) -> Self {
+        Self::system("could not open a session with the store; too many files may be open", error)
+    }
+
+    pub(crate) fn stopped() -> Self {
+        Self::new(ErrorKind::Stopped, "the elector has been stopped; build a new one to contend again")
+    }
+
+    pub(crate) fn crashed() -> Self {
+        let message =
+            "a thread of the elector has panicked, so this instance never leads again; build a new elector";
+        Self::new(ErrorKind::Crashed, message)
+    }
+
+    pub(crate) fn forked() -> Self {
+        let message = "this process has forked since start(), and a fork copies no threads, so this instance cannot win or renew a lease; \
+             call start() after forking or daemonizing";
+        Self::new(ErrorKind::Crashed, message)
+    }
+
+    pub(crate) fn hangs(group: &str) -> Self {
+        let message = format!(
+            "the thread that decides for group {group:?} hangs, so this instance cannot lead; is the machine overloaded?"
+        );
+        Self::new(ErrorKind::Timeout, message)
+    }
+
+    pub(crate) fn timeout(waited: Duration) -> Self {
+        Self::new(ErrorKind::Timeout, format!("this instance did not become the leader within {waited:?}"))
+    }
+
+    pub(crate) fn not_leading(token: u64) -> Self {
+        Self::new(
+            ErrorKind::NotLeading,
+            format!("the term with token {token} has ended; {}", TermEnded(token)),
+        )
+        .with_source(TermEnded(token))
+    }
+
+    /// Whether an error of leader work only says that the term with this token has ended, however it was wrapped.
+    pub(crate) fn is_end_of_term(error: &(dyn StdError + 'static), token: u64) -> bool {
+        let mut causes = std::iter::successors(Some(error), |&error| error.source());
+        causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
+    }
+
+    pub(crate) fn fence_rejected(token: u64, cause: &str) -> Self {
+        let message = format!("the term with token {token} has ended: {cause}; {}", TermEnded(token));
+        Self { message: message.into(), ..Self::not_leading(token) }
+    }
+
+    /// The elector renews its lease, but the server of a fenced write has an outdated copy.
+    pub(crate) fn fenced_on_old_primary() -> Self {
+        let message = "the fenced write did not run, because its server has missed the lease's renewals, \
+             as the old primary does after a failover; reconnect to the current primary";
+        Self::new(ErrorKind::Transient, message)
+    }
+
+    /// The elector holds its lease, but the database of a fenced write has no trace of the group.
+    pub(crate) fn fenced_elsewhere() -> Self {
+        let message = "the fenced write did not run, because the lease is on another server or in another database; \
+             after a failover, reconnect to the current primary; for data that is kept elsewhere, use Fence::by_key";
+        Self::new(ErrorKind::Transient, message)
+    }
+
+    pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
+        // Redis 6.2 gives every error inside a script the code ERR, and has the real code in the text.
+        let wrapped = error.detail().filter(|detail| detail.starts_with("Error running script"));
+        let code = wrapped.and_then(|detail| detail.split_once(": -")?.1.split(' ').next()).or(error.code());
+        let is_permanent = error.kind() == redis::ErrorKind::Parse
+            || !error.is_io_error()
+                && !matches!(code, Some("READONLY" | "OOM" | "BUSY" | "NOREPLICAS"))
+                && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
+        let message = match code {
+            Some("CROSSSLOT") => {
+                "the fenced write spans several slots; give all keys the tag from Leadership::hash_tag(), \
+                 or use Fence::by_key and one tag of your own"
+            }
+            Some("READONLY" | "MASTERDOWN") => {
+                "the fenced write reached a replica; after a failover, reconnect to the current primary"
+            }
+            Some("NOREPLICAS") => {
+                "the fenced write reached a server with too few replicas; after a failover, reconnect to the current primary"
+            }
+            Some("MOVED") => {
+                "the fenced write reached the wrong node; after a failover or resharding, reconnect to the slot's primary"
+            }
+            _ if error.is_connection_dropped() => {
+                "the fenced write lost its connection; after a failover or restart, reconnect to the current primary"
+            }
+            _ => "the fenced write failed",
+        };
+        Self::new(if is_permanent { ErrorKind::Permanent } else { ErrorKind::Transient }, message)
+            .with_source(error)
+    }
+
+    /// The callback of this name, or the leader work, has panicked.
+    pub(crate) fn panicked(callback: &'static str, panic: &str) -> Self {
+        let error = Self::new(ErrorKind::Panicked, format!("{callback} panicked: {panic}"));
+        Self { panicked: Some(callback), ..error }
+    }
+
+    /// The leader work has returned this error.
+    pub(crate) fn work_failed(error: Box<dyn StdError + Send + Sync>) -> Self {
+        Self::new(ErrorKind::Failed, "the leader work failed").with_cause(Cause::Users(Some(error)))
+    }
+
+    pub(crate) fn silent(max_silence: Duration) -> Self {
+        let message = format!(
+            "the leader work hangs: it has not called alive() within its heartbeat of {max_silence:?}"
+        );
+        Self::new(ErrorKind::Failed, message)
+    }
+
+    pub(crate) fn guard_panicked() -> Self {
+        Self::new(ErrorKind::Panicked, "the leader work panicked while it held a release guard")
+    }
+
+    pub(crate) fn run_abandoned() -> Self {
+        let message = "this instance has no leader work, because run() has panicked; call it again, or stop the elector";
+        Self::new(ErrorKind::Panicked, message)
+    }
+
+    /// An instance's work has repeatedly failed on shards that run well elsewhere.
+    pub(crate) fn keeps_failing(group: &str) -> Self {
+        let message = format!(
+            "the work on this instance keeps failing for shards of group {group:?} that run on other instances, \
+             so it is offered them ever more rarely; the earlier errors of its leader work say why"
+        );
+        Self::new(ErrorKind::Failed, message)
+    }
+
+    /// An instance of a sharded group is not ready in time. `cause` is an error from that time.
+    pub(crate) fn not_ready(group: &str, waited: Duration, cause: Option<Self>) -> Self {
+        let message =
+            format!("this instance has not joined group {group:?} and acquired its shards within {waited:?}");
+        cause.into_iter().fold(Self::new(ErrorKind::Timeout, message), Self::with_source)
+    }
+
+    /// `on_promote` still runs. `next` says what happens only after it.
+    pub(crate) fn callback_blocks(next: &str, since: Duration) -> Self {
+        let message = format!(
+            "on_promote has not returned within {since:.1?}, and {next} only then; \
+             run a long job with lead() or on its own thread"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    /// The callback of this name has held up a clean-up for longer than the grace period.
+    pub(crate) fn callback_stuck(callback: &str, token: u64, since: Duration) -> Self {
+        let message = format!(
+            "{callback} has not returned {since:.1?} after the term with token {token} ended, so the job may run twice; \
+             this instance does not contend until it returns; run a long job with lead() or on its own thread, \
+             and raise grace_period for a long clean-up"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    pub(crate) fn dropped_by_panic() -> Self {
+        Self::new(ErrorKind::Panicked, "the thread that owned the elector panicked")
+    }
+
+    /// Whether this reports a panic of the callback of this name.
+    pub(crate) fn is_panic_of(&self, callback: &str) -> bool {
+        self.panicked == Some(callback)
+    }
+
+    pub(crate) fn work_runs_already(token: u64) -> Self {
+        let message = format!(
+            "leader work runs already under token {token}; use either lead() or one call of run() at a time"
+        );
+        Self::new(ErrorKind::Permanent, message)
+    }
+
+    /// The leader work, or else a guard, has outlived its grace period.
+    pub(crate) fn overrun(token: u64, since: Duration, is_guarded: bool) -> Self {
+        let message = match is_guarded {
+            true => format!(
+                "a callback or release guard under token {token} has not finished {since:.1?} after its term ended; \
+                 this instance does not contend until it does",
+            ),
+            false => format!(
+                "the leader work under token {token} still runs {since:.1?} after its term ended; \
+                 this instance does not contend until it returns",
+            ),
+        };
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    /// Threads still run at the end of a stop. `running` says what each of them does, and `stop_error` what else went wrong.
+    pub(crate) fn threads_left(group: &str, running: &[&str], stop_error: Option<Self>) -> Self {
+        let mut kinds: Vec<&str> = running.to_vec();
+        kinds.dedup();
+        let message = format!(
+            "stopped the elector of group {group:?}, but {} of its threads did not end in time: {} still running",
+            running.len(),
+            kinds.join(", "),
+        );
+        let error = Self::new(ErrorKind::Overrun, message);
+        match stop_error {
+            Some(source) => error.with_source(source),
+            None => error,
+        }
+    }
+
+    /// A lease is left to expire. Without a token, an unanswered acquire may or may not have won it. `error` is why the
+    /// last release failed.
+    pub(crate) fn unreleased(
+        group: &str,
+        token: Option<u64>,
+        expires_in: Duration,
+        work_runs: bool,
+        is_guarded: bool,
+        error: Option<CallError>,
+    ) -> Self {
+        let (kind, why) = match &error {
+            _ if work_runs && is_guarded => {
+                (ErrorKind::Overrun, "a callback or release guard has not finished")
+            }
+            _ if work_runs => (ErrorKind::Overrun, "its leader work still runs"),
+            Some(error) => (error.class().into(), "the release failed"),
+            None => (ErrorKind::Transient, "the store did not answer in time"),
+        };
+        let message = match token {
+            Some(token) => format!(
+                "the lease of group {group:?} with token {token} was not released, because {why}; \
+                 it expires within {expires_in:?}",
+            ),
+            None => format!(
+                "an unanswered attempt may have won the lease of group {group:?}, which was not released, because {why}; \
+                 it would expire within {expires_in:?}",
+            ),
+        };
+        let unreleased = Self::new(kind, message).with_operation(Operation::Release);
+        match error {
+            Some(error) => unreleased.with_source(error),
+            None => unreleased,
+        }
+    }
+
+    /// An operation on the lease of this group failed.
+    pub(crate) fn store(operation: Operation, group: &str, error: CallError) -> Self {
+        let action = match operation {
+            Operation::Connect => "connect to the store of",
+            Operation::Acquire => "acquire the lease of",
+            Operation::Renew => "renew the lease of",
+            Operation::Release => "release the lease of",
+            Operation::Subscribe => "subscribe to the release notifications of",
+            Operation::Look => "look up the leader of",
+            Operation::Resign => "ask the leader to step down in",
+            Operation::Record => "record the run of",
+            Operation::Register => "update the membership of",
+        };
+        Self::new(error.class().into(), format!("could not {action} group {group:?}"))
+            .with_operation(operation)
+            .with_source(error)
+    }
+
+    /// Reading something other than the leader failed. `action` is followed by the group.
+    pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
+        Self::new(error.class().into(), format!("could not {action} group {group:?}"))
+            .with_operation(Operation::Look)
+            .with_source(error)
+    }
+
+    pub(crate) fn listing(error: CallError) -> Self {
+        Self::new(error.class().into(), "could not list the groups")
+            .with_operation(Operation::Look)
+            .with_source(error)
+    }
+
+    /// The store answered, but somebody has to change what the answer shows.
+    pub(crate) fn misconfigured(operation: Operation, message: String) -> Self {
+        Self::options(message).with_operation(operation)
+    }
+}
+
+/// The source of a `NotLeading` error, with the term's token. Wrappers such as a boxed `anyhow::Error` hide the type of
+/// the error that they contain, but pass on its source.
+#[derive(Debug, PartialEq)]
+struct TermEnded(u64);
+
+impl fmt::Display for TermEnded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("stop its work")
+    }
+}
+
+impl StdError for TermEnded {}
+
+/// Lets calls that take a store also take a URL, whose conversion can fail.
+impl From<Infallible> for Error {
+    fn from(never: Infallible) -> Self {
+        match never {}
+    }
+}
+
+impl From<ErrorClass> for ErrorKind {
+    fn from(class: ErrorClass) -> Self {
+        match class {
+            ErrorClass::Transient => Self::Transient,
+            ErrorClass::WrongNode => Self::WrongNode,
+            ErrorClass::Permanent => Self::Permanent,
+        }
+    }
+}
+
+/// The message and its causes in one line.
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// The same text, because a program whose `main` returns the error prints this.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.source.as_ref()?.error()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::Outcome;
+
+    #[test]
+    fn an_error_names_the_act_the_object_and_the_cause_once_each() {
+        let cause = CallError::new(Outcome::Refused, ErrorClass::Permanent, "NOPERM this user may not");
+        let error = Error::store(Operation::Renew, "demo", cause);
+        assert_eq!(error.kind(), ErrorKind::Permanent);
+        assert_eq!(error.operation(), Some(Operation::Renew));
+        let text = "could not renew the lease of group \"demo\": NOPERM this user may not";
+        assert_eq!((error.to_string(), format!("{error:?}")), (text.to_owned(), text.to_owned()));
+    }
+}

@@ -1,0 +1,84 @@
+//! The end of a term, and its reasons.
+
+use std::fmt;
+
+use crate::clock::Instant;
+
+/// The end of a term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Demotion {
+    /// The token of the term that ended.
+    pub token: u64,
+    /// Why it ended.
+    pub reason: Reason,
+    /// Since when `is_leader()` has been false. This is the deadline itself if the reason is
+    /// [`Expired`](Reason::Expired).
+    pub at: Instant,
+    /// When the leader work must have ended, because another instance can lead soon after that. If the lease was
+    /// [lost](Reason::Lost), one can lead already.
+    pub deadline: Instant,
+}
+
+/// Why a term ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Reason {
+    /// No renewal was answered before the deadline.
+    Expired,
+    /// The store said that this term no longer holds the lease.
+    Lost,
+    /// A renewal failed, and the policy is [`RenewErrorPolicy::Demote`](crate::election::RenewErrorPolicy::Demote).
+    RenewError,
+    /// The program asked for it.
+    SteppedDown,
+    /// Somebody has asked this group's leader to step down: see [`resign`](crate::election::resign).
+    Resigned,
+    /// The leader's job has not called [`alive`](crate::election::Leadership::alive) for longer than
+    /// [`heartbeat`](crate::election::Builder::heartbeat) permits.
+    Silent,
+    /// The leader's job failed: leader work returned an error, the job called [`fail`](crate::election::Leadership::fail), or there was a
+    /// panic in leader work, in `on_promote`, under a guard or on the thread that owned the elector. A job that cannot
+    /// start because a callback is stuck has failed, too.
+    WorkFailed,
+    /// The elector was stopped.
+    Stopped,
+}
+
+impl Reason {
+    /// The reason's name in the command line's JSON, which is a stable interface.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Lost => "lost",
+            Self::RenewError => "renew_error",
+            Self::SteppedDown => "stepped_down",
+            Self::Resigned => "resigned",
+            Self::Silent => "silent",
+            Self::WorkFailed => "lead_ended",
+            Self::Stopped => "stopped",
+        }
+    }
+
+    /// Whether the job has ended the term by failing or hanging.
+    pub(crate) fn is_failure(self) -> bool {
+        matches!(self, Self::WorkFailed | Self::Silent)
+    }
+}
+
+/// The reason in words.
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Expired => "no renewal was answered in time",
+            Self::Lost => "the lease is gone",
+            Self::RenewError => "a renewal failed",
+            Self::SteppedDown => "stepped down",
+            Self::Resigned => "asked to resign",
+            Self::Silent => "the leader work hangs",
+            Self::WorkFailed => "the leader work failed",
+            Self::Stopped => "stopped",
+        })
+    }
+}

@@ -1,0 +1,267 @@
+//! What an election counts and measures, and how Prometheus reads it.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+use std::time::Duration;
+
+use super::status::Status;
+use crate::log;
+use crate::redis::ErrorClass;
+
+/// The upper bounds of the round trips, in seconds.
+const ROUND_TRIPS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];
+/// The upper bounds of what was left of the lease at a renewal, as a part of ttl.
+const LEASE_LEFT: [f64; 10] = [0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45, 0.5];
+
+/// What an election measures, beside the [`Counters`](crate::election::Counters) in its status.
+#[derive(Clone, Debug)]
+pub(crate) struct Measurements {
+    transient_failures: u64,
+    permanent_failures: u64,
+    failed_terms: u64,
+    silent_terms: u64,
+    round_trips: Histogram<12>,
+    lease_left: Histogram<10>,
+}
+
+impl Default for Measurements {
+    fn default() -> Self {
+        let (round_trips, lease_left) = (Histogram::new(ROUND_TRIPS), Histogram::new(LEASE_LEFT));
+        Self {
+            transient_failures: 0,
+            permanent_failures: 0,
+            failed_terms: 0,
+            silent_terms: 0,
+            round_trips,
+            lease_left,
+        }
+    }
+}
+
+impl Measurements {
+    /// The store has answered a request after this time.
+    pub(crate) fn answered(&mut self, round_trip: Duration) {
+        self.round_trips.observe(round_trip.as_secs_f64());
+    }
+
+    /// A request to the store has failed.
+    pub(crate) fn failed(&mut self, class: ErrorClass) {
+        match class {
+            ErrorClass::Permanent => self.permanent_failures += 1,
+            ErrorClass::Transient | ErrorClass::WrongNode => self.transient_failures += 1,
+        }
+    }
+
+    /// A term has ended because its job failed or hung.
+    pub(crate) fn term_failed(&mut self, has_hung: bool) {
+        if has_hung { self.silent_terms += 1 } else { self.failed_terms += 1 }
+    }
+
+    /// A renewal came when this much of the lease was left.
+    pub(crate) fn renewed(&mut self, left: Duration, ttl: Duration) {
+        self.lease_left.observe(left.as_secs_f64() / ttl.as_secs_f64());
+    }
+
+    /// Adds the measurements of another election.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.transient_failures += other.transient_failures;
+        self.permanent_failures += other.permanent_failures;
+        self.failed_terms += other.failed_terms;
+        self.silent_terms += other.silent_terms;
+        self.round_trips.add(&other.round_trips);
+        self.lease_left.add(&other.lease_left);
+    }
+
+    /// In the text format of Prometheus.
+    pub(crate) fn render(&self, group: &str, status: &Status, dropped_errors: u64) -> String {
+        // The name, the label and the values are those of client-go.
+        let leads = usize::from(status.token.is_some());
+        self.render_with(
+            group,
+            status,
+            dropped_errors,
+            &[("leader_election_master_status", "Whether this instance leads: 1 or 0.", leads)],
+        )
+    }
+
+    /// Renders these gauges (name, help, value), and then the metrics that electors and shards have in common.
+    pub(crate) fn render_with(
+        &self,
+        group: &str,
+        status: &Status,
+        dropped_errors: u64,
+        gauges: &[(&str, &str, usize)],
+    ) -> String {
+        let mut text = MetricsText { text: String::new(), group: escaped(group) };
+        for (name, help, value) in gauges {
+            text.family(name, "gauge", help);
+            text.sample(name, "", value);
+        }
+        text.family("leader_election_terms_total", "counter", "Terms in which this instance has led.");
+        text.sample("leader_election_terms_total", "", status.counters.promotions);
+        let name = "leader_election_failed_terms_total";
+        text.family(name, "counter", "Terms that ended because their job failed or hung.");
+        text.sample(name, ",reason=\"failed\"", self.failed_terms);
+        text.sample(name, ",reason=\"hung\"", self.silent_terms);
+        let name = "leader_election_dropped_messages_total";
+        text.family(
+            name,
+            "counter",
+            "Messages that a slow on_error, or the process's slow logger, has missed.",
+        );
+        text.sample(name, ",to=\"on_error\"", dropped_errors);
+        text.sample(name, ",to=\"log\"", log::dropped());
+        text.family("leader_election_renewals_total", "counter", "Successful renewals of the lease.");
+        text.sample("leader_election_renewals_total", "", status.counters.renewals);
+        text.family(
+            "leader_election_failures_total",
+            "counter",
+            "Failed requests to the store. Those of kind permanent need somebody to change a setting.",
+        );
+        text.sample("leader_election_failures_total", ",kind=\"transient\"", self.transient_failures);
+        text.sample("leader_election_failures_total", ",kind=\"permanent\"", self.permanent_failures);
+        text.family(
+            "leader_election_failing_seconds",
+            "gauge",
+            "For how long all requests to the store have failed. 0 if the last one has succeeded.",
+        );
+        let failing = status.failing_since.map_or(0.0, |since| since.elapsed().as_secs_f64());
+        text.sample("leader_election_failing_seconds", "", failing);
+        let help = "Time from a request to the store until its answer.";
+        text.histogram("leader_election_round_trip_seconds", help, &self.round_trips);
+        let help = "The part of the lease's ttl that was left at each renewal. Usually a half.";
+        text.histogram("leader_election_lease_left_ratio", help, &self.lease_left);
+        text.text
+    }
+}
+
+/// Renders gauges (name, help, value) of a group.
+pub(crate) fn render_gauges<'a>(
+    group: &str,
+    gauges: impl Iterator<Item = (&'a str, &'a str, f64)>,
+) -> String {
+    let mut text = MetricsText { text: String::new(), group: escaped(group) };
+    for (name, help, value) in gauges {
+        text.family(name, "gauge", help);
+        text.sample(name, "", value);
+    }
+    text.text
+}
+
+/// Renders a group's standbys from their number for each name, metadata and priority.
+pub(crate) fn render_standbys(group: &str, counts: &BTreeMap<(String, String, i64), usize>) -> String {
+    let mut text = MetricsText { text: String::new(), group: escaped(group) };
+    let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
+    text.family("taskrunner_group_standbys", "gauge", help);
+    text.sample("taskrunner_group_standbys", "", counts.values().sum::<usize>());
+    text.family(
+        "taskrunner_group_standby_instances",
+        "gauge",
+        "Standbys by name, metadata and any priority.",
+    );
+    for ((name, metadata, priority), count) in counts {
+        let mut labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(name), escaped(metadata));
+        labels.extend((*priority != 0).then(|| format!(",priority=\"{priority}\"")));
+        text.sample("taskrunner_group_standby_instances", &labels, count);
+    }
+    text.text
+}
+
+/// Counts values by their size.
+#[derive(Clone, Debug)]
+struct Histogram<const N: usize> {
+    bounds: [f64; N],
+    /// How many values were at most as large as each bound, and larger than the one before.
+    counts: [u64; N],
+    count: u64,
+    sum: f64,
+}
+
+impl<const N: usize> Histogram<N> {
+    fn new(bounds: [f64; N]) -> Self {
+        Self { bounds, counts: [0; N], count: 0, sum: 0.0 }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(count, other)| *count += other);
+        self.count += other.count;
+        self.sum += other.sum;
+    }
+
+    fn observe(&mut self, value: f64) {
+        if let Some(bucket) = self.bounds.iter().position(|bound| value <= *bound) {
+            self.counts[bucket] += 1;
+        }
+        self.count += 1;
+        self.sum += value;
+    }
+}
+
+struct MetricsText {
+    text: String,
+    /// As the value of a label.
+    group: String,
+}
+
+impl MetricsText {
+    fn family(&mut self, name: &str, kind: &str, help: &str) {
+        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a String takes everything");
+    }
+
+    fn sample(&mut self, name: &str, more_labels: &str, value: impl fmt::Display) {
+        let group = &self.group;
+        writeln!(self.text, "{name}{{name=\"{group}\"{more_labels}}} {value}")
+            .expect("a String takes everything");
+    }
+
+    fn histogram<const N: usize>(&mut self, name: &str, help: &str, histogram: &Histogram<N>) {
+        self.family(name, "histogram", help);
+        let (bucket, mut count) = (format!("{name}_bucket"), 0);
+        for (bound, further) in histogram.bounds.iter().zip(histogram.counts) {
+            count += further;
+            self.sample(&bucket, &format!(",le=\"{bound}\""), count);
+        }
+        self.sample(&bucket, ",le=\"+Inf\"", histogram.count);
+        self.sample(&format!("{name}_sum"), "", histogram.sum);
+        self.sample(&format!("{name}_count"), "", histogram.count);
+    }
+}
+
+/// A label's value may have any character, but three of them need a backslash.
+fn escaped(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_metric_is_there_from_the_start_and_counts() {
+        let (mut measured, mut status) = (Measurements::default(), Status::default());
+        let text = measured.render("a \"b\"", &status, 0);
+        assert!(text.contains("\nleader_election_master_status{name=\"a \\\"b\\\"\"} 0\n"), "{text}");
+        assert!(
+            text.contains("\nleader_election_failures_total{name=\"a \\\"b\\\"\",kind=\"permanent\"} 0\n")
+        );
+        measured.answered(Duration::from_millis(1));
+        measured.answered(Duration::from_secs(9));
+        measured.renewed(Duration::from_millis(480), Duration::from_secs(1));
+        measured.failed(ErrorClass::Transient);
+        status.token = Some(7);
+        let text = measured.render("g", &status, 0);
+        for line in [
+            "leader_election_master_status{name=\"g\"} 1",
+            "leader_election_failures_total{name=\"g\",kind=\"transient\"} 1",
+            "leader_election_round_trip_seconds_bucket{name=\"g\",le=\"0.0005\"} 0",
+            "leader_election_round_trip_seconds_bucket{name=\"g\",le=\"0.001\"} 1",
+            "leader_election_round_trip_seconds_bucket{name=\"g\",le=\"2.5\"} 1",
+            "leader_election_round_trip_seconds_bucket{name=\"g\",le=\"+Inf\"} 2",
+            "leader_election_round_trip_seconds_sum{name=\"g\"} 9.001",
+            "leader_election_lease_left_ratio_bucket{name=\"g\",le=\"0.45\"} 0",
+            "leader_election_lease_left_ratio_bucket{name=\"g\",le=\"0.5\"} 1",
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line} is missing in {text}");
+        }
+    }
+}

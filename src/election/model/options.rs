@@ -1,0 +1,406 @@
+//! The options of an election, and the rules between them.
+
+use std::time::Duration;
+
+use super::Strictness;
+use super::error::Error;
+
+/// What the leader does when a renewal fails. If the store answers that the lease is lost, the leader always steps down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RenewErrorPolicy {
+    /// Step down at once, and contend again after `wait`. This is the conservative choice.
+    #[default]
+    Demote,
+    /// Stay the leader, and try again until the deadline of the last successful renewal. If the term expires, contend
+    /// again as soon as the store answers and the other instances have had the first try.
+    Retry,
+}
+
+/// Strict mode: the group never has two leaders, even if Redis loses a lease in a failover, in a restart or by a deleted
+/// key.
+///
+/// Redis acknowledges a write before its replicas have it, and without persistence it forgets all writes in a restart. If
+/// a lease is lost that way, another instance can win it while the first still leads. Strict mode prevents this by two
+/// rules:
+///
+/// - **Quorum.** An attempt or a renewal succeeds only if half of the replicas, rounded up, acknowledge it (`WAIT`) within
+///   an eighth of ttl, and within 1 s.
+/// - **Hold.** If the server's data set has never acknowledged a lease of this group, the lease is first *parked* for the
+///   longest ttl of the group: nobody leads in that time. If a lease vanishes before it expires, it is parked for the
+///   rest of its time.
+///
+/// What it costs:
+///
+/// - Each attempt and each renewal takes one more round trip, from the primary to its replicas. A win takes
+///   another one to the primary.
+/// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a moment end the
+///   term; with [`RenewErrorPolicy::Retry`] the leader has until its deadline.
+/// - The group has no leader for one longest ttl at its first start, after each restart of Redis, and after the
+///   group's cluster slot has moved. The same holds after a failover or a replica's full sync, unless the leader keeps its
+///   term for another longest ttl.
+/// - The Redis user needs the rights to `INFO` and `WAIT`.
+///
+/// If the primary has one more replica than configured, the quorum includes it, so you can add a replica before you remove
+/// an old one. The settings can change in a rolling deploy: `replicas` by one at a time, but not from or to 0, and the longest
+/// ttl as long as it covers every instance's ttl. An instance reports a [`Permanent`](crate::election::ErrorKind::Permanent) error if it
+/// notices another difference from the leader's settings, two extra replicas, or any replica although none is configured.
+/// [The guide](crate::guide::guarantees#adding-and-removing-replicas) has the steps and the assumptions.
+///
+/// # Examples
+///
+/// A primary with two replicas, in a group in which nobody has a ttl above 5 s:
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::election::{Elector, RedisStore, Strict};
+///
+/// let builder = Elector::builder(RedisStore::open("redis://127.0.0.1")?, "my-app-coordinator")
+///     .strict(Strict::replicas(2).longest_ttl(Duration::from_secs(5)));
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Strict {
+    replicas: u32,
+    longest_ttl: Option<Duration>,
+}
+
+impl Strict {
+    /// Strict mode for a primary with this number of replicas, or for a cluster in which each primary has as many. Zero
+    /// is for a server without replicas, which can still lose its data in a restart.
+    #[must_use]
+    pub fn replicas(replicas: u32) -> Self {
+        Self { replicas, longest_ttl: None }
+    }
+
+    /// The longest ttl of any instance of the group. Raise it on all instances before you raise a ttl.
+    ///
+    /// Defaults to this instance's ttl.
+    #[must_use]
+    pub fn longest_ttl(mut self, ttl: Duration) -> Self {
+        self.longest_ttl = Some(ttl);
+        self
+    }
+
+    fn check(&self, ttl: Duration) -> Result<Strictness, Error> {
+        let longest = self.longest_ttl.map_or(ttl, whole_millis);
+        if longest < ttl || longest > LONGEST_TTL {
+            return Err(Error::options(format!(
+                "longest ttl ({longest:?}) must be from ttl ({ttl:?}) to one day ({LONGEST_TTL:?})"
+            )));
+        }
+        if self.replicas > MOST_REPLICAS {
+            let replicas = self.replicas;
+            return Err(Error::options(format!("replicas ({replicas}) must be at most {MOST_REPLICAS}")));
+        }
+        Ok(Strictness { replicas: self.replicas, longest })
+    }
+}
+
+/// The options as the user gave them, unchecked.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) ttl: Duration,
+    pub(crate) wait: Duration,
+    pub(crate) jitter: Duration,
+    pub(crate) safety_margin: Option<Duration>,
+    pub(crate) renew_error: RenewErrorPolicy,
+    pub(crate) grace_period: Option<Duration>,
+    pub(crate) max_silence: Option<Duration>,
+    pub(crate) strict: Option<Strict>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            ttl: Duration::from_secs(5),
+            wait: Duration::from_secs(6),
+            jitter: Duration::from_millis(5),
+            safety_margin: None,
+            renew_error: RenewErrorPolicy::default(),
+            grace_period: None,
+            max_silence: None,
+            strict: None,
+        }
+    }
+}
+
+/// The checked options. Each wait of an election is bounded by one of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Timing {
+    /// How long a lease lasts without renewal, as whole milliseconds.
+    pub(crate) ttl: Duration,
+    /// The longest time between two attempts of a follower.
+    pub(crate) wait: Duration,
+    /// The longest random delay of renewals and attempts.
+    pub(crate) jitter: Duration,
+    /// How long before the lease expires the leader stops claiming it.
+    pub(crate) safety_margin: Duration,
+    /// How long an operation may take, connecting included. A renewal may take until the term's deadline instead: giving up
+    /// earlier would end a term that a late reply can still save.
+    pub(crate) call_limit: Duration,
+    pub(crate) renew_error: RenewErrorPolicy,
+    /// How long the end of a term waits for leader work and guards.
+    pub(crate) grace_period: Duration,
+    /// How long leader work may go without a sign that it goes on, if it must give any.
+    pub(crate) max_silence: Option<Duration>,
+    pub(crate) strict: Option<Strictness>,
+}
+
+const SHORTEST_TTL: Duration = Duration::from_millis(100);
+const LONGEST_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+const SHORTEST_WAIT: Duration = Duration::from_millis(10);
+const SHORTEST_SILENCE: Duration = Duration::from_millis(10);
+/// Practically never. Sums of such waits do not overflow.
+const LONGEST_WAIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+/// More than any server has. The number goes to Redis as an `i32`.
+const MOST_REPLICAS: u32 = 1000;
+const LONGEST_CALL: Duration = Duration::from_secs(2);
+
+impl Options {
+    /// Checks the rules. The error's message has the values and the rule.
+    pub(crate) fn check(&self) -> Result<Timing, Error> {
+        let asked = self.ttl;
+        let ttl = whole_millis(asked);
+        if ttl < SHORTEST_TTL || ttl > LONGEST_TTL {
+            return refuse(format!(
+                "ttl ({asked:?}) must be from {SHORTEST_TTL:?} to one day ({LONGEST_TTL:?})"
+            ));
+        }
+        if self.wait < SHORTEST_WAIT {
+            return refuse(format!("wait ({:?}) must be at least {SHORTEST_WAIT:?}", self.wait));
+        }
+        if let Some(max_silence) = self.max_silence.filter(|it| *it < SHORTEST_SILENCE) {
+            return refuse(format!("heartbeat ({max_silence:?}) must be at least {SHORTEST_SILENCE:?}"));
+        }
+        let safety_margin = self.safety_margin.unwrap_or(ttl / 20);
+        let advice = || match ttl_for(self.safety_margin, self.jitter, ttl) {
+            Some(ttl) => format!("a ttl of {ttl:?} would work"),
+            None => "no ttl fits this safety margin and jitter".to_owned(),
+        };
+        if safety_margin < ttl / 50 || safety_margin > ttl / 4 {
+            return refuse(format!(
+                "safety margin ({safety_margin:?}) must be from a fiftieth ({:?}) to a quarter ({:?}) of ttl ({ttl:?}); {}",
+                ttl / 50,
+                ttl / 4,
+                advice(),
+            ));
+        }
+        if self.jitter.saturating_add(safety_margin) > ttl / 4 {
+            return refuse(format!(
+                "jitter ({:?}) and safety margin ({safety_margin:?}) together must be at most a quarter ({:?}) of ttl ({ttl:?}); {}",
+                self.jitter,
+                ttl / 4,
+                advice(),
+            ));
+        }
+        Ok(Timing {
+            ttl,
+            wait: self.wait.min(LONGEST_WAIT),
+            jitter: self.jitter,
+            safety_margin,
+            call_limit: (ttl / 2).min(LONGEST_CALL),
+            renew_error: self.renew_error,
+            grace_period: self.grace_period.unwrap_or(ttl).min(LONGEST_WAIT),
+            max_silence: self.max_silence,
+            strict: self.strict.map(|strict| strict.check(ttl)).transpose()?,
+        })
+    }
+}
+
+impl Timing {
+    /// How long after a successful renewal was sent the next one is sent, but for the jitter. The rest of the ttl is for its
+    /// reply, and for trying again at least once, which a test in `machine/properties.rs` checks.
+    pub(crate) fn renewal_interval(&self) -> Duration {
+        self.ttl / 2
+    }
+
+    /// How long one renewal may take under [`RenewErrorPolicy::Retry`], so that several fit before the deadline.
+    pub(crate) fn retry_limit(&self) -> Duration {
+        (self.ttl / 6).clamp(Duration::from_millis(20), LONGEST_CALL)
+    }
+
+    /// How long [`Action::Look`](super::Action::Look) may take. A renewal may soon need the same connection.
+    pub(crate) fn look_limit(&self) -> Duration {
+        self.call_limit.min(self.retry_limit())
+    }
+
+    /// How long after a failed renewal the next is sent under [`RenewErrorPolicy::Retry`].
+    pub(crate) fn retry_pause(&self) -> Duration {
+        self.retry_limit() / 4
+    }
+
+    /// How long a release waits for callbacks by default. A lease outlasts its term by this much without any renewal.
+    pub(crate) fn callback_limit(&self) -> Duration {
+        self.safety_margin.min(self.grace_period)
+    }
+
+    /// How long releasing a lease may take: one call limit for the request in flight, and one for the release.
+    pub(crate) fn release_limit(&self) -> Duration {
+        self.call_limit * 2
+    }
+}
+
+/// The ttl closest to `near` that allows this jitter and safety margin, or the default margin.
+pub(crate) fn ttl_for(safety_margin: Option<Duration>, jitter: Duration, near: Duration) -> Option<Duration> {
+    let (shortest, longest) = match safety_margin {
+        Some(margin) => (margin.saturating_add(jitter).saturating_mul(4), margin.saturating_mul(50)),
+        None => (jitter.saturating_mul(5), LONGEST_TTL),
+    };
+    let shortest = whole_millis(shortest.saturating_add(Duration::from_nanos(999_999))).max(SHORTEST_TTL);
+    let longest = whole_millis(longest).min(LONGEST_TTL);
+    (shortest <= longest).then(|| near.clamp(shortest, longest))
+}
+
+fn refuse(message: String) -> Result<Timing, Error> {
+    Err(Error::options(message))
+}
+
+/// Redis counts whole milliseconds, so the deadline must, too.
+fn whole_millis(duration: Duration) -> Duration {
+    duration - Duration::from_nanos(u64::from(duration.subsec_nanos() % 1_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::ErrorKind;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn options(ttl: Duration) -> Options {
+        Options { ttl, jitter: Duration::ZERO, ..Options::default() }
+    }
+
+    #[test]
+    fn the_defaults_are_the_seed_systems() {
+        let timing = Options::default().check().expect("the defaults");
+        assert_eq!(timing.ttl, 5000 * MS);
+        assert_eq!(timing.wait, 6000 * MS);
+        assert_eq!(timing.jitter, 5 * MS);
+        assert_eq!(timing.safety_margin, 250 * MS);
+        assert_eq!(timing.call_limit, 2000 * MS);
+        assert_eq!(timing.grace_period, 5000 * MS);
+        assert_eq!(timing.renew_error, RenewErrorPolicy::Demote);
+    }
+
+    #[test]
+    fn derived_limits_scale_with_ttl() {
+        let timing = |ttl| options(ttl).check().expect("a good ttl");
+        assert_eq!(timing(100 * MS).call_limit, 50 * MS);
+        assert_eq!(timing(100 * MS).retry_limit(), 20 * MS);
+        assert_eq!(timing(3000 * MS).retry_limit(), 500 * MS);
+        assert_eq!(timing(3000 * MS).retry_pause(), 125 * MS);
+        assert_eq!(timing(LONGEST_TTL).retry_limit(), 2000 * MS);
+        assert_eq!(
+            timing(Duration::from_nanos(100_999_999)).ttl,
+            100 * MS,
+            "truncated to whole milliseconds"
+        );
+    }
+
+    #[test]
+    fn every_bad_value_is_refused_with_its_numbers_and_the_rule() {
+        let base = options(1000 * MS);
+        let cases: &[(Options, &[&str])] = &[
+            (options(Duration::ZERO), &["ttl (0ns)", "100ms"]),
+            (options(Duration::from_micros(500)), &["ttl (500µs)", "100ms"]),
+            (options(Duration::from_nanos(99_999_999)), &["ttl (99.999999ms)", "100ms"]),
+            (options(LONGEST_TTL + MS), &["ttl (86400.001s)", "one day (86400s)"]),
+            (options(Duration::MAX), &["ttl (", "one day"]),
+            (Options { max_silence: Some(9 * MS), ..base.clone() }, &["heartbeat (9ms)", "10ms"]),
+            (Options { wait: Duration::ZERO, ..base.clone() }, &["wait (0ns)", "10ms"]),
+            (
+                Options { wait: Duration::from_nanos(9_999_999), ..base.clone() },
+                &["wait (9.999999ms)", "10ms"],
+            ),
+            (
+                Options { safety_margin: Some(Duration::ZERO), ..base.clone() },
+                &["safety margin (0ns)", "20ms", "ttl (1s)"],
+            ),
+            (
+                Options { safety_margin: Some(19 * MS), ..base.clone() },
+                &["safety margin (19ms)", "20ms", "ttl (1s)"],
+            ),
+            (
+                Options { safety_margin: Some(251 * MS), ..base.clone() },
+                &["safety margin (251ms)", "250ms", "ttl (1s)"],
+            ),
+            (
+                Options { safety_margin: Some(Duration::MAX), ..base.clone() },
+                &["safety margin (", "250ms", "ttl (1s)"],
+            ),
+            (
+                Options { jitter: 201 * MS, ..base.clone() },
+                &["jitter (201ms)", "safety margin (50ms)", "250ms"],
+            ),
+            (
+                Options { jitter: Duration::MAX, ..base.clone() },
+                &["jitter (", "safety margin (50ms)", "ttl (1s)"],
+            ),
+            (
+                Options { jitter: MS, safety_margin: Some(250 * MS), ..base.clone() },
+                &["jitter (1ms)", "safety margin (250ms)", "250ms"],
+            ),
+        ];
+        for (options, parts) in cases {
+            let error = options.check().expect_err(&format!("{options:?}"));
+            assert_eq!(error.kind(), ErrorKind::Permanent);
+            for part in *parts {
+                assert!(error.to_string().contains(part), "{error} lacks {part:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_refused_safety_margin_or_jitter_names_a_ttl_that_works() {
+        let cases =
+            [(Some(3000), 5, 12_020), (Some(1250), 5, 5020), (Some(20), 5, 1000), (None, 2000, 10_000)];
+        for (margin, jitter, ttl) in cases {
+            let (safety_margin, jitter, ttl) = (margin.map(|it| it * MS), jitter * MS, ttl * MS);
+            let options = Options { safety_margin, jitter, ..Options::default() };
+            let error = options.check().expect_err("the default ttl does not fit").to_string();
+            assert!(error.ends_with(&format!("a ttl of {ttl:?} would work")), "{error}");
+            Options { ttl, ..options }.check().expect("the named ttl fits");
+        }
+    }
+
+    #[test]
+    fn strict_is_checked_against_ttl() {
+        let strict = |strict: Strict| Options { strict: Some(strict), ..options(1000 * MS) }.check();
+        let checked = |it| strict(it).expect("good settings").strict.expect("it is strict");
+        assert_eq!(checked(Strict::replicas(2)).longest, 1000 * MS, "this instance's ttl");
+        assert_eq!(checked(Strict::replicas(0).longest_ttl(LONGEST_TTL)).longest, LONGEST_TTL);
+        for (replicas, quorum) in [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
+            // With the primary they are more than half of the replicas and the primary.
+            assert_eq!(checked(Strict::replicas(replicas)).quorum(), quorum);
+            assert!(2 * (quorum + 1) > replicas + 1);
+        }
+        for (bad, parts) in [
+            (Strict::replicas(2).longest_ttl(999 * MS), ["longest ttl (999ms)", "ttl (1s)"]),
+            (Strict::replicas(2).longest_ttl(LONGEST_TTL + MS), ["longest ttl (86400.001s)", "one day"]),
+            (Strict::replicas(1001), ["replicas (1001)", "at most 1000"]),
+        ] {
+            let error = strict(bad).expect_err("bad settings");
+            assert_eq!(error.kind(), ErrorKind::Permanent);
+            assert!(parts.iter().all(|part| error.to_string().contains(part)), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_edges_of_the_rules_are_allowed() {
+        let base = options(1000 * MS);
+        for good in [
+            options(SHORTEST_TTL),
+            options(LONGEST_TTL),
+            options(LONGEST_TTL + Duration::from_nanos(999_999)),
+            Options { wait: SHORTEST_WAIT, ..base.clone() },
+            Options { wait: Duration::MAX, ..base.clone() },
+            Options { safety_margin: Some(20 * MS), ..base.clone() },
+            Options { safety_margin: Some(250 * MS), ..base.clone() },
+            Options { jitter: 200 * MS, ..base.clone() },
+        ] {
+            good.check().unwrap_or_else(|e| panic!("{good:?}: {e}"));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The state of an elector, and who leads a group as its store says.
+
+use std::time::Duration;
+
+use super::answer::Answer;
+use super::error::{Error, ErrorKind, Operation};
+use super::key::Group;
+use crate::clock::Instant;
+use crate::redis::CallError;
+
+/// How long an inspection may take.
+pub(crate) const INSPECT_LIMIT: Duration = Duration::from_secs(2);
+
+/// The state of an elector at one moment.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Status {
+    /// What this instance is doing.
+    pub role: Role,
+    /// The token of the present term, while this instance leads.
+    pub token: Option<u64>,
+    /// How long this instance leads if no renewal succeeds. Zero if it does not lead.
+    pub remaining: Duration,
+    /// The last known leader. It is this instance only while this instance leads.
+    pub leader: Option<Leader>,
+    /// The last error, and when it occurred.
+    pub last_error: Option<(Error, Instant)>,
+    /// When the last successful acquire or renew was sent.
+    pub renewed_at: Option<Instant>,
+    /// Since when the store has answered no request, or refused all. `None` if it has answered the last one.
+    pub failing_since: Option<Instant>,
+    /// While leader work, a guard or a callback outlives its grace period: the token of its term, and when that term ended.
+    pub overrun: Option<(u64, Instant)>,
+    /// What has happened since the elector started.
+    pub counters: Counters,
+}
+
+/// What an instance is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Role {
+    /// It tries to win the lease, or waits until it may.
+    #[default]
+    Follower,
+    /// It leads.
+    Leader,
+    /// Its term has ended. It waits for its leader work, guards and callbacks, and releases the lease.
+    Releasing,
+    /// The elector has ended.
+    Stopped,
+}
+
+/// What has happened since an elector started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Terms that began.
+    pub promotions: u64,
+    /// Terms that ended.
+    pub demotions: u64,
+    /// Attempts to win the lease.
+    pub attempts: u64,
+    /// Successful renewals.
+    pub renewals: u64,
+    /// Reported errors.
+    pub errors: u64,
+    /// Release notifications from other instances.
+    pub notifications: u64,
+    #[doc(hidden)]
+    #[deprecated = "use `notifications`"]
+    pub wakes: u64,
+}
+
+impl Counters {
+    #[expect(deprecated)]
+    pub(crate) fn count_notification(&mut self) {
+        self.notifications += 1;
+        self.wakes = self.notifications;
+    }
+}
+
+/// Who holds a lease, as the store says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The instance id, with its name if it was given one.
+    pub id: String,
+    /// The term's token. Instances of the Go version have none, and [`Shards::holder`](crate::election::Shards::holder) knows only
+    /// its own.
+    pub token: Option<u64>,
+    /// What the leader published with [`Builder::metadata`](crate::election::Builder::metadata).
+    pub metadata: Option<String>,
+}
+
+impl Leader {
+    /// The name that the instance was given: the part of its id before the last slash.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.id.rsplit_once('/').map(|(name, _)| name)
+    }
+}
+
+/// The lease of a group, as the store says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The lease key.
+    pub key: String,
+    /// Who holds the lease.
+    pub leader: Option<Leader>,
+    /// How long the lease lasts if it is not renewed. `None` if there is no lease, or if it has no expiry, which no
+    /// instance of ours writes. Without a leader, this is how long the lease is parked; see
+    /// [`Strict`](crate::election::Strict).
+    pub remaining: Option<Duration>,
+}
+
+/// Reads the answer to [`look`](super::look).
+pub(crate) fn inspection(group: &Group, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
+    let key = group.lease().to_owned();
+    match result {
+        Ok(Answer::Held(holding)) => {
+            let leader = holding.leader();
+            let leader = Some(leader).filter(|_| !holding.is_parked());
+            Ok(Inspection { key, leader, remaining: holding.remaining })
+        }
+        Ok(Answer::Vacant) => Ok(Inspection { key, leader: None, remaining: None }),
+        Ok(_) => Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up")),
+        Err(error) => Err(Error::store(Operation::Look, group.name(), error)),
+    }
+}

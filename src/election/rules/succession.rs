@@ -1,0 +1,87 @@
+//! Who should lead next. This is only advice: safety comes from the lease alone. No I/O or clock.
+//!
+//! Each attempt records its instance's [`Rank`] in the list of standbys, and the store acts on that list in two places:
+//!
+//! - A release wakes the best standby that is listening. The others hear of the release after [`HEAD_START`].
+//! - An attempt on a free lease gives way to a better standby, and wakes it. After [`RESERVATION`] it gives way only to
+//!   those that have answered, and after twice that time to nobody.
+//!
+//! An instance lowers its own rank when its job fails, but a restart forgets that. So the store also ignores all ranks while the
+//! last [`UNSTABLE_TERMS`] terms have crashed or failed within [`UNSTABLE_PERIOD`], and chance decides.
+
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::election::model::Rank;
+
+/// How long after the reply to a release the other followers are notified. Woken together, they would slow the successor.
+pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
+/// How long a better standby has to answer. `standbys.lua` has the same number.
+pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
+/// When an instance that has given way tries again. `attempt.lua` has the same number.
+pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
+/// `successors.lua` has the same two numbers.
+pub(crate) const UNSTABLE_TERMS: usize = 5;
+pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_secs(60 * 60);
+/// Long enough for a nightly job to get past several broken machines.
+const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// How long a single failure lowers an instance's rank.
+const SHORTEST_PENALTY: Duration = Duration::from_secs(60);
+
+/// An instance's own rank over time.
+#[derive(Debug, Default)]
+pub(crate) struct Ranking {
+    pub(crate) priority: i64,
+    failures: Option<FailureStreak>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FailureStreak {
+    count: u16,
+    since: Instant,
+    penalty_until: Instant,
+}
+
+impl Ranking {
+    pub(crate) fn rank(&self, now: Instant) -> Rank {
+        Rank::new(self.failures.filter(|it| now < it.penalty_until).map_or(0, |it| it.count), self.priority)
+    }
+
+    /// The penalty grows with the time for which terms have been failing. So it soon outlasts the term of another broken
+    /// instance, and it ends soon after a short outage that made the job fail everywhere.
+    pub(crate) fn term_ended(&mut self, now: Instant, has_failed: bool) {
+        let (count, since) = self.failures.map_or((0, now), |it| (it.count, it.since));
+        let penalty_until =
+            now + LONGEST_PENALTY.min(SHORTEST_PENALTY + now.saturating_duration_since(since));
+        self.failures =
+            has_failed.then_some(FailureStreak { count: count.saturating_add(1), since, penalty_until });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_ranks_sort_as_the_ranks_do() {
+        let priorities = [i64::MIN, -10, -9, 0, 9, 10, i64::MAX - 1, i64::MAX];
+        let ranks =
+            [u16::MAX, 10, 9, 0].map(|failures| priorities.map(|it| Rank::new(failures, it))).concat();
+        assert!(ranks.is_sorted_by(|a, b| a < b && a.to_string() < b.to_string()));
+        assert!(ranks.iter().all(|rank| Rank::parse(&rank.to_string()) == Some(*rank)));
+    }
+
+    #[test]
+    fn a_failure_counts_for_a_minute_plus_the_time_since_the_first_in_a_row() {
+        let (second, mut ranking) = (|it: u64| Instant::from_millis(it * 1000), Ranking::default());
+        for (at, failures, until) in [(0, 1, 60), (1000, 2, 2060)] {
+            ranking.term_ended(second(at), true);
+            assert_eq!(
+                [until - 1, until].map(|it| ranking.rank(second(it))),
+                [Rank::new(failures, 0), Rank::DEFAULT]
+            );
+        }
+        ranking.term_ended(second(1001), false);
+        assert_eq!(ranking.rank(second(1001)), Rank::DEFAULT);
+    }
+}

@@ -1,0 +1,107 @@
+//! What users ask of an election, and how that reaches the driver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::Sender;
+
+use crate::election::leadership::{CommonState, DriverLink, Event, SharedState};
+use crate::election::model::{Error, Group, Inspection};
+
+/// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
+const SEND_LIMIT: Duration = Duration::from_secs(1);
+
+/// An election's number within its driver.
+pub(crate) type ElectionId = u64;
+
+/// What a user asks of an election.
+pub(crate) enum Command {
+    /// Send events there, beginning with the present state.
+    Subscribe(Subscriber),
+    /// Give leadership up, and report when the lease is released. The caller has reported any `failure` itself.
+    StepDown { pause: Duration, failure: Option<Error>, done: Sender<Result<(), Error>> },
+    /// Switch contention on or off, and report when that has taken effect.
+    SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
+    /// Give this term up, or release its lease if it has ended and no guard is left.
+    EndTerm { token: u64 },
+    /// The job of this term has failed.
+    Fail { token: u64, error: Error },
+    /// Ask for permission to run leader work for this term on the caller's thread.
+    StartWork { token: u64, reply: Sender<Result<(), Error>> },
+    /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.
+    WorkReturned { token: u64, failure: Option<Error>, noted: Option<Sender<()>> },
+    /// The last callback of this term has returned.
+    CallbacksReturned { token: u64 },
+    /// Report this error.
+    Report(Error),
+    /// Send this error as an event. The caller has logged and recorded it.
+    Announce(Error),
+    /// Ask the store who leads.
+    Look { done: Sender<Result<Inspection, Error>> },
+    /// End the election.
+    Stop,
+}
+
+/// The sending end of a new subscription.
+///
+/// If it is dropped on its way because the election has stopped, the subscriber still receives [`Event::Stopped`].
+pub(crate) struct Subscriber {
+    sender: Option<Sender<Event>>,
+    shared: Arc<SharedState>,
+}
+
+impl Subscriber {
+    pub(crate) fn new(sender: Sender<Event>, shared: Arc<SharedState>) -> Self {
+        Self { sender: Some(sender), shared }
+    }
+
+    pub(super) fn take(mut self) -> Option<Sender<Event>> {
+        self.sender.take()
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        if let Some(sender) = self.sender.take()
+            && self.shared.has_stopped()
+        {
+            // The channel is empty, so this fails only if nobody listens.
+            sender.try_send(Event::Stopped).ok();
+        }
+    }
+}
+
+/// Sends commands to one election.
+#[derive(Clone)]
+pub(crate) struct Commands(Arc<SendFunction>);
+
+/// Sends a command, or drops it if there is no room for it within the time limit.
+type SendFunction = dyn Fn(Command, Duration) + Send + Sync;
+
+impl Commands {
+    pub(super) fn new(send: impl Fn(Command, Duration) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(send))
+    }
+
+    /// Sends a command. If the driver has ended or is held up, the command is dropped, and with it the channel for its
+    /// answer.
+    pub(crate) fn send(&self, command: Command) {
+        (self.0)(command, SEND_LIMIT);
+    }
+
+    /// Sends a command that must not be lost, however long the driver is held up.
+    ///
+    /// This ends, for a driver that ends closes its inbox.
+    pub(crate) fn send_surely(&self, command: Command) {
+        (self.0)(command, Duration::MAX);
+    }
+
+    /// The shared state of this election, through which its terms reach the driver.
+    pub(crate) fn shared_state(&self, group: Group, common: Arc<CommonState>) -> Arc<SharedState> {
+        let (terms, looks, failures) = (self.clone(), self.clone(), self.clone());
+        let look = Box::new(move |done| looks.send(Command::Look { done }));
+        let fail = Box::new(move |token, error| failures.send_surely(Command::Fail { token, error }));
+        let shared = SharedState::new(move |token| terms.send_surely(Command::EndTerm { token }));
+        Arc::new(shared.with_link(DriverLink { group, look, fail, common }))
+    }
+}

@@ -1,0 +1,352 @@
+//! The channels that events are sent on. Sending never waits for a receiver.
+
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+
+use crate::election::leadership::{Event, Leadership};
+use crate::election::model::{Demotion, Error, Leader};
+
+/// How many events a subscription holds for a slow receiver.
+const EVENTS: usize = 256;
+/// Room for the events that end a subscription: `Missed`, the two that show the present state, and `Stopped`.
+const RESERVE: usize = 4;
+/// A subscription that has dropped this many events is sent `Missed`, and again whenever the number has doubled: only
+/// sending shows whether its receiver was dropped.
+const FIRST_REPORT: u64 = 1 << 12;
+/// Room for these reports.
+const REPORTS: usize = u64::BITS as usize - FIRST_REPORT.trailing_zeros() as usize;
+/// The capacity of a subscription's channel.
+pub(crate) const SUBSCRIPTION_CAPACITY: usize = EVENTS + REPORTS + RESERVE;
+/// With this many subscriptions, and whenever their number has doubled, the dropped ones are removed.
+const FIRST_CLEANUP: usize = 16;
+/// How many errors `on_error` holds.
+const ERRORS: usize = 16;
+
+/// The receivers of the three channels that every elector has.
+#[derive(Clone, Debug)]
+pub(crate) struct EventReceivers {
+    pub(crate) promote: Receiver<Leadership>,
+    pub(crate) demote: Receiver<Demotion>,
+    pub(crate) error: Receiver<Error>,
+}
+
+/// The senders of all channels of one election.
+pub(crate) struct EventSenders {
+    subscriptions: Vec<EventQueue>,
+    /// How many subscriptions cause the next removal of dropped ones.
+    cleanup_at: usize,
+    /// Receives every event, and never waits.
+    forward: Box<dyn FnMut(&Event) + Send>,
+    /// The last `Promoted` or `Demoted`.
+    last_change: Option<Event>,
+    leader: Option<Leader>,
+}
+
+impl EventSenders {
+    pub(crate) fn new() -> (Self, EventReceivers) {
+        let (promote, demote, error) =
+            (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
+        let receivers = EventReceivers {
+            promote: promote.receiver.clone(),
+            demote: demote.receiver.clone(),
+            error: error.receiver.clone(),
+        };
+        let senders = Self::forwarding(move |event| match event {
+            // A promotion outdates an unread demotion, and vice versa.
+            Event::Promoted(leadership) => {
+                demote.clear();
+                promote.push(leadership.clone());
+            }
+            Event::Demoted(demotion) => {
+                promote.clear();
+                demote.push(demotion.clone());
+            }
+            Event::Error(reported) => error.push(reported.clone()),
+            _ => {}
+        });
+        (senders, receivers)
+    }
+
+    /// Passes events to a function instead of an elector's three channels.
+    pub(crate) fn forwarding(forward: impl FnMut(&Event) + Send + 'static) -> Self {
+        let (subscriptions, cleanup_at) = (Vec::new(), FIRST_CLEANUP);
+        Self { subscriptions, cleanup_at, forward: Box::new(forward), last_change: None, leader: None }
+    }
+
+    /// Adds a subscription, which begins with the present state.
+    pub(crate) fn subscribe(&mut self, sender: Sender<Event>) {
+        let mut subscription = EventQueue { sender, dropped: 0, unreported: 0, is_disconnected: false };
+        if let Some(promoted @ Event::Promoted(_)) = &self.last_change {
+            subscription.push(promoted.clone());
+        }
+        subscription.push(Event::LeaderChanged(self.leader.clone()));
+        self.subscriptions.push(subscription);
+        if self.subscriptions.len() >= self.cleanup_at {
+            self.remove_disconnected();
+        }
+    }
+
+    /// Sends all subscriptions the present leader again, which shows which of them were dropped. Without this they would
+    /// pile up while no event occurs.
+    fn remove_disconnected(&mut self) {
+        let present = Event::LeaderChanged(self.leader.clone());
+        for subscription in &mut self.subscriptions {
+            subscription.offer(&present);
+        }
+        self.subscriptions.retain(|subscription| !subscription.is_disconnected);
+        self.cleanup_at = FIRST_CLEANUP.max(2 * self.subscriptions.len());
+    }
+
+    /// Sends an event on all channels that it concerns.
+    pub(crate) fn send(&mut self, event: &Event) {
+        // Subscriptions that are behind get the state from before this event first.
+        self.catch_up();
+        (self.forward)(event);
+        match event {
+            Event::Promoted(_) | Event::Demoted(_) => self.last_change = Some(event.clone()),
+            Event::LeaderChanged(leader) => self.leader.clone_from(leader),
+            Event::Error(_) | Event::Missed { .. } | Event::Stopped => {}
+        }
+        for subscription in &mut self.subscriptions {
+            subscription.offer(event);
+        }
+    }
+
+    /// Whether a subscription has dropped events and was not sent the present state since.
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.subscriptions.iter().any(|subscription| subscription.dropped > 0)
+    }
+
+    /// Sends lagging subscriptions that have room again what they missed, and removes disconnected ones.
+    pub(crate) fn catch_up(&mut self) {
+        self.send_present_state(REPORTS + 2 * RESERVE);
+        self.subscriptions.retain(|subscription| !subscription.is_disconnected);
+    }
+
+    /// Sends the last event, for which every subscription has room.
+    pub(crate) fn send_stopped(&mut self) {
+        self.send_present_state(RESERVE);
+        for subscription in &mut self.subscriptions {
+            subscription.push(Event::Stopped);
+        }
+    }
+
+    /// Sends `Missed` and the present state to lagging subscriptions with at least this much room.
+    fn send_present_state(&mut self, room: usize) {
+        let present = [self.last_change.clone(), Some(Event::LeaderChanged(self.leader.clone()))];
+        for subscription in &mut self.subscriptions {
+            if subscription.dropped > 0 && subscription.room() >= room {
+                subscription.dropped = 0;
+                subscription.report_missed();
+                for event in present.iter().flatten() {
+                    subscription.push(event.clone());
+                }
+            }
+        }
+    }
+}
+
+/// The sending end of one subscription.
+struct EventQueue {
+    sender: Sender<Event>,
+    /// How many events were dropped since the subscription fell behind.
+    dropped: u64,
+    /// How many of them no `Missed` has counted yet.
+    unreported: u64,
+    is_disconnected: bool,
+}
+
+impl EventQueue {
+    /// Sends an event, or drops it if there is no room or an earlier one was dropped.
+    fn offer(&mut self, event: &Event) {
+        if self.dropped == 0 && self.room() > REPORTS + RESERVE {
+            return self.push(event.clone());
+        }
+        self.dropped = self.dropped.saturating_add(1);
+        self.unreported = self.unreported.saturating_add(1);
+        if self.dropped >= FIRST_REPORT && self.dropped.is_power_of_two() {
+            self.report_missed();
+        }
+    }
+
+    fn report_missed(&mut self) {
+        let count = std::mem::take(&mut self.unreported);
+        if count > 0 {
+            self.push(Event::Missed { count });
+        }
+    }
+
+    /// How many events can be sent at least: nobody else sends any.
+    fn room(&self) -> usize {
+        SUBSCRIPTION_CAPACITY.saturating_sub(self.sender.len())
+    }
+
+    /// Sends an event that there is room for. It fails only if the receiver was dropped.
+    fn push(&mut self, event: Event) {
+        self.is_disconnected |= self.sender.try_send(event).is_err();
+    }
+}
+
+/// A channel that drops its oldest entry when it is full.
+struct LatestEntries<T> {
+    sender: Sender<T>,
+    receiver: Receiver<T>,
+}
+
+impl<T> LatestEntries<T> {
+    fn new(capacity: usize) -> Self {
+        let (sender, receiver) = bounded(capacity);
+        Self { sender, receiver }
+    }
+
+    fn push(&self, mut entry: T) {
+        while let Err(TrySendError::Full(refused)) = self.sender.try_send(entry) {
+            // Makes room, unless a receiver has just taken the oldest entry itself.
+            self.receiver.try_recv().ok();
+            entry = refused;
+        }
+    }
+
+    fn clear(&self) {
+        while self.receiver.try_recv().is_ok() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Instant;
+    use crate::election::model::Reason;
+
+    fn demoted(token: u64) -> Event {
+        let at = Instant::from_millis(0);
+        Event::Demoted(Demotion { token, reason: Reason::Lost, at, deadline: at })
+    }
+
+    fn leader(token: u64) -> Event {
+        Event::LeaderChanged(Some(Leader { id: "other".into(), token: Some(token), metadata: None }))
+    }
+
+    /// What a subscription received, shown by its essence.
+    fn received(receiver: &Receiver<Event>) -> Vec<String> {
+        receiver.try_iter().map(|event| shown(&event)).collect()
+    }
+
+    fn shown(event: &Event) -> String {
+        match event {
+            Event::Demoted(demotion) => format!("demoted {}", demotion.token),
+            Event::LeaderChanged(leader) => format!("leader {:?}", leader.as_ref().and_then(|l| l.token)),
+            Event::Missed { count } => format!("missed {count}"),
+            Event::Stopped => "stopped".into(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    fn subscribed() -> (EventSenders, Receiver<Event>) {
+        let (mut senders, _) = EventSenders::new();
+        let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
+        senders.subscribe(sender);
+        assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");
+        (senders, receiver)
+    }
+
+    #[test]
+    fn a_subscription_that_fell_behind_gets_the_missed_count_and_then_the_present_state() {
+        let (mut senders, receiver) = subscribed();
+        for token in 1..=1000 {
+            senders.send(&demoted(token));
+        }
+        senders.send(&leader(7));
+        assert!(senders.is_lagging());
+        let before = received(&receiver);
+        assert_eq!(before.first().map(String::as_str), Some("demoted 1"));
+        assert_eq!(before.len(), EVENTS);
+        senders.catch_up();
+        let missed = 1001 - before.len();
+        assert_eq!(
+            received(&receiver),
+            [format!("missed {missed}"), "demoted 1000".into(), "leader Some(7)".into()]
+        );
+        assert!(!senders.is_lagging());
+        senders.send(&leader(8));
+        assert_eq!(received(&receiver), ["leader Some(8)"]);
+    }
+
+    #[test]
+    fn a_full_subscription_still_has_room_for_its_end() {
+        let (mut senders, receiver) = subscribed();
+        for token in 1..=1000 {
+            senders.send(&demoted(token));
+        }
+        senders.send_stopped();
+        drop(senders);
+        let events = received(&receiver);
+        assert_eq!(events.len(), EVENTS + RESERVE);
+        assert_eq!(events[EVENTS..], ["missed 744", "demoted 1000", "leader None", "stopped"]);
+        assert!(receiver.recv().is_err(), "nothing follows");
+    }
+
+    #[test]
+    fn the_missed_count_comes_before_the_next_event() {
+        let (mut senders, receiver) = subscribed();
+        for token in 1..=300 {
+            senders.send(&demoted(token));
+        }
+        assert_eq!(received(&receiver).len(), EVENTS);
+        senders.send(&demoted(301));
+        assert_eq!(received(&receiver), ["missed 44", "demoted 300", "leader None", "demoted 301"]);
+    }
+
+    #[test]
+    fn a_listener_that_never_reads_has_its_losses_summed_in_few_events() {
+        let (mut senders, receiver) = subscribed();
+        let sent = 100_000;
+        for token in 1..=sent {
+            senders.send(&demoted(token));
+        }
+        senders.send_stopped();
+        let (mut missed, mut rest) = (0, 0);
+        for event in receiver.try_iter() {
+            match event {
+                Event::Missed { count } => missed += count,
+                _ => rest += 1,
+            }
+        }
+        // Beside the events themselves stand the present state and the end.
+        assert_eq!(missed + rest, sent + 3);
+    }
+
+    #[test]
+    fn a_dropped_subscription_is_forgotten_even_if_it_was_full() {
+        let (mut senders, receiver) = subscribed();
+        for token in 1..=1000 {
+            senders.send(&demoted(token));
+        }
+        drop(receiver);
+        for token in 1001..=1000 + FIRST_REPORT {
+            senders.send(&demoted(token));
+        }
+        senders.catch_up();
+        assert!(senders.subscriptions.is_empty());
+    }
+
+    #[test]
+    fn dropped_subscriptions_are_forgotten_also_where_nothing_changes() {
+        let (mut senders, kept) = subscribed();
+        for _ in 0..1000 {
+            let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
+            senders.subscribe(sender);
+            drop(receiver);
+        }
+        assert!(senders.subscriptions.len() <= FIRST_CLEANUP, "{} are kept", senders.subscriptions.len());
+        assert!(received(&kept).iter().all(|event| event == "leader None"), "nothing but the present state");
+    }
+
+    #[test]
+    fn the_newest_entries_stay_and_nobody_waits() {
+        let newest = LatestEntries::new(3);
+        for entry in 0..100 {
+            newest.push(entry);
+        }
+        assert_eq!(newest.receiver.try_iter().collect::<Vec<_>>(), [97, 98, 99]);
+    }
+}

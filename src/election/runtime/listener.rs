@@ -1,0 +1,236 @@
+//! The thread that receives release notifications. They only save time: without it, takeovers come at the lease's end.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
+
+use super::thread::{ElectorId, Thread, ThreadRole};
+use crate::clock::Instant;
+use crate::election::model::{Error, Group};
+use crate::election::store::{Listener, ListenerEvent};
+use crate::log;
+use crate::panics::locked;
+use crate::redis::{CallError, Deadline, ErrorClass, Waker};
+
+/// The first pause after the connection was lost. It doubles with each further failure.
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
+
+enum Change {
+    Add(Group, Duration),
+    Remove(Group),
+    Reconnect,
+    End,
+}
+
+/// The driver's end of the thread.
+pub(super) struct ListenerThread {
+    changes: Sender<Change>,
+    wait: Arc<Wait>,
+}
+
+/// The wait that the thread is in, so that changes can interrupt it.
+struct Wait {
+    deadline: Mutex<Deadline>,
+    waker: Waker,
+}
+
+impl Wait {
+    fn new(waker: Waker) -> Self {
+        Self { deadline: Mutex::new(Deadline::new(Instant::NEVER, &waker)), waker }
+    }
+
+    /// Begins a wait without end. Changes that are sent from now on interrupt it.
+    fn begin(&self) -> Deadline {
+        let deadline = Deadline::new(Instant::NEVER, &self.waker);
+        *locked(&self.deadline) = deadline.clone();
+        deadline
+    }
+
+    /// Ends the wait, unless the thread has taken all changes: it may already be connecting because of the last one.
+    fn interrupt_for(&self, changes: &Sender<Change>) {
+        let deadline = locked(&self.deadline);
+        if !changes.is_empty() {
+            deadline.shorten(Instant::now());
+        }
+    }
+}
+
+impl ListenerThread {
+    pub(super) fn start(
+        elector: ElectorId,
+        listener: Box<dyn Listener>,
+        report: impl Fn(Result<ListenerEvent, CallError>) -> bool + Send + 'static,
+    ) -> Result<(Self, Thread), Error> {
+        let wait = Arc::new(Wait::new(listener.waker()));
+        // Changes are as rare as the beginnings and ends of elections.
+        let (changes, of_thread) = unbounded();
+        let body = ListenerLoop {
+            listener,
+            wait: Arc::clone(&wait),
+            changes: of_thread,
+            report: Box::new(report),
+            groups: Vec::new(),
+            retry_after: Duration::ZERO,
+        };
+        let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
+        Ok((Self { changes, wait }, thread))
+    }
+
+    /// Listens for the releases in a group, too. Without the right to, it tries again after `retry_after`.
+    pub(super) fn add(&self, group: &Group, retry_after: Duration) {
+        self.change(Change::Add(group.clone(), retry_after));
+    }
+
+    pub(super) fn remove(&self, group: &Group) {
+        self.change(Change::Remove(group.clone()));
+    }
+
+    /// Opens a new connection, for the present one may be half open.
+    pub(super) fn reconnect(&self) {
+        self.change(Change::Reconnect);
+    }
+
+    fn change(&self, change: Change) {
+        // This fails only after a panic of the thread, which is logged.
+        self.changes.send(change).ok();
+        self.wait.interrupt_for(&self.changes);
+    }
+}
+
+impl Drop for ListenerThread {
+    /// Ends the thread, whatever it waits for.
+    fn drop(&mut self) {
+        self.change(Change::End);
+    }
+}
+
+/// Passes on what was received, or why nothing is received any more. Returns false if the driver has ended.
+type ReportFunction = dyn Fn(Result<ListenerEvent, CallError>) -> bool + Send;
+
+/// What the thread owns.
+struct ListenerLoop {
+    listener: Box<dyn Listener>,
+    wait: Arc<Wait>,
+    changes: Receiver<Change>,
+    report: Box<ReportFunction>,
+    groups: Vec<Group>,
+    /// The longest of all groups.
+    retry_after: Duration,
+}
+
+impl ListenerLoop {
+    fn run(mut self) {
+        let mut failures = 0_u32;
+        let mut connected_at = Instant::now();
+        loop {
+            // In this order: a change that comes after the look into the channel ends the wait.
+            let deadline = self.wait.begin();
+            match self.changes.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                // It may have ended this wait.
+                Ok(change) if self.apply(&change) => continue,
+                Ok(_) | Err(TryRecvError::Disconnected) => return,
+            }
+            if self.groups.is_empty() {
+                self.listener.reset();
+                match self.changes.recv() {
+                    Ok(change) if self.apply(&change) => continue,
+                    _ => return,
+                }
+            }
+            let event = match self.listener.next(&self.groups, &deadline) {
+                Ok(ListenerEvent::Nothing) => continue,
+                Ok(event) => event,
+                Err(error) => {
+                    log::debug!("release notifications: {error}");
+                    // A connection that breaks at once is no success.
+                    if connected_at.elapsed() > LONGEST_BACKOFF {
+                        failures = 0;
+                    }
+                    let pause = match error.class() {
+                        ErrorClass::Permanent => self.retry_after,
+                        // Random, so that instances do not come back together.
+                        _ => FIRST_BACKOFF
+                            .saturating_mul(1 << failures.min(10))
+                            .min(LONGEST_BACKOFF)
+                            .mul_f64(rand::random()),
+                    };
+                    failures = failures.saturating_add(1);
+                    if !(self.report)(Err(error)) || !self.pause(pause) {
+                        return;
+                    }
+                    continue;
+                }
+            };
+            if matches!(event, ListenerEvent::Listening) {
+                connected_at = Instant::now();
+            }
+            if !(self.report)(Ok(event)) {
+                return;
+            }
+        }
+    }
+
+    /// Returns false if the thread must end.
+    fn apply(&mut self, change: &Change) -> bool {
+        match change {
+            Change::End => return false,
+            Change::Add(group, retry_after) => {
+                self.groups.push(group.clone());
+                self.retry_after = self.retry_after.max(*retry_after);
+            }
+            Change::Remove(group) => {
+                // Only one of them: another election of this driver may belong to the same group.
+                if let Some(at) = self.groups.iter().position(|other| other == group) {
+                    self.groups.remove(at);
+                }
+            }
+            Change::Reconnect => self.listener.reset(),
+        }
+        true
+    }
+
+    /// Waits before the next connection; false if the thread must end.
+    fn pause(&mut self, pause: Duration) -> bool {
+        let until = Instant::now() + pause;
+        loop {
+            match self.changes.recv_timeout(until.saturating_duration_since(Instant::now())) {
+                Ok(change) if self.apply(&change) => {}
+                Err(RecvTimeoutError::Timeout) => return true,
+                Ok(_) | Err(RecvTimeoutError::Disconnected) => return false,
+            }
+        }
+    }
+}
+
+impl Drop for ListenerLoop {
+    /// Reports a panic of the thread, so that nobody waits for notifications that never come.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            log::error!(
+                "the thread that receives release notifications has panicked; takeovers come at the lease's end only"
+            );
+            (self.report)(Err(CallError::not_sent("the listening thread has panicked")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_the_thread_has_already_taken_does_not_interrupt_it() {
+        let (wait, (changes, of_thread)) = (Wait::new(Waker::new().expect("a waker")), unbounded());
+        changes.send(Change::Reconnect).expect("it is sent");
+        of_thread.recv().expect("it is taken");
+        let connecting = wait.begin();
+        wait.interrupt_for(&changes);
+        assert!(connecting.remaining().is_some());
+        changes.send(Change::End).expect("it is sent");
+        wait.interrupt_for(&changes);
+        assert!(connecting.remaining().is_none());
+    }
+}

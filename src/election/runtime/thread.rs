@@ -1,0 +1,159 @@
+//! The threads of an elector. A thread can find out which elector it belongs to, and others can wait for its end with a
+//! time limit.
+
+use std::cell::Cell;
+use std::process;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+
+use crossbeam_channel::{Receiver, bounded};
+
+use crate::deferred::defer_on_this_thread;
+use crate::election::model::Error;
+
+thread_local! {
+    static CURRENT: Cell<Option<(ElectorId, ThreadRole)>> = const { Cell::new(None) };
+    /// Gives the calling thread another process id, since a test cannot fork.
+    #[cfg(test)]
+    pub(crate) static IS_FORKED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Which elector a thread belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ElectorId {
+    number: u64,
+    /// The process that has its threads.
+    process: u32,
+}
+
+/// What a thread does for its elector. It says which calls of the elector would wait for the thread itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ThreadRole {
+    /// The driver, and the threads that talk to the store. They must not wait for the election to go on.
+    Engine,
+    /// Runs leader work. It must not wait for the work to return.
+    LeaderWork,
+    /// Calls callbacks. It must not wait for a callback to return.
+    Callback,
+}
+
+impl ElectorId {
+    /// A new id.
+    pub(crate) fn new() -> Self {
+        static LAST: AtomicU64 = AtomicU64::new(0);
+        Self { number: LAST.fetch_add(1, Ordering::Relaxed), process: process::id() }
+    }
+
+    /// Fails in the child of a fork, where any wait for the elector's threads would be in vain.
+    pub(crate) fn check_process(self) -> Result<(), Error> {
+        let process = process::id();
+        #[cfg(test)]
+        let process = process + u32::from(IS_FORKED.get());
+        if self.process == process { Ok(()) } else { Err(Error::forked()) }
+    }
+
+    /// The calling thread's role, if the thread belongs to this elector.
+    pub(crate) fn role_of_caller(self) -> Option<ThreadRole> {
+        CURRENT.get().filter(|(owner, _)| *owner == self).map(|(_, role)| role)
+    }
+
+    /// Runs `body` with the calling thread in this role.
+    pub(crate) fn run_as<T>(self, role: ThreadRole, body: impl FnOnce() -> T) -> T {
+        /// Restores the thread's role, also when `body` panics.
+        struct Restore(Option<(ElectorId, ThreadRole)>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT.set(self.0);
+            }
+        }
+        let _restore = Restore(CURRENT.replace(Some((self, role))));
+        let _defers = defer_on_this_thread();
+        body()
+    }
+}
+
+/// A thread of an elector.
+#[derive(Debug)]
+pub(crate) struct Thread {
+    pub(crate) role: ThreadRole,
+    handle: JoinHandle<()>,
+    /// Disconnects when the thread's body has ended.
+    ended: Receiver<()>,
+}
+
+impl Thread {
+    /// Spawns a thread. Linux shows 15 bytes of its name.
+    pub(crate) fn spawn(
+        owner: ElectorId,
+        role: ThreadRole,
+        name: &str,
+        body: impl FnOnce() + Send + 'static,
+    ) -> Result<Self, Error> {
+        let (end, ended) = bounded(0);
+        let spawned = thread::Builder::new().name(name.into()).spawn(move || {
+            let _end = end;
+            owner.run_as(role, body);
+        });
+        let handle = spawned.map_err(|error| {
+            let message = format!("could not spawn the thread {name}; the system's limits may be reached");
+            Error::system(message, error)
+        })?;
+        Ok(Self { role, handle, ended })
+    }
+
+    /// A channel that disconnects when the thread's body has ended. [`join`](Self::join) takes no time after that.
+    pub(crate) fn ended(&self) -> Receiver<()> {
+        self.ended.clone()
+    }
+
+    /// Waits for the thread to end.
+    pub(crate) fn join(self) {
+        // A thread that panics reports that itself, by what it drops.
+        self.handle.join().ok();
+    }
+
+    /// Whether the thread's body has ended, so that [`join`](Self::join) takes no time.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended.try_recv().is_err_and(|error| error.is_disconnected())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::server::wait::CAP;
+
+    #[test]
+    fn a_thread_knows_its_owner_and_its_place_and_forgets_them_also_by_a_panic() {
+        let (one, two) = (ElectorId::new(), ElectorId::new());
+        assert_ne!(one, two);
+        assert_eq!(one.role_of_caller(), None);
+        one.run_as(ThreadRole::Callback, || {
+            assert_eq!((one.role_of_caller(), two.role_of_caller()), (Some(ThreadRole::Callback), None));
+            two.run_as(ThreadRole::LeaderWork, || assert_eq!(one.role_of_caller(), None));
+            assert_eq!(one.role_of_caller(), Some(ThreadRole::Callback));
+        });
+        std::panic::catch_unwind(|| one.run_as(ThreadRole::Engine, || panic!("as planned")))
+            .expect_err("panics");
+        assert_eq!(one.role_of_caller(), None);
+    }
+
+    #[test]
+    fn the_end_of_a_thread_shows_also_if_it_panics() {
+        for panics in [false, true] {
+            let (go, gone) = bounded::<()>(0);
+            let body = move || {
+                gone.recv().expect_err("nothing is sent");
+                assert!(!panics, "as planned");
+            };
+            let thread =
+                Thread::spawn(ElectorId::new(), ThreadRole::Callback, "tr-test", body).expect("a thread");
+            assert!(!thread.has_ended());
+            drop(go);
+            assert!(thread.ended().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
+            assert!(thread.has_ended());
+            thread.join();
+        }
+    }
+}
