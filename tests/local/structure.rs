@@ -1,5 +1,5 @@
 //! The structure of `src`: imports point from one layer to those below it, and at most two files import each other in a
-//! circle. In the task queue, only the store talks to Redis, and the model is pure.
+//! circle. In the task queue, only the store talks to Redis, and the model is pure. So are the election's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,6 +11,17 @@ use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
 
 /// From the lowest to the highest. All other modules are for everybody, and use none of these.
 const LAYERS: [&str; 5] = ["redis", "election", "records", "jobs", "runner"];
+
+/// The layers of `election`, from the lowest to the highest.
+const ELECTION_LAYERS: [&[&str]; 7] = [
+    &["model"],
+    &["rules"],
+    &["store"],
+    &["leadership"],
+    &["runtime"],
+    &["elector", "shards"],
+    &["deprecated"],
+];
 
 /// The layers of `runner`, from the lowest to the highest. Only in the first and the last may modules use each other.
 const RUNNER_LAYERS: [&[&str]; 9] = [
@@ -183,10 +194,16 @@ impl Modules {
         &LIBRARY
     }
 
-    /// Lists each use of these paths and names in the selected parts of `runner`.
-    fn uses(&self, is_selected: impl Fn(&str) -> bool, paths: &[&str], names: &[&str]) -> Vec<String> {
+    /// Lists each use of these paths and names in the selected parts of an area.
+    fn uses(
+        &self,
+        area: &str,
+        is_selected: impl Fn(&str) -> bool,
+        paths: &[&str],
+        names: &[&str],
+    ) -> Vec<String> {
         let selected: Vec<_> =
-            self.files.keys().filter(|module| runner_part(module).is_some_and(&is_selected)).collect();
+            self.files.keys().filter(|module| part_of(area, module).is_some_and(&is_selected)).collect();
         assert!(!selected.is_empty(), "no module is selected");
         let mut found = Vec::new();
         for module in selected {
@@ -218,9 +235,9 @@ impl Modules {
     }
 }
 
-/// The child of `runner` that a module belongs to.
-fn runner_part(module: &ModulePath) -> Option<&str> {
-    module.get(1).filter(|_| module[0] == "runner").map(String::as_str)
+/// The child of an area, such as `runner`, that a module belongs to.
+fn part_of<'a>(area: &str, module: &'a ModulePath) -> Option<&'a str> {
+    module.get(1).filter(|_| module[0] == area).map(String::as_str)
 }
 
 /// All modules that can be reached from one by its needs, and theirs.
@@ -260,17 +277,26 @@ fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
 }
 
 #[test]
+fn imports_in_the_election_follow_its_layers() {
+    check_layers("election", &ELECTION_LAYERS);
+}
+
+#[test]
 fn imports_in_the_task_queue_follow_its_layers() {
+    check_layers("runner", &RUNNER_LAYERS);
+}
+
+fn check_layers(area: &str, layers: &[&[&str]]) {
     let layer = |part: &str| {
-        let found = RUNNER_LAYERS.iter().position(|parts| parts.contains(&part));
-        found.unwrap_or_else(|| panic!("add {part:?} to RUNNER_LAYERS"))
+        let found = layers.iter().position(|parts| parts.contains(&part));
+        found.unwrap_or_else(|| panic!("add {part:?} to the layers of {area}"))
     };
     let modules = Modules::of_library();
     for (module, needed) in &modules.needs() {
-        let Some(part) = runner_part(module) else { continue };
+        let Some(part) = part_of(area, module) else { continue };
         let own = layer(part);
-        let may_use_peers = own == 0 || own == RUNNER_LAYERS.len() - 1;
-        for other in needed.iter().filter_map(runner_part).filter(|other| *other != part) {
+        let may_use_peers = own == 0 || own == layers.len() - 1;
+        for other in needed.iter().filter_map(|it| part_of(area, it)).filter(|other| *other != part) {
             assert!(
                 layer(other) < own || (layer(other) == own && may_use_peers),
                 "{module:?} imports from {other:?}"
@@ -289,7 +315,7 @@ fn only_the_store_of_the_task_queue_builds_commands_or_asks_about_a_cluster() {
         "crate::redis::Subscription",
     ];
     let names = ["cmd", "endpoint", "eval", "is_cluster"];
-    assert_eq!(Modules::of_library().uses(|part| part != "store", &paths, &names), [""; 0]);
+    assert_eq!(Modules::of_library().uses("runner", |part| part != "store", &paths, &names), [""; 0]);
 }
 
 #[test]
@@ -311,5 +337,25 @@ fn the_model_of_the_task_queue_has_no_io_clock_or_thread() {
         "Zoned::now",
         "rand",
     ];
-    assert_eq!(Modules::of_library().uses(|part| part == "model", &paths, &["Instant", "elapsed"]), [""; 0]);
+    assert_eq!(
+        Modules::of_library().uses("runner", |part| part == "model", &paths, &["Instant", "elapsed"]),
+        [""; 0]
+    );
+}
+
+#[test]
+fn the_rules_of_the_election_have_no_io_clock_thread_or_randomness() {
+    let paths = [
+        "crate::log",
+        "crossbeam_channel",
+        "Instant::now",
+        "rand",
+        "std::fs",
+        "std::io",
+        "std::net",
+        "std::sync",
+        "std::thread",
+    ];
+    let names = ["Connection", "SystemTime", "elapsed"];
+    assert_eq!(Modules::of_library().uses("election", |part| part == "rules", &paths, &names), [""; 0]);
 }
