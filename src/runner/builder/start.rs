@@ -180,7 +180,7 @@ impl Builder {
                 interrupting,
                 exiting,
                 pool: Pool::default(),
-                last_suspect: Default::default(),
+                suspects: Default::default(),
                 wakeups,
                 counters,
                 health: HealthState::default(),

@@ -33,7 +33,7 @@
 //! | held | [`Transition::Acknowledge`] | ended |
 //! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
 //! | held | [`Transition::DeadLetter`] | dead |
-//! | held | [`Transition::HandBack`], or it has waited too long for a worker | idle |
+//! | held | [`Transition::HandBack`], it has waited too long for a worker, or it is a suspect and must wait | idle |
 //! | held | [`Transition::Abandon`], or the server cannot store its retry or dead letter | idle |
 //! | held | its instance stops, dies, is cut off or loses the reply to the fetch | idle |
 //! | idle | reclaimed; the previous holder ignores a later failure | held |
@@ -102,8 +102,8 @@ pub(crate) enum Transition {
 pub(crate) enum NextInstance {
     /// Any instance, after the reclaim delay.
     AnyAfterDelay,
-    /// Any instance, after this time or the reclaim delay, whichever is shorter.
-    AnyAfter(Duration),
+    /// For a suspect: an instance that has room for one, at once, and any other after this time or the reclaim delay.
+    TakesSuspect(Duration),
     /// Any instance, at once.
     AnyAtOnce,
     /// An instance that knows this task, at once, and any other one after the entry has waited for that.
@@ -116,6 +116,8 @@ pub(crate) struct RetryLimits {
     pub(crate) retries: u32,
     pub(crate) callback_tries: u32,
     pub(crate) callback_pause: Duration,
+    /// Its crashes may be another task's fault, so it can run beyond its last attempt.
+    pub(crate) is_spared: bool,
 }
 
 /// How many crashes a task survives at least. There is a limit because the task may be what kills its processes.
@@ -142,7 +144,7 @@ impl RetryLimits {
     /// Whether a failure of this attempt leads to another.
     pub(crate) fn has_retry(self, counts: &Counts, stores_retry: bool) -> bool {
         let failures = counts.attempts.saturating_sub(if stores_retry { counts.crashes } else { 0 });
-        failures <= self.retries && counts.attempts < self.last_attempt()
+        failures <= self.retries && (self.is_spared || counts.attempts < self.last_attempt())
     }
 
     /// Decides what happens to a task that did not succeed. If it is given up, this calls the callback for failed tasks,
@@ -214,7 +216,8 @@ mod tests {
     use crate::runner::error::ErrorKind;
 
     const LATER: Duration = Duration::from_secs(7);
-    const LIMITS: RetryLimits = RetryLimits { retries: 2, callback_tries: 5, callback_pause: LATER };
+    const LIMITS: RetryLimits =
+        RetryLimits { retries: 2, callback_tries: 5, callback_pause: LATER, is_spared: false };
 
     fn counts(attempts: u32, crashes: u32) -> Counts {
         Counts { attempts, crashes, ..Counts::default() }

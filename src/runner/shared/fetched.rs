@@ -303,7 +303,7 @@ impl FetchedEntry {
         self.batch.is_reclaimed() || self.entry().retried().is_some()
     }
 
-    fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.batch.entries[self.index].state.load(Ordering::Acquire) == RELEASED
     }
 
@@ -340,24 +340,6 @@ impl FetchedEntry {
     /// counts from the last heartbeat.
     pub(crate) fn end_heartbeats(&self) {
         self.batch.end_heartbeats(self.index);
-    }
-}
-
-/// The batch and index of the suspect of a crash that this instance has started last.
-#[derive(Debug, Default)]
-pub(crate) struct LastSuspect(Mutex<(Weak<EntryBatch>, usize)>);
-
-impl LastSuspect {
-    /// Succeeds once the last one is settled or hangs. Until it is settled, a crash would be charged to it.
-    pub(crate) fn try_replace(&self, next: &FetchedEntry, hung_after: Duration) -> bool {
-        let mut slot = locked(&self.0);
-        let last = slot.0.upgrade().map(|batch| FetchedEntry { batch, index: slot.1 });
-        let is_free = last
-            .is_none_or(|last| last.is_settled() || last.run().is_some_and(|run| run.is_hung(hung_after)));
-        if is_free {
-            *slot = (Arc::downgrade(&next.batch), next.index);
-        }
-        is_free
     }
 }
 

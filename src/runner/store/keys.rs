@@ -95,6 +95,11 @@ impl QueueKeys {
         format!("{}:returned", self.group)
     }
 
+    /// The consumer that holds the suspects of a crash while they wait for their turn. No instance fetches as this consumer.
+    pub(super) fn suspects(&self) -> String {
+        format!("{}:suspects", self.group)
+    }
+
     /// The key that names the consumer which searches for entries to reclaim. It is in the stream's slot.
     pub(super) fn search(&self) -> String {
         self.beside_stream("reclaim")

@@ -43,7 +43,7 @@ pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, P
 pub(crate) use delayed::plan::{entry_fields, plan_task};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};
-pub(crate) use fetch::pending::{Claim, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS};
+pub(crate) use fetch::pending::{Claim, ClaimRoom, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS};
 pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use fetch::{READ_BYTES, read_new};
 pub(crate) use inspect::index::SweepCursor;

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::admission::{FAILURE_PAUSE, admit, coalescing_key, is_limited};
 use super::confirm::confirm_for_start;
-use super::crashes::count_start;
+use super::crashes::{count_start, limits_of, take_turn};
 use super::expiry::{Expiry, check_expiry, record_start};
 use super::handler::{Handler, RunError};
 use super::instance::Instance;
@@ -19,9 +19,9 @@ use crate::panics::caught;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    AnyTask, Effects, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance,
-    TaskMessage, TextError, Transition, UniqueLock, belongs_to_other_group, default_backoff, millis,
-    stored_error,
+    AnyTask, Effects, Ending, Entry, FailedTask, FailureKind, MAX_ERROR_CHARS, MIN_CRASHES, NextAttempt,
+    NextInstance, RetryLimits, TaskMessage, TextError, Transition, UniqueLock, belongs_to_other_group,
+    default_backoff, millis, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
@@ -91,12 +91,16 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
     }
     let message = entry.message().ok_or_else(|| "it has no field payload".to_owned());
     let message = message.and_then(TaskMessage::parse);
+    let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
+    let limits = limits_of(instance, queue, entry, handler.map_or(0, Handler::retries));
+    if entry.deliveries > 1 && handler.is_some() && !take_turn(instance, queue, &fetched, limits) {
+        return;
+    }
     let deadline = message.as_ref().ok().and_then(|message| message.expires_at).filter(|_| !entry.has_run());
     if (entry.deliveries > 1 || deadline.is_some()) && !count_start(instance, queue, &fetched) {
         return;
     }
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
-    let handler = message.as_ref().ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let expiry =
         deadline.map_or(Expiry::MayRun, |deadline| check_expiry(instance, queue, &fetched, deadline));
     let admitted = match (handler, &message) {
@@ -135,7 +139,8 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
             .report_of(handler.map(|it| it.task.name()), Error::new(ErrorKind::Cancelled, what));
         return instance.settle(queue, dropped(Ending::Expired, fetched, lock));
     }
-    let result = admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched));
+    let result =
+        admitted.and_then(|_| run_task(instance, queue, handler, message.as_ref(), &fetched, limits));
     let message = message.as_ref().ok();
     let (failure, error) = match result {
         Err(failed) => failed,
@@ -167,7 +172,6 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         }
         _ => failure,
     };
-    let limits = instance.retry_limits(queue, handler.map_or(0, Handler::retries));
     let next = limits.transition(failure, &error, entry.counts(), stores_retry(instance, entry), || {
         call_failed_task_callback(instance, &failed_task(queue, entry, message, &error))
     });
@@ -190,7 +194,8 @@ fn ended(
 ) -> Settlement {
     // An earlier run may have left a checkpoint.
     let may_have_saved = queue.has_records.load(Ordering::Relaxed) && entry.may_have_run();
-    let has_record = entry.run().is_some_and(|run| run.could_expire);
+    let has_record =
+        entry.entry().deliveries > MIN_CRASHES || entry.run().is_some_and(|run| run.could_expire);
     let has_workflow = has_record || !effects.is_empty() || !entry.entry().tag().is_empty() || may_have_saved;
     let is_tracked = ending != Ending::Succeeded
         || has_workflow
@@ -292,6 +297,7 @@ fn run_task<'a>(
     handler: Option<&Handler>,
     message: Result<&'a TaskMessage<'_>, &String>,
     fetched: &FetchedEntry,
+    limits: RetryLimits,
 ) -> Result<Effects, (FailureKind<'a>, Error)> {
     let (entry, counts) = (fetched.entry(), fetched.entry().counts());
     if let Some(given_up) = &counts.given_up {
@@ -311,8 +317,7 @@ fn run_task<'a>(
         return Err((failure, Error::new(ErrorKind::UnknownTask, what)));
     };
     let name = handler.task.name();
-    let limits = instance.retry_limits(queue, handler.retries());
-    if counts.attempts > limits.last_attempt() {
+    if counts.attempts > limits.last_attempt() && !limits.is_spared {
         let what = format!(
             "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
              whether it crashes its process",

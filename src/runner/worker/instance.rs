@@ -13,6 +13,7 @@ use super::metrics::QueueCounters;
 use super::pool::Pool;
 use super::queue::QueueState;
 use super::settlement::{Reassignment, Settlement};
+use super::suspects::RunningSuspects;
 use crate::election::{Elector, Leader};
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
@@ -21,7 +22,7 @@ use crate::runner::model::{
 };
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry, LastSuspect};
+use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
@@ -63,7 +64,7 @@ pub(crate) struct Instance {
     /// Ends all calls and threads.
     pub(crate) exiting: Arc<StopSignal>,
     pub(crate) pool: Pool,
-    pub(crate) last_suspect: LastSuspect,
+    pub(crate) suspects: RunningSuspects,
     pub(crate) timing_reporter: SharedReporter,
     pub(crate) counters: TaskCounters,
     pub(crate) health: HealthState,
@@ -179,7 +180,12 @@ impl Instance {
     /// The limits of a task with this many retries.
     pub(crate) fn retry_limits(&self, queue: &QueueState, retries: u32) -> RetryLimits {
         let callback_pause = queue.store.options.reclaim_delay;
-        RetryLimits { retries, callback_tries: self.settings.failed_task_tries, callback_pause }
+        RetryLimits {
+            retries,
+            callback_tries: self.settings.failed_task_tries,
+            callback_pause,
+            is_spared: false,
+        }
     }
 
     /// Creates the stream and the consumer group, if they do not exist.

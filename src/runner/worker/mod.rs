@@ -39,6 +39,7 @@ mod retry_queue;
 pub(crate) mod returns;
 pub(crate) mod settle;
 mod settlement;
+mod suspects;
 #[cfg(test)]
 mod tests;
 mod throughput;

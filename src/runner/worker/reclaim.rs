@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::crashes::excuse_suspects;
 use super::expiry::uncount_expiring;
 use super::handler::Handler;
 use super::instance::Instance;
@@ -16,10 +17,11 @@ use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, RetryLimits};
+use crate::runner::model::{Entry, RetryLimits, suspect_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
-    BatchSizer, BoundedConnection, Claim, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group, on_one_server,
+    BatchSizer, BoundedConnection, Claim, ClaimRoom, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
+    on_one_server,
 };
 use crate::runner::text::counted;
 
@@ -36,6 +38,10 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
         (Reclaimer::new(instance, queue), ChoreTimer::starting_at(Instant::now()));
     let mut looked_at = Instant::now();
     while !instance.stopping.is_set() {
+        let until_excuse = excuse_suspects(instance, queue);
+        if reclaimer.has_new_turn() {
+            timer.request();
+        }
         let now = Instant::now();
         let has_returned = queue.has_returned.load(Ordering::Relaxed) && queue.takes_entries();
         if timer.next() <= now
@@ -60,11 +66,10 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
         } else {
             STALL / 2
         };
-        if queue
-            .wakeups
-            .of(Topic::EntriesReturned)
-            .wait(&instance.stopping, pause.min(timer.next().saturating_duration_since(now)))
-        {
+        if queue.wakeups.of(Topic::EntriesReturned).wait(
+            &instance.stopping,
+            pause.min(until_excuse).min(timer.next().saturating_duration_since(now)),
+        ) {
             timer.request();
         }
     }
@@ -81,6 +86,10 @@ pub(super) struct Reclaimer<'a> {
     searched_at: Option<Instant>,
     /// The last entry that was reclaimed although no worker was idle.
     extra: Weak<EntryBatch>,
+    /// How many suspects had started here when the next one's turn last came.
+    suspect_starts: u64,
+    /// No claim has asked for a suspect since then.
+    has_unused_turn: bool,
 }
 
 impl<'a> Reclaimer<'a> {
@@ -93,6 +102,8 @@ impl<'a> Reclaimer<'a> {
             sizes: BatchSizer::new(instance.settings.largest_batch().min(MAX_IDS as u32)),
             searched_at: None,
             extra: Weak::new(),
+            suspect_starts: 0,
+            has_unused_turn: false,
         }
     }
 
@@ -106,13 +117,16 @@ impl<'a> Reclaimer<'a> {
         let (instance, queue, longest) = (self.instance, self.queue, self.longest_pause);
         let known = instance.handlers.keys().map(|name| &**name);
         let last = highest_limits(instance, queue).last_attempt();
+        // Only once for each turn, or a suspect that needs a longer gap would keep coming back.
+        let takes_suspect =
+            room > 0 && (std::mem::take(&mut self.has_unused_turn) || instance.suspects.is_empty());
         let claim = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
             let (_turn, confirmation) =
                 (queue.custody.take_turn(connection)?, queue.confirmation(generation));
             let claim = queue.store.claim(
                 connection,
                 &self.consumer,
-                (room, takes_extra),
+                ClaimRoom { entries: room, takes_extra, takes_suspect },
                 longest,
                 last,
                 known.clone(),
@@ -150,6 +164,15 @@ impl<'a> Reclaimer<'a> {
                 )),
             }
         })
+    }
+
+    /// Whether the turn of the next suspect has come since the last call.
+    fn has_new_turn(&mut self) -> bool {
+        let starts = self.instance.suspects.starts_if_open(suspect_gap(self.instance.pool.target(), 0));
+        let is_new =
+            starts.is_some_and(|starts| std::mem::replace(&mut self.suspect_starts, starts) != starts);
+        self.has_unused_turn |= is_new;
+        is_new
     }
 
     /// Entries that were handed back wait for their queue's turn, unless a fetcher may be blocked on empty queues.

@@ -22,7 +22,7 @@ pub(super) fn hand_back(
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
     let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
-    if matches!(to, NextInstance::AnyAfterDelay | NextInstance::AnyAfter(_)) {
+    if *to == NextInstance::AnyAfterDelay {
         entries.iter().for_each(|(id, _)| queue.leave_pending(id));
     }
     match queue.store.return_entries(connection, consumer, to, entries) {

@@ -1,10 +1,11 @@
 //! A crash is charged only to the tasks that had started.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::time::SystemTime;
 
 use rustix::process::{Signal, getpid, kill_process};
-use taskrunner::runner::{DeadLetterFilter, Task};
+use taskrunner::runner::{Cancellation, DeadLetterFilter, Task};
 
 use super::*;
 use crate::support::{Gate, Process, Proxy, test_command};
@@ -100,6 +101,45 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
     assert_eq!(runs.recv_timeout(CAP)?, (0, 1));
     drop(go);
     assert_eq!(runs.recv_timeout(CAP)?, (3 - first, 4));
+    Ok(())
+}
+
+#[test]
+fn suspects_do_not_wait_for_the_end_of_a_long_one() -> TaskResult {
+    let (bench, (started, starts)) = (with_fetched(9, "3"), unbounded());
+    let work = move |context: &Context, number: u32| {
+        started.send(number)?;
+        TaskResult::Ok(context.sleep(if number % 3 == 1 { 9 * CAP } else { Duration::ZERO })?)
+    };
+    // The more workers, the shorter the gap between two suspects.
+    let runner = bench.builder().workers(200).task(Task::new("note").timeout(99 * CAP), work).start()?;
+    let started: Result<BTreeSet<u32>, _> = (0..9).map(|_| starts.recv_timeout(CAP)).collect();
+    assert_eq!(started?, BTreeSet::from_iter(1..=9));
+    wait_until(|| bench.left() == (3, 3));
+    for task in runner.client().inspector().list(STREAM, &TaskQuery::new(TaskState::Running))?.tasks {
+        runner.cancel(&task.id)?;
+    }
+    bench.is_emptied();
+    assert_eq!(bench.server.command(&["KEYS", "*records*"]).list(), []);
+    Ok(())
+}
+
+#[test]
+fn a_suspect_that_waits_for_its_turn_is_listed_cancelled_and_purged_as_waiting() -> TaskResult {
+    let bench = with_fetched(4, "3");
+    let (client, proxy) = (bench.client().connect()?, Proxy::to(&bench.server));
+    let builder = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue());
+    let _runner = builder.task("note", |context: &Context, _: u32| context.sleep(9 * CAP)).start()?;
+    let waiting =
+        || client.inspector().list(STREAM, &TaskQuery::new(TaskState::Waiting)).expect("a page").tasks;
+    wait_until(|| waiting().len() == 3);
+    // This keeps the next one from getting its turn.
+    proxy.refuse(true);
+    proxy.reset_all();
+    assert_eq!(client.stats().map(|stats| (stats.running, stats.waiting))?, (1, 3));
+    assert_eq!(client.cancel(&waiting()[0].id)?, Cancellation::Removed);
+    assert_eq!(client.inspector().purge(STREAM, TaskState::QUEUED, drop)?, 2);
+    proxy.refuse(false);
     Ok(())
 }
 

@@ -14,6 +14,7 @@ mod clock;
 mod expected;
 mod group;
 mod operation;
+mod poison;
 mod process;
 mod test_client;
 

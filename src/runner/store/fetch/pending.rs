@@ -68,6 +68,16 @@ pub(crate) struct ClaimedEntry {
     pub(crate) has_waited: bool,
 }
 
+/// How many entries a claim takes.
+#[derive(Clone, Copy)]
+pub(crate) struct ClaimRoom {
+    pub(crate) entries: u32,
+    /// One more, if that is idle.
+    pub(crate) takes_extra: bool,
+    /// One of the entries may be a suspect that waits for its turn.
+    pub(crate) takes_suspect: bool,
+}
+
 /// The result of claiming entries.
 pub(crate) struct Claim {
     pub(crate) claimed: Vec<ClaimedEntry>,
@@ -108,13 +118,13 @@ impl QueueStore {
         Ok((found.ok_or_else(malformed)?, cancelled))
     }
 
-    /// Claims up to `max` entries that are idle, were handed back, or wait for one of the `known` tasks.
-    /// `takes_extra` allows one more idle entry. `last_run` is the last attempt at which any of those tasks runs.
+    /// Claims entries that are idle, were handed back, or wait for one of the `known` tasks.
+    /// `last_run` is the last attempt at which any of those tasks runs.
     pub(crate) fn claim<'a>(
         &self,
         connection: &mut BoundedConnection,
         consumer: &str,
-        (max, takes_extra): (u32, bool),
+        room: ClaimRoom,
         longest_pause: Duration,
         last_run: u32,
         known: impl Iterator<Item = &'a str>,
@@ -122,10 +132,14 @@ impl QueueStore {
         let keys = &self.keys;
         let search = keys.search();
         let mut eval = RECLAIM.eval(&[&keys.stream, &search]);
-        eval.arg(&keys.group).arg(consumer).arg(millis(self.options.reclaim_delay)).arg(max);
+        eval.arg(&keys.group).arg(consumer).arg(millis(self.options.reclaim_delay)).arg(room.entries);
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
-        eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(takes_extra).arg(keys.returned_channel());
+        eval.arg(keys.waiting_for(""))
+            .arg(holders.join("\n"))
+            .arg(room.takes_extra)
+            .arg(keys.returned_channel());
+        eval.arg(room.takes_suspect.then(|| keys.suspects()));
         let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             connection.query(&keys.stream, &eval)?;
         let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
@@ -198,8 +212,8 @@ impl QueueStore {
         let keys = &self.keys;
         let (next, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
-            NextInstance::AnyAfter(pause) => {
-                (consumer.to_owned(), self.options.reclaim_delay.saturating_sub(*pause))
+            NextInstance::TakesSuspect(pause) => {
+                (keys.suspects(), self.options.reclaim_delay.saturating_sub(*pause))
             }
             NextInstance::AnyAtOnce => (keys.returned(), self.returned_idle()),
             // Go instances claim entries that have been idle for the reclaim delay.

@@ -10,7 +10,8 @@
 -- how many ms more an entry waits whose task is unknown, the number of deliveries after which an entry may count as
 -- having waited long enough, the prefix of the consumers under which entries wait for an instance that knows their
 -- task, the consumers whose entries this instance takes at once (one per line, the last for entries that were handed
--- back), how many more idle entries it takes, and the channel that announces entries which were handed back.
+-- back), how many more idle entries it takes, the channel that announces entries which were handed back, and the consumer
+-- of the waiting suspects if it takes one of those.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
 -- consumers have more; and after how many ms to look again, or nil if another consumer searches.
@@ -20,7 +21,7 @@
 local stream, search = KEYS[1], KEYS[2]
 local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
 local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), ARGV[7], ARGV[8], ARGV[9]
-local most_idle, channel = ARGV[10], ARGV[11]
+local most_idle, channel, suspects = ARGV[10], ARGV[11], ARGV[12]
 
 local left = tonumber(most)
 check_access(stream, 'XACK')
@@ -41,7 +42,10 @@ end
 
 local holders = '\n' .. taken_from .. '\n'
 for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
-  if string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
+  if holder[1] == suspects and left > 0 then
+    local entry = redis.call('XPENDING', stream, group, '-', '+', 1, suspects)[1]
+    claim(entry[1], entry[4], false)
+  elseif string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
     for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
       if left == 0 then return {claimed, deleted, 1, false} end
       claim(entry[1], entry[4], false)

@@ -61,7 +61,7 @@ local function queue_stream(key, group)
 
   -- The state of an unacknowledged entry that this consumer has, or that nobody has.
   function self.state(consumer)
-    if not consumer or consumer == group .. ':returned' then return 'waiting' end
+    if not consumer or consumer == group .. ':returned' or consumer == group .. ':suspects' then return 'waiting' end
     return string.find(consumer, group .. ':unknown:', 1, true) == 1 and 'unhandled' or 'running'
   end
 

@@ -115,7 +115,9 @@ impl InspectedQueue {
     fn describe_queued(&self, entry: &Entry, consumer: &str) -> TaskInfo {
         let keys = &self.store.keys;
         let state = match consumer {
-            _ if consumer.is_empty() || consumer == keys.returned() => TaskState::Waiting,
+            _ if consumer.is_empty() || consumer == keys.returned() || consumer == keys.suspects() => {
+                TaskState::Waiting
+            }
             _ if consumer.starts_with(&keys.waiting_for("")) => TaskState::Unhandled,
             _ => TaskState::Running,
         };

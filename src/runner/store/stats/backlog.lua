@@ -66,7 +66,7 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
   end
   local returned, unhandled = 0, 0
   for _, holder in ipairs(pending > 0 and redis.call('XPENDING', stream, group)[4] or {}) do
-    if holder[1] == returned_to then returned = tonumber(holder[2]) end
+    if holder[1] == returned_to or holder[1] == group .. ':suspects' then returned = returned + holder[2] end
     if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
   end
   return {open = open, pending = pending, returned = returned, unhandled = unhandled, is_estimate = is_estimate,

@@ -1,13 +1,14 @@
-//! The progress and the checkpoint of a task that has not ended.
+//! The progress, the checkpoint and the alibi of a task that has not ended.
 
 use redis::{Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, Progress, SavedRun};
+use crate::runner::model::{Alibi, Entry, Progress, SavedRun};
 use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
+const SAVE_ALIBI: Script = script!("workflow/save_alibi");
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 pub(crate) enum RunUpdate {
@@ -39,6 +40,30 @@ impl QueueStore {
         let reply = connection.send(&self.keys.stream, &eval);
         Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
             == Value::Int(1))
+    }
+
+    /// Adds to a suspect's alibi, if this consumer still holds its entry.
+    pub(crate) fn save_alibi(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &Entry,
+        consumer: &str,
+        alibi: Alibi,
+    ) -> Result<(), Error> {
+        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_ALIBI, Some(&self.keys.stream)));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(RecordName::Alibi(id).to_string());
+        let reply = connection.send(&self.keys.stream, eval.arg(alibi.shared).arg(alibi.excused));
+        reply
+            .map(drop)
+            .map_err(|error| Error::call(format!("record that task {id} is one of several suspects"), error))
+    }
+
+    pub(crate) fn read_alibi(&self, connection: &mut BoundedConnection, id: &str) -> Result<Alibi, Error> {
+        let key = self.keys.records();
+        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Alibi(id).to_string()));
+        let reply = reply.map_err(|error| Error::call(format!("read the crashes of task {id}"), error))?;
+        let mut numbers = text(&reply).unwrap_or_default().split(' ').flat_map(str::parse);
+        Ok(Alibi { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
     }
 
     /// Whether a run of this task has saved anything.

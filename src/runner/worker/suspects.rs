@@ -1,0 +1,99 @@
+//! The suspects that run on this instance. `model/suspicion.rs` has the rules.
+
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::panics::locked;
+use crate::runner::model::Alibi;
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+
+#[derive(Debug, Default)]
+pub(crate) struct RunningSuspects(Mutex<SuspectList>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Suspect {
+    /// The index of its queue.
+    pub(super) queue: usize,
+    /// What it gets once it has company.
+    pub(super) alibi: Alibi,
+    batch: Weak<EntryBatch>,
+    index: usize,
+    began: Instant,
+    /// From when a crash no longer points to it. `None` once the server knows that.
+    excused_at: Option<Instant>,
+}
+
+/// Whether a suspect has started.
+pub(super) enum SuspectStart {
+    Alone,
+    InCompany,
+    /// It has to wait this long, unless that one ends sooner.
+    Behind(Suspect, Duration),
+}
+
+#[derive(Debug, Default)]
+struct SuspectList {
+    /// In the order of their starts. Each stays until it is settled, since a crash would be charged to it.
+    running: Vec<Suspect>,
+    starts: u64,
+}
+
+impl Suspect {
+    pub(super) fn new(queue: usize, fetched: &FetchedEntry, alibi: Alibi) -> Self {
+        let (batch, index) = (Arc::downgrade(&fetched.batch), fetched.index);
+        Self { queue, alibi, batch, index, began: Instant::now(), excused_at: Some(Instant::NEVER) }
+    }
+
+    /// `None` once it is settled.
+    pub(super) fn fetched(&self) -> Option<FetchedEntry> {
+        Some(FetchedEntry { batch: self.batch.upgrade()?, index: self.index }).filter(|it| !it.is_settled())
+    }
+}
+
+impl RunningSuspects {
+    pub(super) fn try_start(&self, mut suspect: Suspect, gap: Duration) -> SuspectStart {
+        let (mut list, now) = (self.list(), suspect.began);
+        let start = match list.running.last_mut() {
+            None => SuspectStart::Alone,
+            Some(last) if now < last.began + gap => {
+                return SuspectStart::Behind(last.clone(), (last.began + gap).saturating_duration_since(now));
+            }
+            Some(last) => {
+                (last.excused_at, suspect.excused_at) = (last.excused_at.and(Some(now)), Some(now + gap));
+                SuspectStart::InCompany
+            }
+        };
+        list.running.push(suspect);
+        list.starts += 1;
+        start
+    }
+
+    /// How many suspects have started here, if one with this gap could start now.
+    pub(super) fn starts_if_open(&self, gap: Duration) -> Option<u64> {
+        let list = self.list();
+        list.running.last().is_none_or(|last| last.began.elapsed() >= gap).then_some(list.starts)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.list().running.is_empty()
+    }
+
+    /// Those of a queue that have yet to be excused, and when each is due.
+    pub(super) fn unexcused(&self, queue: usize) -> Vec<(Instant, Suspect)> {
+        let list = self.list();
+        let own = list.running.iter().filter(|suspect| suspect.queue == queue);
+        own.filter_map(|suspect| Some((suspect.excused_at?, suspect.clone()))).collect()
+    }
+
+    pub(super) fn set_excused(&self, suspect: &Suspect) {
+        let is_it = |other: &&mut Suspect| other.batch.ptr_eq(&suspect.batch) && other.index == suspect.index;
+        self.list().running.iter_mut().filter(is_it).for_each(|found| found.excused_at = None);
+    }
+
+    fn list(&self) -> MutexGuard<'_, SuspectList> {
+        let mut list = locked(&self.0);
+        list.running.retain(|suspect| suspect.fetched().is_some());
+        list
+    }
+}
