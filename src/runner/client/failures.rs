@@ -89,6 +89,8 @@ impl Client {
     /// task holds the lock, it stays a dead letter, and the result names it. A delayed task that could not be moved to the
     /// queue is due at once.
     ///
+    /// A coalescing task also stays if a newer one with its key has succeeded since, unless the filter selects it by an id.
+    ///
     /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
     /// process dies in between. Other clients skip that dead letter meanwhile, for at most six call limits.
     ///

@@ -226,7 +226,8 @@ impl TestClient {
     /// Returns how many there were. What is dispatched meanwhile waits for the next call.
     ///
     /// So does a task that [postpones](crate::runner::Retry::postpone) itself, which is not counted, and any behind it under
-    /// a concurrency limit of 1. Rate limits and debouncing are ignored.
+    /// a concurrency limit of 1. Rate limits are ignored. Of the debounced tasks that are due within one quiet time, only the
+    /// latest runs.
     ///
     /// # Errors
     ///
@@ -261,11 +262,16 @@ impl TestClient {
             }
             self.queue.coalesce(index, lanes(&waiting)?.coalescing_lane());
         }
+        let mut companions = self.debounced_together(task)?;
         for (index, waiting) in self.queue.waiting(task) {
             let (id, attempt, payload) = (&waiting.id, waiting.attempts + 1, waiting.payload());
             self.queue.make_due(index, task)?;
             let lanes = lanes(&waiting)?;
             self.queue.coalesce(index, lanes.coalescing_lane());
+            for other in companions.remove(&index).unwrap_or_default() {
+                self.queue.make_due(other, task)?;
+                self.queue.coalesce(other, lanes.coalescing_lane());
+            }
             let lane = lanes.ordered_lane();
             if lane.as_ref().is_some_and(|lane| postponed.contains(lane)) {
                 continue;
@@ -308,6 +314,27 @@ impl TestClient {
             return Err(error);
         }
         Ok(count)
+    }
+
+    /// For each task that begins a quiet time, the others of its key that become due before that ends. All are indices.
+    fn debounced_together(&self, task: &AnyTask) -> Result<BTreeMap<usize, Vec<usize>>, Error> {
+        struct QuietTime {
+            first: usize,
+            end: SystemTime,
+            latest_end: SystemTime,
+        }
+        let (mut together, mut by_lane) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, QuietTime>::new());
+        let Some((quiet, at_most)) = task.limits().debounce() else { return Ok(together) };
+        for (index, DispatchedTask { due, payload, .. }) in self.queue.waiting(task) {
+            let lane = task.limits().lanes(task.name(), &payload)?.coalescing_lane();
+            if let Some(time) = by_lane.get_mut(&lane).filter(|time| due < time.end) {
+                time.end = time.latest_end.min(due + quiet);
+                together.entry(time.first).or_default().push(index);
+            } else {
+                by_lane.insert(lane, QuietTime { first: index, end: due + quiet, latest_end: due + at_most });
+            }
+        }
+        Ok(together)
     }
 
     /// Like [`run`](Self::run), for a function that returns a [result](TaskWithResult::wait).

@@ -155,6 +155,11 @@ impl DeadLetterFilter {
         self.older_than = Some(age);
         self
     }
+
+    /// Whether a requeue leaves out superseded letters. One that is selected by an id is wanted.
+    pub(crate) fn skips_superseded(&self) -> bool {
+        self.ids.is_none() && self.task_ids.is_empty()
+    }
 }
 
 /// What [`Client::requeue`](crate::runner::Client::requeue) has done.
@@ -165,4 +170,6 @@ pub struct Requeued {
     pub tasks: u64,
     /// The ids of the dead letters that stay, because another task with the same unique key has not ended.
     pub duplicates: Vec<String>,
+    /// The ids of the dead letters that stay, because a newer task with the same coalescing key has succeeded.
+    pub superseded: Vec<String>,
 }

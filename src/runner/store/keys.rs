@@ -141,6 +141,11 @@ impl QueueKeys {
         self.beside_key(&self.dead_letters, "index")
     }
 
+    /// The sorted set of the coalescing keys that have dead letters. It is in the stream's slot.
+    pub(super) fn dead_keys(&self) -> String {
+        self.beside_stream("dead-keys")
+    }
+
     /// The hash of the queue's recent throughput and depth. It is in the stream's slot.
     pub(super) fn history(&self) -> String {
         self.beside_stream("history")

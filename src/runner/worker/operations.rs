@@ -148,6 +148,7 @@ impl OperationContext<'_> {
             entry: task.entry.entry(),
             consumer: &task.entry.batch.consumer,
             ending: task.ending,
+            letter: None,
             effects: &task.effects,
             lock: task.lock.as_ref(),
             is_uncharged: task.entry.is_uncharged(),

@@ -80,12 +80,13 @@ impl Action {
             Self::Requeue => {
                 let requeued = client()?.requeue(&dead_letter_filter(link)?)?;
                 let text = format!("Requeued {}.", counted(requeued.tasks, "dead letter"));
-                match requeued.duplicates.len() {
-                    0 => Notice::done(text),
-                    kept => {
-                        Notice::warning(format!("{text} Kept {kept} whose unique key another task holds."))
-                    }
-                }
+                let reasons = [
+                    (requeued.duplicates.len(), "whose unique key another task holds"),
+                    (requeued.superseded.len(), "whose coalescing key has had a newer success"),
+                ];
+                let kept = reasons.iter().filter(|(count, _)| *count > 0);
+                let kept = String::from_iter(kept.map(|(count, why)| format!(" Kept {count} {why}.")));
+                if kept.is_empty() { Notice::done(text) } else { Notice::warning(text + &kept) }
             }
             Self::Delete => {
                 let deleted = client()?.delete_dead_letters(&dead_letter_filter(link)?)?;

@@ -48,7 +48,14 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &mut Console<'_>) ->
     let missing = missing_task_ids(&target, options)?;
     let done = target.client.requeue(&filter).map_err(write_error)?;
     let json = JsonObject::new("requeued", done.tasks).field("duplicates", done.duplicates.as_slice());
+    let json = if done.superseded.is_empty() { json } else { json.field("superseded", &done.superseded) };
     print_outcome("requeued", done.tasks, json, &target, options, console)?;
+    if let (Some(first), Format::Text) = (done.superseded.first(), options.target.format) {
+        console.print([format!(
+            "skipped {}, because a newer task with the same coalescing key has succeeded; the first is {first}; delete \
+             such a letter, or requeue it by its id to run the old payload",
+counted(done.superseded.len(), "dead letter"))])?;
+    }
     match done.duplicates.as_slice() {
         [] => check_all_found(options, done.tasks, &missing),
         [id] => Err(CliError::Runtime(format!(

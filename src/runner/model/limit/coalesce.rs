@@ -56,6 +56,11 @@ impl Limits {
         self.coalesces
     }
 
+    /// The quiet time and its maximum.
+    pub(crate) fn debounce(&self) -> Option<(Duration, Duration)> {
+        self.debounce
+    }
+
     pub(super) fn coalescing_problem(&self, is_unique: bool) -> Option<String> {
         let is_valid = |(quiet, at_most)| {
             Duration::from_millis(1) <= quiet && quiet <= at_most && at_most <= LONGEST_DEBOUNCE

@@ -51,7 +51,7 @@ local function replace_in_line(queue, endings, task, line)
   end
 end
 
--- Keeps older tasks from running after one that has succeeded or was given up. Returns its lane, if it coalesces.
+-- Keeps older tasks from running after one that has succeeded or was given up. Returns its lane and its order, if it coalesces.
 local function note_last_run(queue, endings, id)
   local limits = queue.opened_limits
   local lane, task = coalescing_lane(limits, id)
@@ -60,7 +60,7 @@ local function note_last_run(queue, endings, id)
   task.open_batch, lane.ended_at = nil, limits.now
   if not lane.newest or is_before(lane.newest, order) then lane.newest = order end
   replace_in_line(queue, endings, task, line_of_key(limits, lane))
-  return lane
+  return lane, order
 end
 
 -- Whether a newer task has run while this one was on its way through the stream.

@@ -21,6 +21,7 @@
 //!
 //! Delayed and requeued tasks reach their key through the stream, where a newer one can overtake them and end first. So the
 //! lane keeps the order of the `newest` task that has run, until the entries from before `ended_at` have ended.
+//! A dead letter can come back much later, so `dead_keys.lua` keeps its key's newest success for as long as it exists.
 //!
 //! A member's record names its `open_batch`, and it waits behind the tasks from outside that batch. The batch may be in another
 //! slot, so the client that seals it tells the members' queues.

@@ -1,10 +1,11 @@
 -- Moves an entry to the dead letters. The server copies it, so that a large entry does not have to be sent.
--- KEYS: those of `queue`; then dead letters, their index, the lock if the task is known to be unique.
+-- KEYS: those of `queue`; then dead letters, their index, the keys that have some, the lock if the task is known to be unique.
 -- ARGV: those of `queue`; then the entry's id, its number of deliveries and its consumer, which show that nobody else has
 -- it; its error; what to add to the attempts in its field `retry`; and its workflow tag, if that is known.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it
 -- over or handled it, or if the task was cancelled, which ends it.
 --#include "../../../lua/time.lua"
+--#include "../coalesce/dead_keys.lua"
 --#include "../includes/index.lua"
 --#include "../includes/queue.lua"
 --#include "../settle/end.lua"
@@ -12,10 +13,10 @@
 --#include "letters.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local dead, dead_index, lock_keys = KEYS[20], KEYS[21], {KEYS[22]}
+local dead, dead_index, dead_keys, lock_keys = KEYS[20], KEYS[21], open_dead_keys(KEYS[22]), {KEYS[23]}
 local entry_id, deliveries, consumer, why, added_attempts, known_tag = unpack(ARGV, 6, 11)
 
-local endings = open_endings(queue, lock_keys)
+local endings = open_endings(queue, lock_keys, dead_keys)
 local pending = redis.call('XPENDING', queue.stream, queue.group, entry_id, entry_id, 1, consumer)[1]
 if not pending or pending[4] ~= tonumber(deliveries) then return nil end
 local entry = redis.call('XRANGE', queue.stream, entry_id, entry_id)[1]
@@ -39,6 +40,7 @@ if outcome == 'dead' then
     fields[#fields + 1] = value
   end
   letter = add_letter(dead, fields)
+  dead_keys.letter = letter
   index_entries(dead_index, dead, {id, letter})
 end
 endings.commit()

@@ -93,8 +93,16 @@ impl QueueStore {
         }
         let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
         let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
-        let request =
-            EndRequest { run: None, entry, consumer, ending, lock: None, effects, is_uncharged: false };
+        let request = EndRequest {
+            run: None,
+            letter: dead_letter.copied_to.as_deref(),
+            entry,
+            consumer,
+            ending,
+            lock: None,
+            effects,
+            is_uncharged: false,
+        };
         self.end_runs(connection, vec![request], false).map_err(failed)?;
         Ok(dead_letter.copied_to.take())
     }
@@ -169,8 +177,8 @@ impl QueueStore {
     ) -> Result<Moved, CallError> {
         let keys = &self.keys;
         let lock_key = lock.map(|lock| unique_lock(&lock.name));
-        let index = keys.dead_index();
-        let own = [&keys.dead_letters, &index].into_iter().chain(&lock_key).map(String::as_str);
+        let (index, dead_keys) = (keys.dead_index(), keys.dead_keys());
+        let own = [&keys.dead_letters, &index, &dead_keys].into_iter().chain(&lock_key).map(String::as_str);
         let mut eval = self.eval_ending(MOVE_DEAD_LETTER, &Vec::from_iter(own));
         eval.arg(id).arg(deliveries).arg(consumer).arg(error).arg(attempts).arg(tag);
         let reply = connection.send(&keys.stream, &eval)?;

@@ -4,19 +4,21 @@ use redis::{Value, cmd};
 
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
 use crate::redis::CallError;
-use crate::runner::model::{Entry, FIELD, RETRY_FIELD, Requeued, millis};
-use crate::runner::store::dispatch::ADD_MOVED;
+use crate::runner::model::{DeadLetterFilter, Entry, FIELD, RETRY_FIELD, Requeued, millis};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{LockRequest, UNLOCK};
 use crate::runner::store::reply::{list, lossy};
-use crate::runner::store::script::{FenceCheck, fits_script, id_seed};
-use crate::runner::store::{BoundedConnection, QueueKeys};
+use crate::runner::store::script::{fits_script, id_seed};
+use crate::runner::store::{BoundedConnection, QueueKeys, Script, script};
+
+const REQUEUE_COPY: Script = script!("dead/requeue_copy");
 
 /// Requeues a dead letter in several steps: on a cluster, where the keys can be on different nodes, and for a task with
 /// too many fields for a script. Skips it if another client is doing the same.
 pub(super) fn requeue_by_copy(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
+    filter: &DeadLetterFilter,
     entry: &Entry,
     done: &mut Requeued,
 ) -> Result<(), CallError> {
@@ -26,7 +28,7 @@ pub(super) fn requeue_by_copy(
     let copied =
         match connection.send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts)) {
             Ok(Value::Nil) => return Ok(()),
-            Ok(_) => copy_and_delete(connection, keys, entry, done),
+            Ok(_) => copy_and_delete(connection, keys, filter, entry, done),
             Err(error) => Err(error),
         };
     // If this fails, the claim expires.
@@ -39,6 +41,7 @@ pub(super) fn requeue_by_copy(
 fn copy_and_delete(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
+    filter: &DeadLetterFilter,
     entry: &Entry,
     done: &mut Requeued,
 ) -> Result<(), CallError> {
@@ -68,15 +71,20 @@ fn copy_and_delete(
     } else {
         let (stream, retry) = (&keys.stream, (RETRY_FIELD, retry_field(entry, keys)));
         let mut add = match fits_script(entry) {
-            true => ADD_MOVED
-                .eval_behind(FenceCheck::None, &[stream, &keys.stream_index()])
+            true => REQUEUE_COPY
+                .eval(&[stream, &keys.stream_index(), &keys.dead_keys()])
                 .arg(id_seed())
-                .arg(2 * own.len() + 2)
+                .arg(filter.skips_superseded())
+                .arg(&*entry.id)
+                .arg(task_id(entry))
                 .take(),
             // The one entry that `append.lua` cannot add. Its task keeps its id all the same.
             false => cmd("XADD").arg(stream).arg("*").take(),
         };
-        connection.send(stream, add.arg(own).arg(retry))?;
+        if connection.send(stream, add.arg(own).arg(retry))? == Value::Int(0) {
+            done.superseded.push(entry.id.to_string());
+            return Ok(());
+        }
     }
     delete_letters(connection, keys, [entry])?;
     done.tasks += 1;

@@ -5,6 +5,7 @@
 
 pub(super) mod add;
 pub(super) mod cluster;
+mod keys;
 pub(super) mod letter;
 pub(super) mod results;
 pub(super) mod retention;
@@ -92,6 +93,12 @@ impl QueueStore {
                     let reply = reply
                         .map_err(|error| Error::call(format!("delete dead letters in {key:?}"), error))?;
                     deleted += unsigned(&reply).unwrap_or(0);
+                    // If this fails, the leader sweeps them up.
+                    self.forget_letters(
+                        connection,
+                        &Vec::from_iter(entries.iter().map(|it| it.id.to_string())),
+                    )
+                    .ok();
                 }
             }
             Ok(())
@@ -113,18 +120,20 @@ impl QueueStore {
             while let Some(entries) = parts.next(connection)? {
                 let failures =
                     self.stored_failures(connection, entries.iter().map(|entry| (entry, task_id(entry))))?;
+                let (duplicates, superseded) = (done.duplicates.len(), done.superseded.len());
                 let is_movable = |entry: &Entry| !self.keys.is_cluster && fits_script(entry);
                 let (moved, copied): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_movable);
-                requeue_by_script(connection, keys, &moved, &mut done)
+                requeue_by_script(connection, keys, filter, &moved, &mut done)
                     .and_then(|()| {
                         copied
                             .iter()
-                            .try_for_each(|entry| requeue_by_copy(connection, keys, entry, &mut done))
+                            .try_for_each(|entry| requeue_by_copy(connection, keys, filter, entry, &mut done))
                     })
                     .map_err(|error| {
                         Error::call(format!("requeue dead letters in {:?}", keys.dead_letters), error)
                     })?;
-                self.forget_failures(connection, &failures, &done.duplicates)?;
+                let kept = [&done.duplicates[duplicates..], &done.superseded[superseded..]].concat();
+                self.forget_failures(connection, &failures, &kept)?;
             }
             Ok(())
         };
@@ -142,6 +151,7 @@ fn after(done: u64, error: Error) -> Error {
 fn requeue_by_script(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
+    filter: &DeadLetterFilter,
     entries: &[Entry],
     done: &mut Requeued,
 ) -> Result<(), CallError> {
@@ -150,10 +160,10 @@ fn requeue_by_script(
     }
     let locks: Vec<_> = entries.iter().map(|entry| needed_lock(entry, keys)).collect();
     let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
-    let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed()];
+    let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed(), keys.dead_keys()];
     let all = [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&others).chain(lock_keys);
     let mut eval = REQUEUE.eval(&all.map(String::as_str).collect::<Vec<_>>());
-    eval.arg(id_seed());
+    eval.arg(id_seed()).arg(filter.skips_superseded());
     for (entry, lock) in entries.iter().zip(&locks) {
         eval.arg(&*entry.id).arg(task_id(entry)).arg(2 * own_fields(entry).len());
         eval.arg(delayed(entry).map_or_else(|| retry_field(entry, keys), |member| delayed_set(member, keys)));
@@ -170,6 +180,7 @@ fn requeue_by_script(
         match (text(&outcome), &outcome) {
             (Some("requeued"), _) => done.tasks += 1,
             (Some("duplicate"), _) => done.duplicates.push(entry.id.to_string()),
+            (Some("superseded"), _) => done.superseded.push(entry.id.to_string()),
             (_, Value::ServerError(error)) => _ = refused.get_or_insert_with(|| USAGE.refused(error)),
             _ => {}
         }

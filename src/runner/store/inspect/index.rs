@@ -39,7 +39,7 @@ pub(crate) fn index_entry(
 
 /// The position in each index that the current pass has not finished.
 #[derive(Default)]
-pub(crate) struct SweepCursor([Option<Vec<u8>>; 3]);
+pub(crate) struct SweepCursor([Option<Vec<u8>>; 4]);
 
 impl SweepCursor {
     pub(crate) fn is_finished(&self) -> bool {
@@ -58,10 +58,10 @@ impl FencedStore<'_> {
         let keys = self.keys();
         let action = || format!("clean up the indexes of queue {:?}", self.store.name);
         let places = [("queue", &keys.stream), ("failing", &keys.retries()), ("dead", &keys.dead_letters)];
-        let indexes = [keys.stream_index(), keys.retries_index(), keys.dead_index()];
+        let indexes = [keys.dead_keys(), keys.stream_index(), keys.retries_index(), keys.dead_index()];
         if cursor.is_finished() {
             // On a cluster, the last one is in another slot.
-            let in_slot = if keys.is_cluster { 2 } else { 3 };
+            let in_slot = if keys.is_cluster { 3 } else { 4 };
             for (indexes, positions) in indexes.chunks(in_slot).zip(cursor.0.chunks_mut(in_slot)) {
                 let count = connection.send(&indexes[0], cmd("EXISTS").arg(indexes));
                 if count.map_err(|error| Error::call(action(), error))? != Value::Int(0) {
@@ -69,8 +69,9 @@ impl FencedStore<'_> {
                 }
             }
         }
-        let mut removed = 0;
-        for (((place, key), index), position) in places.into_iter().zip(&indexes).zip(&mut cursor.0) {
+        let mut removed = self.sweep_dead_keys(connection, &mut cursor.0[0])?;
+        for (((place, key), index), position) in places.into_iter().zip(&indexes[1..]).zip(&mut cursor.0[1..])
+        {
             let Some(from) = &*position else { continue };
             let mut eval = self.eval(SWEEP, &[key, index]);
             let (next, count): (Value, u64) =

@@ -105,6 +105,10 @@ impl InspectedQueue {
                 }
             }
         }
+        if states.contains(&TaskState::Dead) {
+            // If this fails, the leader sweeps them up.
+            store.forget_missing_letters(connection).ok();
+        }
         if is_paused && let Ok(held @ 1..) = store.read_backlog(connection).map(|backlog| backlog.running()) {
             log::warn!(
                 "the purge of queue {:?} has left {} that instances are running or have fetched",

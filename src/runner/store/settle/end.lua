@@ -33,8 +33,8 @@ local function release_locks(queue, locks, lock_keys)
   return true
 end
 
--- `QueueStore::eval_ending` explains `queue`.
-local function open_endings(queue, lock_keys)
+-- `QueueStore::eval_ending` explains `queue`. A script in which tasks succeed or become dead letters passes `open_dead_keys`' result.
+local function open_endings(queue, lock_keys, dead_keys)
   local endings, workflow, stream_length, is_checked = {}, nil, nil, false
   local acknowledged, deleted, members, locks, limited, known = {}, {}, {}, {}, {}, {}
   -- The tasks that may be the holders of their lanes.
@@ -99,7 +99,9 @@ local function open_endings(queue, lock_keys)
     if task.lane and not queue.opened_limits.limit_of(task.lane).coalescing then
       plain_limit = limit_of_lane(task.lane)
     else
-      noted_lanes[#noted_lanes + 1] = note_last_run(queue, endings, task.id)
+      local lane, order = note_last_run(queue, endings, task.id)
+      noted_lanes[#noted_lanes + 1] = lane
+      if lane and dead_keys then dead_keys.add(task, lane.name, order) end
       stream_length = stream_length or noted_lanes[1] and redis.call('XLEN', queue.stream)
     end
   end
@@ -179,6 +181,7 @@ local function open_endings(queue, lock_keys)
       for _, id in ipairs(limited) do limits.task_ended(id) end
       limits.commit(is_quiet)
     end
+    if dead_keys and noted_lanes[1] then dead_keys.commit() end
     in_parts(acknowledged, function(...) redis.call('XACK', queue.stream, queue.group, ...) end)
     call_in_parts('XDEL', queue.stream, deleted)
     -- An index of another type is of no use, and holds up no task.

@@ -1,11 +1,13 @@
 -- Ends the tasks that their consumers still have.
--- KEYS: those of `queue`; then the lock of each unique task unless this is a cluster.
+-- KEYS: those of `queue`; then the keys with dead letters, and the lock of each unique task unless this is a cluster.
 -- ARGV: those of `queue`; then a MessagePack list with these values for each entry: its id, its consumer (false if the same
 -- as before), its number of deliveries, its task's id, the only lane of its permit (or false), whether its start has to be
 -- charged (1 or 0), its effects (false for a mere success), and its `message` and `run` for `endings.add` (or false). The
 -- effects are its outcome, workflow tag, result or error, and any follow-ups.
--- Then whether a full server has to refuse them (1 or 0), and the name and the value of each lock.
+-- Then whether a full server has to refuse them (1 or 0), the id of the only task's dead letter (or nothing), and the name and
+-- the value of each lock.
 -- Returns whether the queue needs upkeep, and after a charge the µs until the limits' next timer.
+--#include "../coalesce/dead_keys.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
@@ -15,11 +17,12 @@
 --#include "end.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local lock_keys = slice(KEYS, 20)
-local values, needs_memory, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', slice(ARGV, 8)
+local dead_keys, lock_keys = open_dead_keys(KEYS[20]), slice(KEYS, 21)
+local values, needs_memory, letter, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', ARGV[8], slice(ARGV, 9)
 
 local STEP, SUCCESS = 8, {'succeeded'}
-local endings, follow_ups = open_endings(queue, lock_keys), nil
+local endings, follow_ups = open_endings(queue, lock_keys, dead_keys), nil
+dead_keys.letter = letter ~= '' and letter
 if needs_memory then check_memory(queue.cancelled) end
 local pending, consumer, has_charged, has_cancelled = {}, nil, false, endings.has_cancelled()
 -- One table for all, which is faster.

@@ -34,6 +34,8 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) is_uncharged: bool,
     /// `None` if this delivery has not started it.
     pub(crate) run: Option<LastRun<'a>>,
+    /// The id of its dead letter. Such a task needs a call of its own.
+    pub(crate) letter: Option<&'a str>,
 }
 
 pub(crate) struct LastRun<'a> {
@@ -160,9 +162,12 @@ impl QueueStore {
             };
         }
         let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
-        let lock_keys = Vec::from_iter(lock_keys.iter().map(String::as_str));
-        let mut eval = self.eval_ending(END_RUNS, &lock_keys);
-        eval.arg(values.0).arg(needs_memory);
+        let dead_keys = keys.dead_keys();
+        let own_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
+        let mut eval = self.eval_ending(END_RUNS, &own_keys);
+        eval.arg(values.0)
+            .arg(needs_memory)
+            .arg(tasks.first().and_then(|task| task.letter).unwrap_or_default());
         locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
         let (needs_upkeep, timer): (bool, Option<u64>) = connection.query(&keys.stream, &eval)?;
         Ok(RunsEnded { needs_upkeep, unreleased, timer: timer.map(Duration::from_micros) })

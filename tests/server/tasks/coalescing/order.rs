@@ -245,3 +245,66 @@ fn delayed_and_other_follow_ups_of_one_run_keep_their_order() -> TaskResult {
     assert_eq!([survivors("queue")?, survivors("other")?], [["2", "102"]; 2]);
     Ok(())
 }
+
+#[test]
+fn a_requeue_skips_the_letters_of_keys_that_have_succeeded_since() {
+    on_server_and_cluster(|server, url| {
+        let (client, all) = (client_at(url), DeadLetterFilter::all());
+        let remembers = || !server.command(&["KEYS", "*dead-keys*"]).list().is_empty();
+        give_up(url, [1, 102, 201, 301, 401])?;
+        send(&sync(), &client, [3, 103, 303, 403])?;
+        drain(server, url, 1)?;
+        give_up(url, [5])?;
+        let requeued = client.requeue(&all)?;
+        assert_eq!((requeued.tasks, drain(server, url, 1)?), (2, vec![201, 5]));
+        assert_eq!(payloads(&client, TaskState::Dead), ["401", "301", "102", "1"]);
+
+        let letters = client.dead_letters(&all, 9)?;
+        assert!(requeued.superseded.iter().rev().eq(letters.iter().map(|letter| &letter.id)));
+        client.requeue(&DeadLetterFilter::ids([&letters[0].id]))?;
+        client.requeue(&all.clone().task_id(letters[1].task_id.as_ref().expect("an id")))?;
+        assert_eq!(drain(server, url, 1)?, [401, 301]);
+        assert!(remembers());
+        client.delete_dead_letters(&all)?;
+        assert!(!remembers());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_key_is_forgotten_with_its_last_dead_letter_whoever_deletes_that() {
+    on_server_and_cluster(|server, url| {
+        let remembers = || !server.command(&["KEYS", "*dead-keys*"]).list().is_empty();
+        give_up(url, [1, 3])?;
+        assert!(remembers());
+        client_at(url).inspector().purge("queue", &[TaskState::Dead], drop)?;
+        assert!(!remembers());
+        give_up(url, [5])?;
+        server.command(&["DEL", "g:queue:dead"]);
+        let _leader = runner_at(url).start()?;
+        wait_until(|| !remembers());
+        Ok(())
+    });
+}
+
+#[test]
+fn of_the_debounced_tasks_that_are_due_together_only_the_newest_runs() -> TaskResult {
+    let (server, task) = (Server::start(), sync().debounce(HOUR, 2 * HOUR));
+    let client = client_at(&server.url());
+    assert!(task.prepare(&client).delay(Duration::from_millis(1)).send_many(1..=3).iter().all(Result::is_ok));
+    let _running = start(runner_at(&server.url()), &task, |_, _| Ok(()))?;
+    wait_until(|| client.stats().is_ok_and(|stats| (stats.delayed, stats.length) == (0, 0)));
+    assert_eq!(payloads(&client, TaskState::Limited), ["3"]);
+
+    for (minutes, expected) in
+        [(&[9, 9, 9][..], &[3][..]), (&[9, 99], &[1, 2]), (&[9, 59, 109, 159], &[3, 4])]
+    {
+        let (client, (note, ran)) = (TestClient::new(), noting::<u32>());
+        for (version, minutes) in (1..).zip(minutes) {
+            task.dispatch_after(&client, &version, HOUR / 60 * *minutes)?;
+        }
+        client.run(&task, note)?;
+        assert_eq!(Vec::from_iter(ran.try_iter().map(|(payload, _)| payload)), expected);
+    }
+    Ok(())
+}

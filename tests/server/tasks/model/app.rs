@@ -72,7 +72,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Without `Debounced`, whose quiet time `TestClient` ignores.
+    /// Without `Debounced`, whose quiet time `TestClient` does not wait for.
     pub(super) const ALL: [Self; 10] = [
         Self::Plain,
         Self::NoRetries,

@@ -32,6 +32,8 @@ pub(super) struct Model {
     /// The limited tasks that have not ended, in the order in which they joined their lanes.
     lined_up: Vec<usize>,
     waits: BTreeMap<String, KeyWaits>,
+    /// For each key with a dead letter, the newest task that has succeeded meanwhile.
+    newest_successes: BTreeMap<String, usize>,
     /// How many operations there have been.
     steps: usize,
     /// Every schedule that was ever declared, and whether it is due.
@@ -50,6 +52,8 @@ pub(super) struct ModelTask {
     /// The steps at which it last joined its lane, and at which it last succeeded or was given up.
     joined_at: usize,
     finished_at: usize,
+    /// The step at which it was given up, if it was then requeued by its name.
+    died_at: Option<usize>,
     /// Its key's quiet time or postponement holds it back.
     is_debouncing: bool,
     is_replaced: bool,
@@ -131,6 +135,7 @@ impl ModelTask {
             is_expired: false,
             joined_at: 0,
             finished_at: 0,
+            died_at: None,
             is_debouncing: false,
             is_replaced: false,
             open_batch: None,
@@ -199,6 +204,7 @@ impl Model {
     pub(super) fn apply(&mut self, operation: &Operation) -> Outcome {
         self.steps += 1;
         let outcome = self.change(operation);
+        self.forget_keys_without_letters();
         // Repeatedly, since a cancelled task ends when it is fetched, which admits the next.
         for _ in 0..=self.lined_up.len() + 1 {
             self.advance_workflows();
@@ -247,7 +253,10 @@ impl Model {
 
     /// Whether an instance fetches from this task's queue.
     pub(super) fn is_served(&self, task: usize) -> bool {
-        let queue = self.tasks[task].job.queue;
+        self.serves(self.tasks[task].job.queue)
+    }
+
+    pub(super) fn serves(&self, queue: usize) -> bool {
         !self.paused[queue] && self.instances.values().any(|version| version.serves(queue))
     }
 
@@ -291,9 +300,16 @@ impl Model {
             }
             Operation::Cancel(task) => return Outcome::Cancelled(self.cancel(task)),
             Operation::Requeue(task) if self.is_locked(&self.tasks[task].job) => return Outcome::Duplicate,
-            Operation::Requeue(task) => {
+            Operation::RequeueByName(task) if self.is_stale_letter(&self.tasks[task]) => {
+                return Outcome::Count(0);
+            }
+            Operation::Requeue(task) | Operation::RequeueByName(task) => {
+                let died_at = self.tasks[task].finished_at;
                 self.results.remove(&task);
                 self.tasks[task] = ModelTask::new(self.tasks[task].job.clone(), State::Waiting);
+                // Only a letter that was asked for by its id may run after what has succeeded since its death.
+                self.tasks[task].died_at =
+                    matches!(operation, Operation::RequeueByName(_)).then_some(died_at);
                 return Outcome::Count(1);
             }
             Operation::DeleteDeadLetter(task) => {

@@ -104,6 +104,10 @@ impl<'a> Group<'a> {
                     Outcome::Duplicate
                 });
             }
+            Operation::RequeueByName(task) => {
+                let filter = DeadLetterFilter::all().task(self.model.tasks[task].job.kind.name());
+                return Ok(Outcome::Count(self.client_of(task).requeue(&filter)?.tasks));
+            }
             Operation::DeleteDeadLetter(task) => {
                 return self
                     .client_of(task)

@@ -30,6 +30,8 @@ pub(super) enum Operation {
     RetryNow(Kind),
     Cancel(usize),
     Requeue(usize),
+    /// Requeues the dead letters with this one's name and queue, of which all others are superseded.
+    RequeueByName(usize),
     DeleteDeadLetter(usize),
     /// Pauses or resumes a queue.
     SetPaused(usize, bool),
@@ -84,12 +86,13 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     let is_up = instance.is_some();
     let has_room = model.tasks.iter().filter(|task| task.is_open()).count() < MAX_TASKS;
     let survives_kill = model.tasks.iter().all(|task| !task.is_in_queue() || task.kills < MAX_KILLS);
-    // After a crash, a task counts as started and no longer expires.
+    // After a crash, it may count as started, and become a dead letter.
     let survives_kill =
         survives_kill && !model.tasks.iter().any(|task| task.is_expired && task.is_passed_on());
     let can_add = has_room && model.can_predict(&job);
     // A delayed or requeued task joins its lane when it is fetched, so several that wait for that have no fixed order.
     let joins_now = |task: &usize| model.tasks[*task].job.lane().is_none() || model.is_served(*task);
+    let outage = outage(model, &job);
     let choices = [
         (10, can_add.then(|| Dispatch(job.clone()))),
         (8, can_add.then(|| DispatchWith(job.clone(), options))),
@@ -108,6 +111,14 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
         (4, any(|task| task.is_open() && !task.is_passed_on()).map(Cancel)),
         (1, any(|task| matches!(task.state, State::Dead | State::Ended)).map(Cancel)),
         (4, any(|task| task.state == State::Dead).filter(|_| has_room).filter(joins_now).map(Requeue)),
+        (
+            4,
+            any(|task| task.state == State::Dead && task.job.kind.coalesces())
+                .filter(|task| {
+                    has_room && joins_now(task) && model.requeues_no_other(&model.tasks[*task].job)
+                })
+                .map(RequeueByName),
+        ),
         (1, any(|task| task.state == State::Dead).map(DeleteDeadLetter)),
         (2, Some(SetPaused(queue, true))),
         (if model.paused[queue] { 6 } else { 1 }, Some(SetPaused(queue, false))),
@@ -122,9 +133,27 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     choices.extend(
         workflow_steps(model, has_room, verdict, random).map(|(weight, step)| (weight, vec![Workflow(step)])),
     );
+    choices.extend(outage.filter(|_| has_room).map(|steps| (4, steps)));
     // A rolling deploy or, with the old version, a rollback.
     choices.push((2, instances.iter().flat_map(|old| [Start(version), Stop(*old)]).collect()));
     choices.choose_weighted(random, |(weight, _)| *weight).expect("there is a choice").1.clone()
+}
+
+/// One version of an idle key dies, the next one succeeds, and then the dead letters are requeued.
+fn outage(model: &Model, job: &Job) -> Option<Vec<Operation>> {
+    use Operation::*;
+    let [mut old, mut new] = [job.clone(), job.clone()];
+    (old.kind, new.kind, new.number) = (Kind::Coalescing, Kind::Coalescing, job.number + 1);
+    let is_idle = !model.tasks.iter().any(|task| task.is_open() && task.job.lane() == old.lane());
+    (is_idle && model.serves(job.queue) && model.requeues_no_other(&old)).then(|| {
+        vec![
+            Dispatch(old),
+            Finish(job.number, Verdict::GiveUp),
+            Dispatch(new),
+            Finish(job.number + 1, Verdict::Succeed),
+            RequeueByName(job.number),
+        ]
+    })
 }
 
 /// Draws the next job. It often has the key of an earlier coalescing one, so that they meet.

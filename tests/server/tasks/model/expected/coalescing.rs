@@ -1,6 +1,6 @@
 //! The model's coalescing keys. A task's number is its place in the order of dispatches.
 
-use super::{Kind, Model, ModelTask, State};
+use super::{Job, Kind, Model, ModelTask, State};
 
 /// What holds back the first task in a key's line.
 #[derive(Debug, Default)]
@@ -94,8 +94,29 @@ impl Model {
             }
             return;
         }
+        if task.state == State::Ended {
+            let newest = self.newest_successes.entry(task.key()).or_default();
+            *newest = number.max(*newest);
+        }
         (self.tasks[number].finished_at, self.tasks[number].open_batch) = (self.steps, None);
         self.replace_older(number);
+    }
+
+    pub(super) fn forget_keys_without_letters(&mut self) {
+        self.newest_successes
+            .retain(|key, _| self.tasks.iter().any(|task| task.state == State::Dead && task.key() == *key));
+    }
+
+    pub(super) fn is_stale_letter(&self, task: &ModelTask) -> bool {
+        self.newest_successes.get(&task.key()).is_some_and(|newest| *newest > task.job.number)
+    }
+
+    /// Whether a requeue by this job's name leaves all other letters alone. Several would join their keys in any order.
+    pub(crate) fn requeues_no_other(&self, job: &Job) -> bool {
+        let letters = self.tasks.iter().filter(|task| task.state == State::Dead && task.job != *job);
+        letters
+            .filter(|task| (task.job.kind, task.job.queue) == (job.kind, job.queue))
+            .all(|task| self.is_stale_letter(task))
     }
 
     /// Marks the first task of each line that has to wait, and forgets the keys without tasks.
@@ -112,7 +133,8 @@ impl Model {
     }
 
     /// Each key's newest payload has run last, still waits or is a dead letter, unless it was cancelled or has expired. An
-    /// older one may run after it only if that became due or was requeued after its end.
+    /// older one may run after it only if that became due or was requeued after its end, and after a success only by
+    /// its id.
     pub(crate) fn assert_newest_payloads_win(&self) {
         let tasks = || self.tasks.iter().filter(|task| task.job.kind.coalesces());
         // A batch that was cancelled before its seal excuses only its own members.
@@ -124,7 +146,10 @@ impl Model {
                 !task.is_replaced || !counts(task) || newer().any(counts),
                 "the newest is lost: {task:?}"
             );
-            let is_outdated = newer().any(|it| it.finished_at > task.joined_at);
+            let is_outdated = newer().any(|it| {
+                let has_succeeded = self.results.get(&it.job.number) == Some(&"succeeded");
+                it.finished_at > task.died_at.filter(|_| has_succeeded).unwrap_or(task.joined_at)
+            });
             assert!(task.state != State::Running || !is_outdated, "it runs after a newer one: {task:?}");
         }
     }

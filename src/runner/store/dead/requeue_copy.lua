@@ -1,0 +1,20 @@
+-- Adds the task of a dead letter that is in another slot.
+-- KEYS: stream, its index, the coalescing keys that have dead letters.
+-- ARGV: a seed for ids, whether a superseded letter stays (1 or 0), the letter's id, its task's id, its fields and values.
+-- Returns whether it was added.
+--#include "../coalesce/dead_keys.lua"
+--#include "../includes/append.lua"
+--#include "../includes/index.lua"
+--#include "../includes/lists.lua"
+
+local queue, index, dead_keys = {stream = KEYS[1], seed = ARGV[1]}, KEYS[2], KEYS[3]
+local skips_superseded, letter, task_id, fields = ARGV[2] == '1', ARGV[3], ARGV[4], slice(ARGV, 5)
+
+local has_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
+if has_keys and skips_superseded and is_superseded_letter(dead_keys, letter) then return 0 end
+local entry = try_append(queue, next_id(queue), unpack(fields))
+if entry.err then return entry end
+index_entries(index, queue.stream, {task_id, entry})
+-- If this fails, the leader sweeps it up.
+if has_keys then pcall(forget_letter, dead_keys, letter) end
+return 1
