@@ -1,12 +1,17 @@
 //! Idempotency keys, which make a dispatch safe to repeat.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base32::Alphabet;
+use serde_json::json;
+use serde_json::value::RawValue;
 use sha1::{Digest, Sha1};
 
 use crate::runner::error::Error;
 
+/// Only a `RawValue` can be nested more deeply. The rest of it is compared as text.
+const MAX_DEPTH: u32 = 128;
 const MAX_KEY_BYTES: usize = 255;
 const SHORTEST_WINDOW: Duration = Duration::from_secs(1);
 const LONGEST_WINDOW: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -22,6 +27,8 @@ pub(crate) struct IdempotencyKey {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fingerprint {
     pub(crate) digest: [u8; 16],
+    /// The same without sorting the payload's objects, which is all that releases up to aed8c8dc know.
+    text_digest: [u8; 16],
     pub(crate) window: Duration,
 }
 
@@ -43,13 +50,56 @@ impl IdempotencyKey {
     /// In a bulk dispatch, the `payload` tells the tasks apart. Their positions could differ in a repeat.
     pub(crate) fn fingerprint(&self, task: &str, payload: Option<&str>) -> Fingerprint {
         let head = format!("{task}\n{}\n{}", self.text.len(), self.text);
-        let hash = Sha1::new().chain_update(head).chain_update(payload.unwrap_or_default()).finalize();
-        Fingerprint { digest: std::array::from_fn(|index| hash[index]), window: self.window }
+        let digest = |payload: &str| {
+            let hash = Sha1::new().chain_update(&head).chain_update(payload).finalize();
+            std::array::from_fn(|index| hash[index])
+        };
+        let text = payload.unwrap_or_default();
+        Fingerprint {
+            digest: digest(&sort_objects(text, MAX_DEPTH)),
+            text_digest: digest(text),
+            window: self.window,
+        }
     }
 }
 
 impl Fingerprint {
-    pub(crate) fn name(&self) -> String {
-        base32::encode(Alphabet::Rfc4648 { padding: false }, &self.digest)
+    /// The names of both digests, which are often equal.
+    pub(crate) fn names(&self) -> [String; 2] {
+        [self.digest, self.text_digest]
+            .map(|digest| base32::encode(Alphabet::Rfc4648 { padding: false }, &digest))
+    }
+}
+
+/// Sorts the members of each object by name. All else keeps its text, since parsing would round long numbers.
+fn sort_objects(json: &str, depth: u32) -> String {
+    let inner = |value: &RawValue| sort_objects(value.get(), depth - 1);
+    let sorted = match json.bytes().next().filter(|_| depth > 0 && json.contains('{')) {
+        Some(b'[') => serde_json::from_str::<Vec<&RawValue>>(json)
+            .ok()
+            .map(|items| format!("[{}]", Vec::from_iter(items.into_iter().map(inner)).join(","))),
+        Some(b'{') => serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok().map(|members| {
+            let members =
+                members.into_iter().map(|(name, value)| format!("{}:{}", json!(name), inner(value)));
+            format!("{{{}}}", Vec::from_iter(members).join(","))
+        }),
+        _ => None,
+    };
+    // An object that has a name twice would lose a member, and could then equal a different one.
+    sorted.filter(|sorted| sorted.len() == json.len()).unwrap_or_else(|| json.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sorting_changes_only_the_order_of_members() {
+        let sorted = sort_objects(r#"[2,{"b\n":{"y":1e999,"x":"{"},"a":[2,1]}]"#, MAX_DEPTH);
+        assert_eq!(sorted, r#"[2,{"a":[2,1],"b\n":{"x":"{","y":1e999}}]"#);
+        let deep = format!("{}{{}}{}", "[".repeat(9999), "]".repeat(9999));
+        for unchanged in ["", r#"{"a":1,"a":2}"#, &deep] {
+            assert_eq!(sort_objects(unchanged, MAX_DEPTH), unchanged);
+        }
     }
 }

@@ -5,7 +5,6 @@ use std::fmt::Display;
 
 use crate::redis::slot;
 use crate::runner::error::Error;
-use crate::runner::model::Fingerprint;
 use crate::runner::text::{queue_options, shell_option};
 
 /// What the key of a unique lock has in front of its name.
@@ -172,8 +171,8 @@ impl QueueKeys {
     }
 
     /// The key with the id of the first task that had this fingerprint. It is in the stream's slot, and all groups share it.
-    pub(super) fn idempotency_key(&self, fingerprint: &Fingerprint) -> String {
-        self.beside_key(&self.stream, format!("sent:{}", fingerprint.name()))
+    pub(super) fn idempotency_key(&self, fingerprint: &str) -> String {
+        self.beside_key(&self.stream, format!("sent:{fingerprint}"))
     }
 
     /// The hash of the group's queues.

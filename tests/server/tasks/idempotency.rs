@@ -1,6 +1,6 @@
 //! A dispatch with an idempotency key adds one task, however often it is repeated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -226,4 +226,50 @@ fn a_bad_key_or_window_is_refused() {
     }
     assert!(keyed(task, &client, "a").batch(&1).is_err());
     assert!(client.dispatched(task).is_empty());
+}
+
+#[test]
+fn equal_maps_are_one_task_whatever_their_order() -> TaskResult {
+    type Order = (u32, Vec<HashMap<u32, u128>>);
+    let repeat = |client: &Client| -> TaskResult {
+        let key = |order: &Order| order.0.to_string();
+        for (task, delay) in [
+            (Task::<Order>::new("plain"), None),
+            (Task::new("delayed"), Some(HOUR)),
+            (Task::new("unique").unique_by(HOUR, key), None),
+            (Task::new("limited").concurrency(1), None),
+            (Task::new("coalescing").coalesce_by(key), None),
+        ] {
+            let send = || -> Result<BTreeSet<String>, Error> {
+                let orders = (0..5).map(|number| (number, vec![(0..12).map(|it| (it, u128::MAX)).collect()]));
+                let dispatch = task.prepare(client).idempotency_key("import", HOUR);
+                let dispatch = delay.into_iter().fold(dispatch, Dispatch::delay);
+                dispatch.send_many(orders).into_iter().map(|sent| Ok(sent?.id().to_owned())).collect()
+            };
+            let first = send()?;
+            assert_eq!((first.len(), first), (5, send()?));
+        }
+        Ok(())
+    };
+    on_server_and_cluster(|_, url| repeat(&client_at(url)));
+    repeat(&TestClient::new())
+}
+
+#[test]
+fn a_bulk_dispatch_reads_and_writes_the_key_of_older_releases() -> TaskResult {
+    #[derive(serde::Serialize)]
+    struct Unsorted {
+        b: u32,
+        a: u32,
+    }
+    const OLDER: &str = "g:queue:sent:H6RE5T67DZT5JFLRRCVIJU75CY";
+    let server = Server::start();
+    let (client, task) = (client_at(&server.url()), Task::<Unsorted>::new("plain"));
+    let send =
+        || task.prepare(&client).idempotency_key("k", HOUR).send_many([Unsorted { b: 1, a: 2 }]).remove(0);
+    assert_eq!(send()?.id(), server.command(&["GET", OLDER]).text());
+    server.command(&["FLUSHALL"]);
+    server.command(&["SET", OLDER, "7-7"]);
+    assert_eq!((send()?.id(), stored(&client)), ("7-7", 0));
+    Ok(())
 }

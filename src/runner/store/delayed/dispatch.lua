@@ -1,5 +1,5 @@
 -- Adds a delayed task whose id begins with its due time, and notifies the leader.
--- KEYS: delayed tasks, and any idempotency key.
+-- KEYS: delayed tasks, and any idempotency keys.
 -- ARGV: 'at' or 'after', Unix time or delay in µs, the entry from the rest of its id to its time, the remainder, channel,
 -- whether that channel wakes the chores of all queues (1 or 0), the idempotency key's window in ms.
 -- Returns its id.
@@ -7,10 +7,10 @@
 --#include "../dispatch/idempotency.lua"
 --#include "add.lua"
 
-local delayed, sent_key = KEYS[1], KEYS[2]
+local delayed, sent_keys = KEYS[1], {KEYS[2], KEYS[3]}
 local mode, micros, before_time, after_time, channel, wakes_all, window = unpack(ARGV, 1, 7)
 
-local idempotency = open_idempotency({sent_key}, window)
+local idempotency = open_idempotency(sent_keys, window)
 local first_id = idempotency.first_id(1)
 if first_id then return first_id end
 local now = server_micros()

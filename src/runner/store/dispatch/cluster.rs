@@ -46,7 +46,7 @@ impl QueueStore {
         let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
         let recall = |connection: &mut BoundedConnection, fingerprint: Option<Fingerprint>| {
             let (sent, _) = keys.idempotency_keys([fingerprint]);
-            let script = |_: &[()]| RECALL.eval(&[&sent[0]]);
+            let script = |_: &[()]| RECALL.eval(&[&sent[0], &sent[1]]);
             let send = |connection: &mut BoundedConnection| {
                 PartSender::new(connection, replicas, &keys.stream).send_repeating(
                     &[()],

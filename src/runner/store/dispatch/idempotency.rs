@@ -4,13 +4,13 @@ use crate::runner::model::{Fingerprint, millis};
 use crate::runner::store::QueueKeys;
 
 impl QueueKeys {
-    /// The idempotency keys of a script's tasks, and their window in ms. Either all tasks have a fingerprint, or none does.
+    /// Both idempotency keys of each task, and their window in ms. Either all tasks have a fingerprint, or none does.
     pub(in crate::runner::store) fn idempotency_keys(
         &self,
         fingerprints: impl IntoIterator<Item = Option<Fingerprint>>,
     ) -> (Vec<String>, u64) {
         let mut fingerprints = fingerprints.into_iter().flatten().peekable();
         let window = fingerprints.peek().map_or(0, |it| millis(it.window));
-        (fingerprints.map(|it| self.idempotency_key(&it)).collect(), window)
+        (fingerprints.flat_map(|it| it.names()).map(|name| self.idempotency_key(&name)).collect(), window)
     }
 }

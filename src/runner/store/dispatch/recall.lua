@@ -1,8 +1,8 @@
--- Looks up an idempotency key.
--- KEYS: that key.
+-- Looks up a task's idempotency keys.
+-- KEYS: both of them.
 -- Returns the id of its first task, or nil.
 --#include "idempotency.lua"
 
-local key = KEYS[1]
+local keys = {KEYS[1], KEYS[2]}
 
-return open_idempotency({key}).first_id(1)
+return open_idempotency(keys).first_id(1)
