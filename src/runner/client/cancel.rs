@@ -1,18 +1,24 @@
 //! Cancelling tasks.
 
+use std::time::Duration;
+
 use super::dispatch::DelayedTask;
 use super::handle::{Backend, Client};
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{Cancellation, DelayedMessage, Task};
+use crate::runner::model::{Cancellation, DelayedMessage, Task, TaskLookup, TaskState};
+use crate::runner::store::is_denied;
+
+/// How long each queue is scanned for another task with the same id.
+const LOOKUP_LIMIT: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
     /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
-    /// It looks only in this client's queue. For a task that went to
-    /// another queue, use [`Task::cancel`], or call it on [`for_queue`](Self::for_queue).
+    /// It looks in this client's queue, and in those that its runner or its declared tasks name. [`Task::cancel`] and a
+    /// client from [`for_queue`](Self::for_queue) look in one queue only, which is faster.
     ///
     /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another
     /// one can be dispatched: at once if it was removed, otherwise when it has ended.
@@ -30,8 +36,39 @@ impl Client {
     /// # Errors
     ///
     /// [`Transient`](ErrorKind::Transient) and [`Permanent`](ErrorKind::Permanent); [`Unknown`](ErrorKind::Unknown) if
-    /// no reply came: try again.
+    /// no reply came: try again. Nothing is cancelled if several queues turn out to have a task with this id, which
+    /// [other producers](crate::guide::dispatching#ids) can cause.
     pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
+        let others = self.other_known_queues();
+        if others.is_empty() {
+            return self.cancel_in_own_queue(id);
+        }
+        let (holders, rest): (Vec<_>, Vec<_>) =
+            [self].into_iter().chain(&others).partition(|it| it.is_seen_to_hold(id));
+        if holders.len() > 1 {
+            let queues = Vec::from_iter(holders.iter().map(|client| client.queue_name()));
+            return Err(Error::options(format!(
+                "task {id} was not cancelled: each of the queues {queues:?} has a task with this id; choose one with for_queue()"
+            )));
+        }
+        for client in holders.into_iter().chain(rest) {
+            match client.cancel_in_own_queue(id) {
+                Ok(Cancellation::NotFound) => {}
+                // A producer's ACL may cover only its own queue.
+                Err(error) if is_denied(&error) && client.queue_name() != self.queue_name() => {}
+                outcome => return outcome,
+            }
+        }
+        Ok(Cancellation::NotFound)
+    }
+
+    /// A lookup needs more permissions than a cancellation, so its failure is no error.
+    fn is_seen_to_hold(&self, id: &str) -> bool {
+        let lookup = self.inspector().task_within(self.queue_name(), id, LOOKUP_LIMIT);
+        matches!(lookup, Ok(TaskLookup::Found(task)) if task.state != TaskState::Dead)
+    }
+
+    fn cancel_in_own_queue(&self, id: &str) -> Result<Cancellation, Error> {
         match self.backend() {
             Backend::Redis(_) => self.with_store(|store, connection| store.cancel(connection, id)),
             Backend::Test(queue) => Ok(queue.cancel(self.queue_name(), id)),

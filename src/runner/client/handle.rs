@@ -1,6 +1,6 @@
 //! The client and its builder. The other files add its operations.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,7 +41,15 @@ const MAX_REMEMBERED: usize = 1000;
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
 #[derive(Clone)]
-pub struct Client(Arc<ClientState>, Arc<Destination>);
+pub struct Client(Arc<ClientState>, Arc<Destination>, QueueChoice);
+
+/// How a client has got its queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QueueChoice {
+    Configured,
+    /// By [`Client::for_queue`].
+    Named,
+}
 
 /// What the clients of all queues share.
 struct ClientState {
@@ -212,14 +220,14 @@ impl Client {
     pub fn for_queue(&self, name: &str) -> Result<Self, Error> {
         let others = || locked(&self.0.others);
         if let Some(destination) = others().get(name) {
-            return Ok(Self(Arc::clone(&self.0), Arc::clone(destination)));
+            return Ok(Self(Arc::clone(&self.0), Arc::clone(destination), QueueChoice::Named));
         }
         let (destination, mut others) = (self.destination(Queue::named(name))?, others());
         if others.len() >= MAX_REMEMBERED {
             others.clear();
         }
         others.insert(name.to_owned(), Arc::clone(&destination));
-        Ok(Self(Arc::clone(&self.0), destination))
+        Ok(Self(Arc::clone(&self.0), destination, QueueChoice::Named))
     }
 
     /// The [name](Queue::named) of this client's queue.
@@ -279,7 +287,7 @@ impl Client {
             max_connections: settings.max_connections,
             hooks: DispatchHooks::default(),
         };
-        Self(Arc::new(state), main)
+        Self(Arc::new(state), main, QueueChoice::Configured)
     }
 
     fn destination(&self, queue: Queue) -> Result<Arc<Destination>, Error> {
@@ -322,6 +330,17 @@ impl Client {
 
     pub(super) fn group_name(&self) -> &str {
         &self.0.group
+    }
+
+    /// The clients of the other queues that its runner or its declared tasks name. Empty if the caller has chosen this queue.
+    pub(super) fn other_known_queues(&self) -> Vec<Self> {
+        let ClientState { group, added_queues, tasks, .. } = &*self.0;
+        let of_tasks = tasks.values().filter_map(AnyTask::queue).map(Queue::named);
+        let mut names =
+            BTreeSet::from_iter(added_queues.iter().cloned().chain(of_tasks).map(|it| it.name_in(group)));
+        names.retain(|name| self.2 == QueueChoice::Configured && name != self.queue_name());
+        // No task can be in a queue whose name is invalid.
+        names.iter().flat_map(|name| self.for_queue(name)).collect()
     }
 
     pub(super) fn is_main_queue(&self) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
 
-use super::{Bench, STREAM, leave_all, noting};
+use super::{Bench, STREAM, client_at, leave_all, noting, on_server_and_cluster, runner_at};
 use crate::support::{CAP, Reply, eventually, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -199,4 +199,30 @@ fn a_task_is_found_behind_thousands_of_others() {
     }
     assert_eq!((bench.left().0, bench.failing()), (i64::from(2 * OTHERS), 3000));
     assert!(client.cancel_delayed(&delayed[1]).expect("an answer"));
+}
+
+#[test]
+fn a_runner_cancels_in_all_its_queues_unless_the_id_is_ambiguous() {
+    on_server_and_cluster(|server, url| {
+        for queue in ["queue", "bulk"] {
+            client_at(url).inspector().pause(queue)?;
+            server.command(&["XADD", &format!("g:{queue}"), "1-1", "payload", "{}"]);
+        }
+        let (mail, report) =
+            (Task::<u32>::new("mail").queue("bulk"), Task::<u32>::new("report").queue("slow"));
+        let runner = runner_at(url).add_queue("bulk").declare(&report).start()?;
+        let client = runner.client();
+        let later = mail.dispatch_after(client, &2, 9 * CAP)?;
+        for id in [&mail.dispatch(client, &1)?, later.id(), &report.dispatch(client, &3)?] {
+            assert_eq!(client.for_queue("queue")?.cancel(id)?, Cancellation::NotFound);
+            assert_eq!(
+                [client.cancel(id)?, client.cancel(id)?],
+                [Cancellation::Removed, Cancellation::NotFound]
+            );
+        }
+        let error = client.cancel("1-1").expect_err("two queues have it").to_string();
+        assert!(error.contains(r#"["queue", "bulk"]"#), "{error}");
+        assert_eq!([mail.cancel(client, "1-1")?, client.cancel("1-1")?], [Cancellation::Removed; 2]);
+        Ok(())
+    });
 }
