@@ -2,8 +2,9 @@
 
 use super::monitor::Monitor;
 use crate::election::{self, GroupKind};
+use crate::runner::diagnosis::GroupSnapshot;
 use crate::runner::error::Error;
-use crate::runner::text::counted;
+use crate::runner::text::{counted, queue_options, shell_option};
 
 impl Monitor {
     /// For the command line: deletes the records of a group or of a crontab's job, and lists them in words.
@@ -24,7 +25,7 @@ impl Monitor {
         }
         let (group, uses) = (&snapshot.groups[0], snapshot.uses_of(name));
         if !uses.is_empty() {
-            return Err(in_use(&uses.join(", ")));
+            return Err(in_use(&(uses.join(", ") + &self.prepare_purges(group)?)));
         }
         // A job has no holder during a handover, such as after each failure.
         let lease = &group.status.lease.key;
@@ -46,5 +47,31 @@ impl Monitor {
         let parts =
             counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
         Ok(group.status.exists.then(|| "its history".to_owned()).into_iter().chain(parts).collect())
+    }
+
+    /// Says how to delete the tasks of a group that has no instance, and hands back those that a purge would take for running.
+    fn prepare_purges(&self, group: &GroupSnapshot) -> Result<String, Error> {
+        let (queues, mut commands) = (group.queues.values().flatten(), Vec::new());
+        let is_live = group.status.lease.leader.is_some() || queues.clone().any(|it| it.stats.instances > 0);
+        for queue in queues.filter(|_| !is_live) {
+            let (name, stats) = (group.name(), &queue.stats);
+            if stats.running > 0 {
+                self.client(name)?
+                    .for_queue(&stats.queue)?
+                    .with_store(|store, connection| store.return_orphans(connection))?;
+            }
+            let purge = format!(
+                "taskrunner queue purge {} {}",
+                shell_option("group", name),
+                queue_options(&stats.queue)
+            );
+            commands.extend((queue.unfinished() > 0).then(|| format!("`{purge}`")));
+            commands.extend((stats.dead_letters > 0).then(|| format!("`{purge} --state dead`")));
+        }
+        Ok(if commands.is_empty() {
+            String::new()
+        } else {
+            format!("; to delete its tasks, run {}", commands.join(" and "))
+        })
     }
 }

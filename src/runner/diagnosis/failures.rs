@@ -11,6 +11,9 @@ use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
 pub(crate) const CRASHES: u64 = 3;
+/// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
+const SURVIVED: Duration = Duration::from_secs(60);
+const NAMED_SUSPECTS: usize = 20;
 /// Among very many keys, an instance can miss the success between two failures.
 const MIN_KEY_FAILURES: u64 = 5;
 
@@ -87,7 +90,11 @@ fn expiring(queue: &QueueView<'_>, hour: &TaskHistory) -> Option<Problem> {
 }
 
 fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
-    let (task, deliveries) = queue.details.crashing.as_ref()?;
+    let (task, deliveries) = queue.details.suspects.first()?;
+    let is_surviving = task.started.is_some_and(|at| queue.age(at) >= SURVIVED);
+    if !queue.details.is_suspect_singled_out || is_surviving {
+        return Some(suspects(queue));
+    }
     let name = task_name(task.task.as_deref());
     let problem = Problem::critical(ProblemKind::Crashing, format!("{} has a task that never ends", queue.subject))
         .since(task.since)
@@ -100,13 +107,32 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
     Some(problem.command(queue.command("cancel", Some(&task.id))))
 }
 
+/// Names all suspects, and blames none.
+fn suspects(queue: &QueueView<'_>) -> Problem {
+    let all = &queue.details.suspects;
+    let mut names = Vec::from_iter(all.iter().take(NAMED_SUSPECTS).map(|(task, deliveries)| {
+        format!("{} ({}, {deliveries} deliveries)", task.id, task_name(task.task.as_deref()))
+    }));
+    names.extend((all.len() > NAMED_SUSPECTS).then(|| format!("and {} more", all.len() - NAMED_SUSPECTS)));
+    let summary = format!("{} has {} after repeated crashes", queue.subject, counted(all.len(), "suspect"));
+    Problem::critical(ProblemKind::Crashing, summary)
+.since(all.iter().filter_map(|(task, _)| task.since).min())
+.cause(format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", ")))
+.advice(
+            "Any suspect may be healthy, so cancel one only if the end of those instances' logs points to it. A task \
+             that keeps crashing becomes a dead letter by itself.")
+}
+
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.
 fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
     let is_unreadable =
         |task: &&TaskInfo| task.error.as_ref().is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD));
     let task =
         queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(&task.id))?;
-    let since = dispatched_at(&task.id);
+    // The task of a busy coalescing key is always new.
+    let mut hours = queue.details.history.iter().flat_map(|history| &history.tasks);
+    let busy = hours.find(|hour| task.task.as_ref() == Some(&hour.task) && hour.replaced >= MANY_FAILURES);
+    let since = busy.map_or(dispatched_at(&task.id), |hour| hour.last_success.min(dispatched_at(&task.id)));
     if since.is_some() {
         queue.too_late(since)?;
     }
@@ -129,7 +155,7 @@ fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
     let (total, name) = (tasks(queue.stats.dead_letters), task_name(letter.task.as_deref()));
     let problem =
         Problem::warning(ProblemKind::DeadLetters, format!("{} has new dead letters", queue.subject))
-            .since(letter.failed_at)
+            .since(queue.details.first_new_dead_letter.or(letter.failed_at))
             .cause(format!("{total} failed for good. The latest is {name}."))
             .error(cause(letter.error.as_deref().unwrap_or_default()))
             .advice("Fix the cause, and then run those of the last hour again:");

@@ -107,9 +107,14 @@ pub(crate) struct QueueDetails {
     pub(crate) is_group_idle: bool,
     /// Some of the failing tasks: the next ones, and those of one more task that has a streak.
     pub(crate) failing: Vec<TaskInfo>,
-    /// A running task that has been delivered again and again without an end.
-    pub(crate) crashing: Option<(TaskInfo, u64)>,
+    /// The pending tasks that have outlived several instances, with their deliveries, the most first.
+    pub(crate) suspects: Vec<(TaskInfo, u64)>,
+    /// There is only one, and it has met no other since before its last crash.
+    pub(crate) is_suspect_singled_out: bool,
+    /// The latest one.
     pub(crate) new_dead_letter: Option<DeadLetter>,
+    pub(crate) first_new_dead_letter: Option<SystemTime>,
+    /// Its `since` includes the wait of the tasks that it has replaced.
     pub(crate) unhandled: Option<TaskInfo>,
 }
 

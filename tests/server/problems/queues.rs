@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use taskrunner::runner::{Context, Queue, Retry, Schedule, Task};
 
@@ -113,21 +113,7 @@ fn a_task_that_ignores_its_cancellation_needs_a_restart() {
 #[test]
 fn a_task_that_outlives_its_instances_is_named() {
     let shop = Shop::new();
-    let id = shop.client.dispatch("export", &0).expect("an id");
-    shop.server.command(&["XGROUP", "CREATE", "shop:queue", "shop", "0"]);
-    shop.server.command(&["XREADGROUP", "GROUP", "shop", "shop_dead_1", "STREAMS", "shop:queue", ">"]);
-    shop.server.command(&[
-        "XCLAIM",
-        "shop:queue",
-        "shop",
-        "shop_dead_1",
-        "0",
-        &id,
-        "IDLE",
-        "60000",
-        "RETRYCOUNT",
-        "3",
-    ]);
+    let id = orphans(&shop, 1, "3").remove(0);
     let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
     shop.follow(&shop.reports("crashing", &[&id, "delivered 4 times"]), "");
     shop.has_no_problem();
@@ -311,4 +297,98 @@ fn an_outbox_is_reported_while_its_target_refuses_it() {
     let _other =
         shop.instance().queue(Queue::named("other")).task("last", succeed).start().expect("it starts");
     shop.has_no_problem();
+}
+
+/// Leaves tasks with a dead instance, each after this many deliveries. Returns their ids.
+fn orphans(shop: &Shop, count: usize, deliveries: &str) -> Vec<String> {
+    let ids = Vec::from_iter(shop.client.dispatch_many("export", vec![0; count]).into_iter().flatten());
+    shop.server.command(&["XGROUP", "CREATE", "shop:queue", "shop", "0"]);
+    shop.server.command(&["XREADGROUP", "GROUP", "shop", "shop_dead_1", "STREAMS", "shop:queue", ">"]);
+    for id in &ids {
+        let claim = format!("XCLAIM shop:queue shop shop_dead_1 0 {id} IDLE 60000 RETRYCOUNT {deliveries}");
+        shop.server.command(&Vec::from_iter(claim.split(' ')));
+    }
+    ids
+}
+
+#[test]
+fn none_of_several_suspects_is_blamed_even_if_it_is_the_last_one_left() {
+    let shop = Shop::new();
+    let ids = orphans(&shop, 3, "3");
+    let _runner = shop.instance().workers(200).task("export", hang_on_zero).start().expect("it starts");
+    let named = Vec::from_iter(ids.iter().map(|id| format!("{id} (export, 4 deliveries)")));
+    let several = shop.reports("crashing", &[&named[0], &named[1], &named[2]]);
+    assert!(ids[1..].iter().all(|id| shop.client.cancel(id).is_ok()));
+    shop.wait_until(|stats| stats.length == 1);
+    for problem in [several, shop.reports("crashing", &[&named[0]])] {
+        assert!(problem["task_id"].is_null() && problem["command"].is_null(), "{problem}");
+    }
+}
+
+#[test]
+fn forget_names_the_commands_that_delete_what_a_killed_instance_has_left() {
+    let shop = Shop::new();
+    orphans(&shop, 2, "1");
+    shop.server.command(&["XADD", "shop:queue:dead", "*", "payload", "{}"]);
+    shop.server.command(&["SADD", "{taskrunner:shop:metrics}:taken", "7"]);
+    for name in ["last", "7"] {
+        shop.server.command(&["HSET", &format!("{{taskrunner:shop:metrics}}:{name}"), "count", "1"]);
+    }
+    let (status, _, refusal) = shop.shell("taskrunner forget --group shop");
+    assert_eq!(status, 1);
+    for command in refusal.split('`').skip(1).step_by(2) {
+        assert_eq!(shop.shell(&format!("{command} --yes")).0, 0, "{command}");
+    }
+    assert_eq!(shop.shell("taskrunner forget --group shop").0, 0, "{refusal}");
+    assert_eq!(shop.server.command(&["KEYS", "*metrics*"]).list(), []);
+}
+
+#[test]
+fn replacements_hide_neither_a_missing_handler_nor_an_unreadable_payload() {
+    let shop = Shop::new();
+    let task = |name| Task::<String>::new(name).coalesce_by(String::clone);
+    let changed = Task::new("mail").coalesce_by(u32::to_string);
+    let _runner = shop.instance().task(changed, succeed).start().expect("it starts");
+    let mut unreported = vec!["without a handler", "unreadable payloads"];
+    eventually(CAP, || {
+        for name in ["sync", "mail"] {
+            task(name).dispatch(&shop.client, "key").expect("an id");
+        }
+        shop.wait_until(|stats| stats.unhandled == 1 && stats.failing == 1);
+        let snapshot = shop.client.inspector().snapshot().expect("a snapshot");
+        let problems = snapshot.stuck_after(Duration::from_secs(2)).problems();
+        unreported.retain(|words| !problems.iter().any(|problem| problem.summary.contains(words)));
+        unreported.is_empty().then_some(()).ok_or(unreported.clone())
+    });
+}
+
+#[test]
+fn new_dead_letters_are_dated_from_the_first() {
+    let shop = Shop::new();
+    let _runner = shop.instance().start().expect("it starts");
+    let first = (UNIX_EPOCH.elapsed().expect("a time") - HOUR / 2).as_secs() * 1000;
+    for id in ["1", &first.to_string(), "*"] {
+        shop.server.command(&["XADD", "shop:queue:dead", id, "payload", "{}"]);
+    }
+    assert_eq!(shop.reports("dead_letters", &[])["since_us"], first * 1000);
+}
+
+#[test]
+fn the_advised_requeue_says_that_it_restores_no_old_payload() {
+    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").coalesce_by(|_| "key".to_owned()));
+    let fail_on_zero =
+        |_: &Context, number: u32| if number == 0 { Err(Retry::never("down")) } else { Ok(()) };
+    let _runner = shop.instance().task(&sync, fail_on_zero).start().expect("it starts");
+    for version in 0..2 {
+        sync.dispatch(&shop.client, &version).expect("an id");
+        shop.wait_until(|stats| stats.length == 0);
+    }
+    let problem = shop.reports("dead_letters", &[]);
+    let command = problem["command"].as_str().expect("a command");
+    let (status, out, _) = shop.shell(command);
+    assert!(
+        status == 0 && out.contains("requeued 0") && out.contains("skipped 1 dead letter, because"),
+        "{out}"
+    );
+    assert!(shop.shell(&format!("{command} --format json")).1.contains(r#""superseded":[""#));
 }

@@ -13,7 +13,7 @@ pub(super) mod summary;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use redis::Value;
 
@@ -29,7 +29,7 @@ use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued, millis};
+use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued, from_unix_ms, millis};
 
 /// Only if all keys are on one server.
 const REQUEUE: Script = script!("dead/requeue");
@@ -57,6 +57,22 @@ impl QueueStore {
             found.extend(entries.iter().take(limit - found.len()).map(DeadLetter::new));
         }
         Ok(found)
+    }
+
+    /// When the first of the selected tasks was given up.
+    pub(super) fn first_death(
+        &self,
+        connection: &mut BoundedConnection,
+        filter: &DeadLetterFilter,
+    ) -> Result<Option<SystemTime>, Error> {
+        let mut parts = DeadLetterParts::begin(connection, &self.keys, filter, false)?;
+        parts.next_size = 1;
+        while let Some(entries) = parts.next(connection)? {
+            if let Some(first) = entries.first() {
+                return Ok(died_at(first).and_then(from_unix_ms));
+            }
+        }
+        Ok(None)
     }
 
     /// Counts dead letters by their tasks. Those whose message cannot be read are under the empty name.

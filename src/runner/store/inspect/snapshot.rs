@@ -1,5 +1,6 @@
 //! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
@@ -163,35 +164,73 @@ impl QueueStore {
                 details.failing.extend(list(connection, query.task(name))?);
             }
         }
-        if stats.running > 0
-            && let Some((entered, deliveries)) = self.most_delivered(connection)?
-        {
-            let running = list(connection, TaskQuery::new(TaskState::Running).limit(SEARCHED))?;
-            let is_it =
-                |task: &TaskInfo| task.since == Some(entered) && u64::from(task.attempts) >= deliveries;
-            details.crashing = running.into_iter().find(is_it).map(|task| (task, deliveries));
+        let suspects = if stats.pending > 0 { self.pending_suspects(connection)? } else { Vec::new() };
+        if suspects.iter().any(|(_, deliveries)| *deliveries > CRASHES) {
+            let mut tasks = list(connection, TaskQuery::new(TaskState::Running).limit(SEARCHED))?;
+            tasks.extend(list(connection, TaskQuery::new(TaskState::Waiting).limit(SEARCHED))?);
+            let found = suspects
+                .iter()
+                .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
+            details.suspects = found.collect();
+            if let ([_], [(task, deliveries)]) = (&suspects[..], &details.suspects[..]) {
+                details.is_suspect_singled_out =
+                    deliveries - 1 > self.read_alibi(connection, &task.id)?.shared.into();
+            }
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             // The statistics include other groups that share the stream.
             let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
             details.new_dead_letter = self.dead_letters(connection, &own, 1)?.pop();
+            details.first_new_dead_letter = self.first_death(connection, &own)?;
         }
         if stats.unhandled > 0 {
             let tasks = list(connection, TaskQuery::new(TaskState::Unhandled).limit(EXAMPLES))?;
             details.unhandled = tasks.into_iter().min_by_key(|task| task.since);
+            // A replacement is a new task, but the instances that have a handler declare its limit every second.
+            if let Some(TaskInfo { task: Some(name), since, .. }) = &mut details.unhandled
+                && let Some(declared) = self.coalescing_declared_at(connection, name)?
+            {
+                *since = Some(declared).min(*since);
+            }
         }
         Ok(())
     }
 
-    /// Among the oldest pending entries, one that has outlived several instances: when it was added, and its deliveries.
-    fn most_delivered(&self, connection: &mut BoundedConnection) -> Result<Option<(SystemTime, u64)>, Error> {
+    /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
+    fn pending_suspects(&self, connection: &mut BoundedConnection) -> Result<Vec<(String, u64)>, Error> {
         let QueueKeys { stream, group, .. } = &self.keys;
-        let pending: Vec<(String, String, u64, u64)> = connection
-            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(5 * EXAMPLES))
+        let mut pending: Vec<(String, String, u64, u64)> = connection
+            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(SEARCHED))
             .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
-        let most = pending.into_iter().filter(|entry| entry.3 > CRASHES).max_by_key(|entry| entry.3);
-        Ok(most.and_then(|(id, _, _, deliveries)| Some((from_unix_ms(parse_id(&id)?.0)?, deliveries))))
+        pending.sort_by_key(|(.., deliveries)| Reverse(*deliveries));
+        Ok(pending
+            .into_iter()
+            .filter_map(|(id, _, _, count)| (count >= CRASHES).then_some((id, count)))
+            .collect())
     }
+
+    /// When an instance last declared that this task coalesces, or else when a producer first did.
+    fn coalescing_declared_at(
+        &self,
+        connection: &mut BoundedConnection,
+        task: &str,
+    ) -> Result<Option<SystemTime>, Error> {
+        let key = self.keys.limits();
+        let stored: Option<String> = connection
+            .query(&key, cmd("HGET").arg(&key).arg(format!("{task}\t1")))
+            .map_err(|error| Error::call(format!("read {key:?}"), error))?;
+        let limit: serde_json::Value = serde_json::from_str(&stored.unwrap_or_default()).unwrap_or_default();
+        Ok(limit["declared"].as_u64().filter(|_| limit["coalescing"].is_string()).and_then(from_unix_ms))
+    }
+}
+
+/// Removes the task of a pending entry from a list. One that has another id is known only by its time and its attempts.
+fn take_task(tasks: &mut Vec<TaskInfo>, entry: &str, deliveries: u64) -> Option<TaskInfo> {
+    let entered = from_unix_ms(parse_id(entry)?.0);
+    let is_alike = |task: &TaskInfo| task.since == entered && u64::from(task.attempts) >= deliveries;
+    let position =
+        tasks.iter().position(|task| task.id == entry).or_else(|| tasks.iter().position(is_alike))?;
+    Some(tasks.remove(position))
 }
 
 /// Notes in each queue of a group whether all are empty. A batch can have members in any of them.
