@@ -125,8 +125,13 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
 
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.
 fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
-    let is_unreadable =
-        |task: &&TaskInfo| task.error.as_ref().is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD));
+    // A task with a keyed limit fails before it starts.
+    let for_key = format!("could not start: {UNREADABLE_PAYLOAD}");
+    let is_unreadable = |task: &&TaskInfo| {
+        task.error
+            .as_ref()
+            .is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD) || error.contains(&for_key))
+    };
     let task =
         queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(&task.id))?;
     // The task of a busy coalescing key is always new.

@@ -51,8 +51,8 @@ impl Clock<'_> {
             for _, id in ipairs(redis.call('HKEYS', instances)) do
                 if is_its(id) then
                     redis.call('HDEL', instances, id)
-                    local since, seen, set = string.match(redis.call('HGET', declarations, 'instance:' .. id), '(%d+) (%d+) (.*)')
-                    redis.call('HSET', declarations, 'instance:' .. id, string.format('%s %.0f %s', since, seen - 20000, set))
+                    local since, seen, set = string.match(redis.call('HGET', declarations, 'instance:' .. id) or '', '(%d+) (%d+) (.*)')
+                    if since then redis.call('HSET', declarations, 'instance:' .. id, string.format('%s %.0f %s', since, seen - 20000, set)) end
                 end
             end
             for _, entry in ipairs(redis.pcall('XPENDING', stream, ARGV[2], '-', '+', 1000)) do
