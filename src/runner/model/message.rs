@@ -91,7 +91,9 @@ impl<'a> TaskMessage<'a> {
     /// Whether a message has a deadline within its first kilobyte. For other messages, this is much faster than parsing.
     pub(crate) fn has_expiry(field: &'a [u8]) -> bool {
         let head = &field[..field.len().min(1024)];
-        let head = str::from_utf8(head).map_or_else(|_| String::from_utf8_lossy(head), Cow::Borrowed);
+        let head = str::from_utf8(head)
+            .or_else(|cut| str::from_utf8(&head[..cut.valid_up_to()]))
+            .unwrap_or_default();
         head.contains("start_by_ms") && Self::parse(field).is_ok_and(|message| message.expires_at.is_some())
     }
 

@@ -92,7 +92,7 @@ pub(super) fn admit(
     if let Ok((_, Some(timer))) = reply {
         set_timer(queue, timer);
     }
-    let to = match reply.map(|(admission, _)| admission) {
+    match reply.map(|(admission, _)| admission) {
         Ok(Admission::Run) => return Ok(true),
         Ok(Admission::Cancelled) => {
             fetched.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
@@ -103,23 +103,26 @@ pub(super) fn admit(
             let ended =
                 EndedTask { entry: fetched.clone(), ending: Ending::Replaced, effects, lock: message.lock() };
             instance.settle(queue, Settlement::End(Box::new(ended)));
-            return Ok(false);
         }
-        Ok(Admission::Gone) => {
-            fetched.end_heartbeats();
-            return Ok(false);
-        }
-        Ok(Admission::Duplicate) => NextInstance::AnyAfterDelay,
-        Err(error) if error.kind() == ErrorKind::Permanent => {
-            instance.report_unless(&instance.exiting, error);
-            NextInstance::AnyAfterDelay
-        }
-        Err(error) => {
-            instance.report_unless(&instance.exiting, error);
-            instance.stopping.wait(FAILURE_PAUSE);
-            NextInstance::AnyAtOnce
-        }
-    };
-    instance.reassign(queue, fetched.clone(), to);
+        Ok(Admission::Gone) => fetched.end_heartbeats(),
+        Ok(Admission::Duplicate) => instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay),
+        Err(error) => hand_back_unchecked(instance, queue, fetched, error),
+    }
     Ok(false)
+}
+
+/// Reports why a check before a task's start has failed, and hands the entry back.
+pub(super) fn hand_back_unchecked(
+    instance: &Instance,
+    queue: &QueueState,
+    fetched: &FetchedEntry,
+    error: Error,
+) {
+    let is_permanent = error.kind() == ErrorKind::Permanent;
+    instance.report_unless(&instance.exiting, error);
+    if is_permanent {
+        return instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
+    }
+    instance.stopping.wait(FAILURE_PAUSE);
+    instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
 }

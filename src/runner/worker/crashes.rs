@@ -1,7 +1,8 @@
 //! Charging a crash only to the tasks that had started, and finding the one that causes it.
 //!
 //! The server counts an entry's first delivery when it is fetched, so healthy tasks need no further call. It counts each
-//! later one when the task starts. `model/suspicion.rs` has the rules for tasks that were present at several crashes.
+//! later one when the task starts, and also the first of a task that [can expire](super::expiry).
+//! `model/suspicion.rs` has the rules for tasks that were present at several crashes.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::admission::{FAILURE_PAUSE, admit, coalescing_key, is_limited};
+use super::admission::{FAILURE_PAUSE, admit, coalescing_key, hand_back_unchecked, is_limited};
 use super::confirm::confirm_for_start;
 use super::crashes::{count_start, limits_of, take_turn};
 use super::expiry::{Expiry, check_expiry, record_start};
@@ -101,8 +101,11 @@ fn run(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: 
         return;
     }
     let lock = message.as_ref().ok().and_then(TaskMessage::lock);
-    let expiry =
-        deadline.map_or(Expiry::MayRun, |deadline| check_expiry(instance, queue, &fetched, deadline));
+    let expiry = match deadline.map(|deadline| check_expiry(instance, queue, &fetched, deadline)).transpose()
+    {
+        Ok(expiry) => expiry.unwrap_or(Expiry::MayRun),
+        Err(error) => return hand_back_unchecked(instance, queue, &fetched, error),
+    };
     let admitted = match (handler, &message) {
         _ if expiry == Expiry::Expired => Ok(true),
         (_, Ok(message)) if expiry == Expiry::InDoubt => {

@@ -9,6 +9,7 @@ use std::time::UNIX_EPOCH;
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::log;
+use crate::runner::error::Error;
 use crate::runner::model::{Entry, TaskMessage, millis};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RunUpdate};
@@ -30,22 +31,20 @@ pub(super) fn check_expiry(
     queue: &QueueState,
     fetched: &FetchedEntry,
     deadline: u64,
-) -> Expiry {
+) -> Result<Expiry, Error> {
+    let (entry, store) = (fetched.entry(), &queue.store);
     if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
-        return Expiry::MayRun;
+        return Ok(Expiry::MayRun);
     }
-    let (entry, store, connection) = (fetched.entry(), &queue.store, &mut instance.worker_connection(queue));
-    if !store.server_millis(connection).is_ok_and(|now| now > deadline) {
-        return Expiry::MayRun;
-    }
-    if !fetched.may_have_run() {
-        return Expiry::Expired;
-    }
-    match store.has_run_record(connection, entry.task_id()) {
-        Ok(true) => Expiry::MayRun,
-        Ok(false) if entry.counts().crashes == 0 => Expiry::Expired,
-        Ok(false) | Err(_) => Expiry::InDoubt,
-    }
+    let connection = &mut instance.worker_connection(queue);
+    let failed = |error| Error::call(format!("check whether task {} has expired", entry.task_id()), error);
+    let may_run = store.server_millis(connection).map_err(failed)? <= deadline
+        || fetched.may_have_run() && store.has_run_record(connection, entry.task_id())?;
+    Ok(match entry.counts().crashes {
+        _ if may_run => Expiry::MayRun,
+        0 => Expiry::Expired,
+        _ => Expiry::InDoubt,
+    })
 }
 
 /// Takes back the first deliveries of the tasks that can expire. Call it before any worker gets these entries.
@@ -69,6 +68,7 @@ pub(super) fn uncount_expiring(
 pub(super) fn record_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
     let connection = &mut instance.worker_connection(queue);
     match queue.store.save_run(connection, fetched.entry(), &fetched.batch.consumer, RunUpdate::Start) {
+        // If the entry is lost, its next heartbeat tells the task.
         Ok(_) => instance.note_records(queue),
         Err(error) => instance.report_unless(&instance.exiting, error),
     }

@@ -148,58 +148,99 @@ fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> Task
     let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
     let (client, proxy) = (bench.client().connect()?, Arc::new(Proxy::to(&bench.server)));
     let deadline = SystemTime::now() + Duration::from_secs(8);
-    // After quick tasks, an instance fetches many ahead.
-    assert!(task.prepare(&client).send_many([0; 500]).iter().all(Result::is_ok));
-    assert!(task.prepare(&client).expires_at(deadline).send_many(1..200).iter().all(Result::is_ok));
+    assert!(task.prepare(&client).expires_at(deadline).send_many(1..20).iter().all(Result::is_ok));
     let (gate, network) = (Gate::new(), Arc::clone(&proxy));
     let held = gate.clone();
-    let crash_at_once = move |_: &Context, number: u32| {
-        if number != 1 {
-            return Ok(());
-        }
+    let crash_at_once = move |_: &Context, _: u32| {
         network.refuse(true);
         network.reset_all();
         held.pass()
     };
     let crashing = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).workers(1);
     let _crashing = crashing.task(&task, crash_at_once).start()?;
-    let mut in_doubt = 0;
     gate.hold(|| {
         wait_until(|| SystemTime::now() > deadline + Duration::from_millis(2));
-        // The crash may have interrupted the last fetch.
-        in_doubt = deliveries(&bench).iter().rev().take_while(|count| **count == 1).count();
         abandon(&bench, "");
         let _runner = bench.builder().task(&task, note).start().expect("it starts");
         bench.is_emptied();
         proxy.refuse(false);
     });
-    assert_eq!(Vec::from_iter(ran.try_iter().filter(|(number, _)| *number > 0)), [(1, 2)]);
-    assert!(bench.dead().len() <= in_doubt);
+    assert_eq!(Vec::from_iter(ran.try_iter()), [(1, 2)]);
     assert_eq!(bench.server.command(&["KEYS", "*records*"]).list(), []);
     Ok(())
 }
 
 #[test]
-fn an_expiring_task_is_not_charged_while_it_waits_for_a_worker() -> TaskResult {
-    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<u32>::new("note"));
-    let (held, mut commands) = (gate.clone(), bench.server.monitor(CAP));
-    let runner = bench.builder().task(&task, move |_: &Context, _| held.pass()).start()?;
-    task.prepare(runner.client()).expires_at(SystemTime::now() + CAP).send(&1)?;
-    gate.hold(|| {
-        assert_eq!(deliveries(&bench), [1]);
-        bench.server.command(&["ECHO", "it has started"]);
-        let mut before = commands.by_ref().take_while(|line| !line.contains("it has started"));
-        assert!(before.any(|line| line.contains(r#""RETRYCOUNT" "0""#)));
-    });
+fn a_fetch_or_claim_of_an_expiring_task_is_uncounted_until_its_start() -> TaskResult {
+    for is_claimed in [false, true] {
+        let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<u32>::new("note"));
+        task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&1)?;
+        if is_claimed {
+            bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+            leave_all(&bench);
+            abandon(&bench, "0");
+        }
+        let (held, commands) = (gate.clone(), bench.server.monitor(CAP));
+        let _runner = bench.builder().task(&task, move |_: &Context, _| held.pass()).start()?;
+        gate.hold(|| {
+            assert_eq!(deliveries(&bench), [1]);
+            bench.server.command(&["ECHO", "it has started"]);
+            let mut before = commands.take_while(|line| !line.contains("it has started"));
+            assert!(before.any(|line| line.contains(r#""RETRYCOUNT" "0""#)));
+        });
+    }
     Ok(())
 }
 
 #[test]
-fn an_expired_task_that_an_older_instance_may_have_started_becomes_a_dead_letter() -> TaskResult {
+fn a_running_task_counts_its_start_again_after_a_failover_has_lost_it() -> TaskResult {
+    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    let (held, proxy, (started, starts)) = (gate.clone(), Proxy::to(&bench.server), unbounded());
+    let work = move |_: &Context, ()| {
+        started.send(())?;
+        held.pass()
+    };
+    let runner =
+        TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).task(&task, work).start()?;
+    let sent = task.prepare(runner.client()).expires_at(SystemTime::now() + 9 * CAP).send(&())?;
+    gate.hold(|| {
+        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        let consumer = pending.list()[0].list()[1].text();
+        bench.server.command(&["XCLAIM", STREAM, &bench.group, consumer, "0", sent.id(), "RETRYCOUNT", "0"]);
+        proxy.reset_all();
+        wait_until(|| deliveries(&bench) == [1]);
+    });
+    bench.is_emptied();
+    assert_eq!(starts.len(), 1);
+    Ok(())
+}
+
+#[test]
+fn a_late_task_waits_while_the_record_of_its_start_cannot_be_read() -> TaskResult {
+    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let sent = task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() - CAP).send(&1)?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    leave_all(&bench);
+    let records = format!("{STREAM}:records:{}", bench.group);
+    bench.server.command(&["SET", &records, "not a hash"]);
+    let _runner = bench.reclaiming().task(&task, note).start()?;
+    bench.tells(ErrorKind::Permanent, sent.id());
+    bench.server.command(&["HSET", "repaired", &format!("run:{}", sent.id()), "\n"]);
+    bench.server.command(&["RENAME", "repaired", &records]);
+    assert_eq!(ran.recv_timeout(CAP)?.0, 1);
+    Ok(())
+}
+
+#[test]
+fn a_late_task_becomes_a_dead_letter_only_if_its_delivery_was_counted() -> TaskResult {
     let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
     let client = bench.client().connect()?;
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
     let send = |number| task.prepare(&client).expires_at(SystemTime::now() - CAP).send(&number);
+    send(0)?;
+    leave_all(&bench);
+    // As this release leaves a task that it has only fetched.
+    abandon(&bench, "0");
     send(1)?;
     leave_all(&bench);
     send(2)?;

@@ -6,5 +6,7 @@ local stream = KEYS[1]
 local group, consumer, id, delivery = unpack(ARGV)
 
 local row = redis.call('XPENDING', stream, group, id, id, 1, consumer)[1]
-if not row or math.max(row[4], 1) ~= math.max(delivery - 1, 1) then return 'lost' end
+if not row then return 'lost' end
+local is_uncounted, is_counted_first = row[4] == delivery - 1, delivery == '1' and row[4] == 1
+if not (is_uncounted or is_counted_first) then return 'lost' end
 return redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', delivery, 'JUSTID')[1] and 'held' or 'deleted'

@@ -21,8 +21,12 @@ local function check(id, deliveries, digest, has_started)
   if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
   local row = redis.call('XPENDING', key, group, id, id, 1)[1]
   if not row or row[2] ~= consumer or row[3] >= tonumber(returned_idle) then return 'lost' end
-  -- A delivery may not be counted until its task starts.
   local delivery = tonumber(deliveries) or row[4]
+  if row[4] == 0 and delivery == 1 and has_started == '1' then
+    -- A failover has lost the start of a task that can expire.
+    return redis.call('XCLAIM', key, group, consumer, 0, id, 'RETRYCOUNT', 1, 'JUSTID')[1] and 'held' or 'deleted'
+  end
+  -- A delivery may not be counted until its task starts.
   if row[4] ~= delivery and (has_started == '1' or row[4] ~= delivery - 1) then return 'lost' end
   return redis.call('XCLAIM', key, group, consumer, 0, id, 'JUSTID')[1] and 'held' or 'deleted'
 end
