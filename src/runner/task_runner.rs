@@ -123,7 +123,6 @@ impl TaskRunner {
 
     /// The task runner's elector. If you stop only the elector, this instance goes on as a follower and never leads
     /// again.
-    #[must_use]
     pub fn elector(&self) -> &Elector {
         &self.instance.elector
     }
