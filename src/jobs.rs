@@ -4,7 +4,7 @@
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub mod cli;
+pub(crate) mod cli;
 mod control;
 #[cfg(feature = "runner")]
 pub(crate) mod crontab;

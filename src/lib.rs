@@ -83,7 +83,7 @@ pub mod runner;
 
 #[cfg(all(unix, feature = "cli"))]
 #[doc(hidden)]
-pub use jobs::cli;
+pub mod cli;
 
 // Starts Redis servers for unit tests. The integration tests use the same file.
 #[cfg(test)]

@@ -269,9 +269,8 @@ impl Elector {
         self.step_down_after(None, pause)
     }
 
-    /// For the command line: as [`step_down`](Self::step_down), and with a `failure` the term is recorded as failed.
-    #[doc(hidden)]
-    pub fn step_down_after(&self, failure: Option<&str>, pause: Duration) -> Result<(), Error> {
+    /// As [`step_down`](Self::step_down), and with a `failure` the term is recorded as failed.
+    pub(crate) fn step_down_after(&self, failure: Option<&str>, pause: Duration) -> Result<(), Error> {
         let failure = failure.map(|message| Error::new(ErrorKind::Failed, message));
         self.runtime.owner.check_process()?;
         let (done, answer) = bounded(1);

@@ -10,7 +10,7 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
 
 /// From the lowest to the highest. All other modules are for everybody, and use none of these.
-const LAYERS: [&str; 5] = ["redis", "election", "records", "jobs", "runner"];
+const LAYERS: [&str; 6] = ["redis", "election", "records", "jobs", "runner", "cli"];
 
 /// The layers of `election`, from the lowest to the highest.
 const ELECTION_LAYERS: [&[&str]; 7] = [

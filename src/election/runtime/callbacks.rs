@@ -43,7 +43,7 @@ impl Callbacks {
                 Call::Promote(term, guard) => caller.promote(&term, guard),
                 Call::Demote(term, demotion) => caller.demote(&term, demotion),
                 Call::NewLeader(election, leader) => {
-                    election.reports.new_leader(Arc::clone(&election), leader)
+                    election.reports.new_leader(Arc::clone(&election), leader);
                 }
             }
             // Shards that end together get one report, with the time that covers them all.

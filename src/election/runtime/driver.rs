@@ -112,7 +112,7 @@ impl Driver {
         let inbox = self.inbox.clone();
         // Whoever waits for an answer learns from the dropped command that the driver has ended.
         Commands::new(move |command, limit| {
-            _ = inbox.send_timeout(Message::Command(election, command), limit)
+            _ = inbox.send_timeout(Message::Command(election, command), limit);
         })
     }
 

@@ -164,6 +164,7 @@ impl Balancer {
         }
     }
 
+    #[cfg(feature = "cli")]
     pub(crate) fn set_last_resort(&mut self, name: &str, is_last_resort: bool) {
         if let Some(shard) = self.shards.get_mut(name) {
             self.has_changed |= mem::replace(&mut shard.is_last_resort, is_last_resort) != is_last_resort;

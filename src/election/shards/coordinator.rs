@@ -28,6 +28,7 @@ pub(super) enum ShardsCommand {
     WaitUntilReady(Instant, Sender<Result<(), Error>>),
     /// The sender gets a message when the change has taken effect.
     SetCandidate(bool, Sender<()>),
+    #[cfg(feature = "cli")]
     SetLastResort(String, bool),
     /// Nothing may be sent after this time.
     Stop(Instant),
@@ -116,6 +117,7 @@ impl Coordinator {
                     self.answer_draining();
                 }
             }
+            #[cfg(feature = "cli")]
             ShardsCommand::SetLastResort(name, is_set) => self.balancer.set_last_resort(&name, is_set),
             // Rounds continue, so that each shard moves as soon as its own work has ended.
             ShardsCommand::Stop(by) => {

@@ -279,9 +279,9 @@ impl Shards {
         self.runtime.group.lease()
     }
 
-    /// For the command line: whether to hold this shard only while no other instance will.
-    #[doc(hidden)]
-    pub fn set_last_resort(&self, shard: &str, is_last_resort: bool) {
+    /// Sets whether to hold this shard only while no other instance will.
+    #[cfg(feature = "cli")]
+    pub(crate) fn set_last_resort(&self, shard: &str, is_last_resort: bool) {
         // A stopped instance holds nothing anyway.
         self.send(ShardsCommand::SetLastResort(shard.to_owned(), is_last_resort)).ok();
     }

@@ -201,7 +201,7 @@ impl<'a> Jobs<'a> {
     pub(super) fn offer_all(&mut self, finish_by: Duration) {
         (self.finish_by, self.poll_at) = (Some(finish_by), Duration::ZERO);
         for (name, slot) in &mut self.slots {
-            self.shards.set_last_resort(name, true);
+            taskrunner::cli::set_last_resort(self.shards, name, true);
             slot.is_changed = true;
         }
         self.drop_outdated();
@@ -332,7 +332,7 @@ impl<'a> Jobs<'a> {
         }
         let is_last_resort = self.is_stopping() || scheduler.planner.avoids_job();
         if slot.is_last_resort.replace(is_last_resort) != Some(is_last_resort) {
-            self.shards.set_last_resort(name, is_last_resort);
+            taskrunner::cli::set_last_resort(self.shards, name, is_last_resort);
         }
         let pause = match slot.leadership.clone().filter(Leadership::is_valid) {
             None => scheduler.observe(self.shards.id()),
