@@ -55,6 +55,14 @@ fn the_guide_has_the_defaults_and_exit_statuses_of_the_help() {
 }
 
 #[test]
+fn the_short_help_of_run_fits_on_a_screen_and_the_long_one_has_headings() {
+    let [short, long] = ["-h", "--help"].map(|flag| output(taskrunner(&["run", flag]).env("COLUMNS", "80")));
+    assert!(short.lines().count() <= 30 && short.contains("--cron"), "{short}");
+    let parts = ["\nOptions:", "--restart\n", "\nSchedules:", "\nThe lease:", "--jitter <", "\nTLS:"];
+    assert!(parts.map(|part| long.find(part).expect(part)).is_sorted(), "{long}");
+}
+
+#[test]
 fn completions_offer_subcommands_options_and_values_but_no_internals() {
     for (words, expected) in [("ru", "run"), ("run --cr", "--cron"), ("run --missed s", "skip"), ("kee", "")]
     {

@@ -1,5 +1,7 @@
 //! The options of `taskrunner run` and of its helper processes.
 
+mod headings;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use taskrunner::election::{Builder, RedisStore};
 use super::schedule::ScheduleOptions;
 use super::values::{duration, grace_period, timeout};
 use super::{GroupOptions, LeaseOptions};
+use headings::Headings;
 
 /// A service's lease lasts longer than that of a program with callbacks: a short outage must not restart the service.
 #[derive(clap::Args)]
@@ -17,6 +20,7 @@ use super::{GroupOptions, LeaseOptions};
     mut_arg("safety_margin", |arg| arg.help("Kill the command this long before an unrenewed lease expires [default: ttl/10]")),
     mut_arg("name", |arg| arg.help("Instance name, used as a prefix of its random id [default: the host name]")),
     mut_arg("on_renew_error", |arg| arg.default_value("retry")),
+    with_headings(),
 )]
 pub(crate) struct RunOptions {
     #[command(flatten)]
