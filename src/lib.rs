@@ -85,6 +85,9 @@ pub mod runner;
 #[doc(hidden)]
 pub mod cli;
 
+/// The crate of the channels in this API, for its `Receiver` and `select!`.
+pub use crossbeam_channel;
+
 // Starts Redis servers for unit tests. The integration tests use the same file.
 #[cfg(test)]
 #[path = "../tests/support/server.rs"]
