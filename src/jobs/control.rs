@@ -43,7 +43,8 @@ pub fn control_job(
         )));
     }
     let (now, run) = (status.now, record.last_start());
-    let is_running = status.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
+    let is_running =
+        status.last_run.iter().any(|run| run.outcome == RunOutcome::Running || status.is_in_background(run));
     let updates = match (control, status.paused_since) {
         (JobControl::RunNow, _) if !status.job.is_run_requested => vec![fields::RUN_REQUEST.set(run)],
         (JobControl::Pause, None) => vec![fields::PAUSED.set(now)],

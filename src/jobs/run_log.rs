@@ -41,6 +41,8 @@ pub struct EndedRun<'a> {
     pub outcome: RunOutcome,
     pub detail: &'a str,
     pub output: &'a str,
+    /// When it ended, if not just now.
+    pub at: Option<SystemTime>,
 }
 
 pub(super) struct SharedSession {
@@ -176,7 +178,7 @@ impl RunLog {
             return Err(Error::options("a run cannot end with the outcome Running"));
         }
         self.update(run.token, |record, updates| {
-            EndedRun { run, outcome, detail, output: "" }.write(record, updates);
+            EndedRun { run, outcome, detail, output: "", at: None }.write(record, updates);
             updates.extend(done.map(|due| fields::LAST_DUE.set(due)));
             Ok(())
         })
@@ -255,8 +257,8 @@ impl RunLog {
 
 impl EndedRun<'_> {
     pub(super) fn write(self, record: &RawRecord, updates: &mut Vec<Update>) {
-        let Self { run, outcome, detail, output } = self;
-        let (ended_at, detail) = (Some(record.now()), detail.chars().take(LONGEST_DETAIL).collect());
+        let Self { run, outcome, detail, output, at } = self;
+        let (ended_at, detail) = (at.or(Some(record.now())), detail.chars().take(LONGEST_DETAIL).collect());
         let entry = RunRecord { ended_at, outcome, detail, ..run.clone() };
         let output = (!output.is_empty()).then(|| (run.number, output.to_owned()));
         let later_runs = record.get(fields::RUNS).unwrap_or(0).saturating_sub(run.number);

@@ -94,6 +94,12 @@ pub enum RunOutcome {
     Skipped,
 }
 
+impl RunRecord {
+    /// For the command line: the detail of a success that was recorded before its background processes had ended.
+    #[doc(hidden)]
+    pub const IN_BACKGROUND: &str = "exit status 0; background processes were still running";
+}
+
 impl TermEnd {
     /// The name in the command line's JSON, which is a stable interface.
     #[must_use]

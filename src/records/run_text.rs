@@ -4,7 +4,7 @@ use super::entries::RunRecord;
 
 #[doc(hidden)]
 impl RunRecord {
-    /// A part of the detail. If the user has not accepted that, a colon and their names follow.
+    /// Follows the exit status in the detail. Under `cron` without `--linger`, a colon and the names of the processes follow.
     pub const LEFTOVERS: &str = "leftover processes were terminated";
 
     /// The detail and the last line of the output, as in `exit status 3: disk full`.

@@ -88,6 +88,12 @@ impl GroupStatus {
         standby_metrics(self.label(), &self.standbys)
     }
 
+    /// Whether this run has succeeded, and its background processes are still running.
+    pub(crate) fn is_in_background(&self, run: &RunRecord) -> bool {
+        run.detail == RunRecord::IN_BACKGROUND
+            && self.lease.leader.as_ref().is_some_and(|it| it.token == Some(run.token))
+    }
+
     pub(super) fn label(&self) -> &str {
         self.name.as_ref().unwrap_or(&self.lease.key)
     }

@@ -55,10 +55,6 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
 pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
-    // Only background processes are left, and they give way to the next run.
-    if status.schedule.is_some() && run.due.is_some() && run.due == status.last_due {
-        return None;
-    }
     // A run by hand has no due time of its own.
     let interval = run.due.or(status.job.announced).and_then(|due| due.duration_since(status.last_due?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
@@ -83,16 +79,25 @@ pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
 
 /// They may have been doing the job's work, whatever the shell's exit status.
 pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
-    let mut runs = group.status.last_run.iter().chain(&group.runs);
+    let mut runs =
+        group.status.last_run.iter().chain(&group.runs).filter(|run| !group.status.is_in_background(run));
     let run = runs.find(|run| matches!(run.outcome, RunOutcome::Succeeded | RunOutcome::Failed))?;
-    let names = run.detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
+    let cause = match &*run.detail {
+        RunRecord::IN_BACKGROUND => {
+            "They were still running when that machine crashed or lost Redis.".to_owned()
+        }
+        detail => {
+            let names = detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
+            format!("They outlived its shell, and had to be stopped: {names}.")
+        }
+    };
     let summary = format!("Job {} left processes behind on {}", group.name(), instance_name(&run.instance));
     let advice = "If their work matters, make the job wait for them. If not, end them in the job, or accept this \
-                  with taskrunner cron --linger 3s.";
+                  with taskrunner cron --linger 3s, which limits the background processes of every job in the file.";
     Some(
         Problem::warning(ProblemKind::LeftoverProcesses, summary)
             .since(run.ended_at)
-            .cause(format!("They outlived its shell, and had to be stopped: {names}."))
+            .cause(cause)
             .advice(advice),
     )
 }

@@ -1,6 +1,6 @@
 //! Processes that outlive a job's shell.
 
-use taskrunner::election::RunOutcome::{Abandoned, Failed, Succeeded};
+use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use super::*;
 
@@ -65,15 +65,20 @@ fn a_background_process_does_not_turn_a_success_into_a_timeout() {
 
 #[test]
 fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_process() {
-    for (signal, outcome) in [(Signal::INT, Succeeded), (Signal::KILL, Abandoned)] {
+    for signal in [Signal::INT, Signal::KILL] {
         let (job, mut first) = lingering("");
+        if signal == Signal::KILL {
+            job.wait_for_runs(&[Succeeded]);
+        }
         first.signal(signal);
         first.wait();
         let _second = job.start("second", &[]);
         job.fleet.wait_for_leader(job.group, "second");
+        assert_has(&problems(&job), &["warning: Job shop/backup"]);
+        job.fleet.exits(&["problems", "--critical"], 0);
         job.fleet.write("job.sh", "true");
         job.control("run");
-        assert_eq!(job.wait_for_runs(&[outcome, Succeeded])[1].due, None);
+        assert_eq!(job.wait_for_runs(&[Succeeded, Succeeded])[1].due, None);
     }
 }
 
@@ -83,6 +88,17 @@ fn a_background_process_gives_way_to_an_edited_schedule() {
     job.fleet.write("crontab", &job.fleet.read("crontab").replace(job.every, "500ms"));
     machine.signal(Signal::HUP);
     job.fleet.wait_for_lines("out", 2);
+}
+
+#[test]
+fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
+    let (job, machine) = lingering("");
+    job.control("run");
+    job.wait_for_runs(&[Succeeded, Succeeded]);
+    machine.prints("backup: terminating");
+    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+    job.control("abort");
+    job.wait_for_runs(&[Succeeded, Failed]);
 }
 
 /// Starts a machine, and waits until a run's shell has succeeded and left a process behind.

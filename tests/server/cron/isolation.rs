@@ -119,17 +119,24 @@ fn a_run_that_would_outlast_the_stop_waits_for_the_restart() {
     job.miss(1);
     job.fleet.write(
         "crontab",
-        &(job.fleet.read("crontab") + "# taskrunner: name=slow\n0 3 29 2 * echo >> slow\n"),
+        &(job.fleet.read("crontab") + "# taskrunner: name=slow\n@every 1s test ! -e armed || echo >> slow\n"),
     );
     let mut first = job.start("first", &[]);
     job.fleet.wait_for_leader("shop/slow", "first");
     job.fleet.wait_for_lines("out", 1);
+    job.fleet.exits(&["job", "pause", "--group", "shop/slow"], 0);
+    // No run starts after this one.
+    job.fleet.exits(&["job", "run", "--group", "shop/slow"], 0);
+    wait_until(|| {
+        job.fleet.runs("shop/slow").iter().any(|run| run.due.is_none() && run.outcome == Succeeded)
+    });
+    job.fleet.write("armed", "");
     let key = format!("{}:term", job.fleet.status("shop/slow").lease.key);
     let ten_minutes = "1 1 - 0 600000000 succeeded first\n";
-    job.fleet.server.command(&["HSET", &key, "runs", "1", "run:1", ten_minutes]);
+    job.fleet.server.command(&["HSET", &key, "run:1", ten_minutes]);
     first.signal(Signal::TERM);
     first.prints("letting the run finish");
-    job.fleet.exits(&["job", "run", "--group", "shop/slow"], 0);
+    job.fleet.exits(&["job", "resume", "--group", "shop/slow"], 0);
     first.prints("slow: this run waits");
     job.fleet.write("go", "");
     first.wait();

@@ -78,7 +78,7 @@ fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
     let script = format!("(setsid sh -c '{LOG_DUE}; {WAIT_FOR_GO}; {LOG_DUE}' &); sleep 600");
     let job = JobFixture::new(Mode::Cron, "", &script);
     job.miss(1);
-    let other = "@every 200ms test -e out && echo >> ticks; (sleep 60 &)\n";
+    let other = "@every 200ms test -e out && echo >> ticks; sleep 60 &\n";
     job.fleet.write("crontab", &(job.fleet.read("crontab") + other));
     let _machine = job.start("first", &["--linger", "0"]);
     job.fleet.wait_for_lines("ticks", 3);

@@ -41,6 +41,7 @@ pub(crate) struct CronOptions {
     /// After SIGTERM, let running jobs finish for up to this long
     ///
     /// Meanwhile, jobs that no other machine takes keep running here, if their earlier runs were short enough.
+    /// Only a last --notify can keep taskrunner running beyond this time and --grace.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub(crate) finish: Duration,
 

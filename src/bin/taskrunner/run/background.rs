@@ -8,7 +8,7 @@ use taskrunner::runner::Schedule;
 
 use super::protocol::now;
 
-/// The time that is left to a daemon, and to any process of a shell that has failed or is late.
+/// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
 pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
 
 /// Shared by the threads of one run. Its times are by [`now`].
@@ -44,6 +44,11 @@ impl Background {
         });
     }
 
+    /// An operator has asked for a run.
+    pub(super) fn make_way_now(&self) {
+        self.next_run().iter_mut().for_each(|next| next.due = Duration::ZERO);
+    }
+
     /// When to stop the processes, and their grace period. `None` while the shell runs.
     pub(super) fn deadline(&self, grace: Duration, is_job_moving: bool) -> Option<(Duration, Duration)> {
         let exit = self.exit.get()?;
@@ -52,7 +57,7 @@ impl Background {
         let needed_at = match exit.status.success() {
             // The retry and the notification are waiting.
             false => exit.at,
-            // A new leader has missed every due time before its term.
+            // Release before the due time, or the next leader counts it as missed.
             true if is_job_moving => next.due.saturating_sub(grace + linger),
             true => next.due,
         };

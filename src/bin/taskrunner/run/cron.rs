@@ -8,6 +8,7 @@ mod jobs;
 mod listing;
 mod open_files;
 mod register;
+mod syntax;
 
 use std::io::Write;
 use std::process::ExitCode;

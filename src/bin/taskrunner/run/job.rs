@@ -152,7 +152,7 @@ impl Notifier<'_> {
 }
 
 pub(super) fn ended_run<'a>(run: &'a RunRecord, result: &'a RunResult) -> EndedRun<'a> {
-    EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output }
+    EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output, at: None }
 }
 
 pub(super) fn describe_dropped(lines: usize) -> String {

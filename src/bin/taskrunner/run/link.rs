@@ -29,8 +29,12 @@ pub(super) struct KeeperLink {
 }
 
 impl KeeperLink {
-    /// Lets the keeper start the command, with this input or else with ours.
-    pub(super) fn open(socket: UnixStream, input: Option<BorrowedFd<'_>>) -> io::Result<Self> {
+    /// Lets the keeper start the command, with this input or else with ours. Its messages are printed after `prefix`.
+    pub(super) fn open(
+        socket: UnixStream,
+        input: Option<BorrowedFd<'_>>,
+        prefix: String,
+    ) -> io::Result<Self> {
         socket.set_write_timeout(Some(WRITE_LIMIT))?;
         let (sender, messages) = unbounded();
         let socket = Arc::new(socket);
@@ -39,7 +43,7 @@ impl KeeperLink {
             for line in BufReader::new(&*reader).lines().map_while(Result::ok) {
                 match Message::parse(&line) {
                     Some(message) => _ = sender.send(message),
-                    None => output::report(&line),
+                    None => output::report(&format!("{prefix}{line}")),
                 }
             }
         })?;

@@ -1,5 +1,6 @@
 //! One scheduled job on one machine: reads its record for the [planner](super::planner), and carries out the decisions.
 
+mod watch;
 mod work;
 
 use std::time::Duration;

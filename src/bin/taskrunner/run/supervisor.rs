@@ -83,7 +83,8 @@ impl Supervisor<'_> {
         let (until, input) = (deadline(term), self.invocation.open_input()?);
         let (ours, theirs) = UnixStream::pair()?;
         let (keeper, capture) = self.start_keeper(theirs, term.leadership.token(), until)?;
-        let link = KeeperLink::open(ours, input.as_ref().map(AsFd::as_fd));
+        let prefix = self.invocation.output_prefix.clone().unwrap_or_default();
+        let link = KeeperLink::open(ours, input.as_ref().map(AsFd::as_fd), prefix);
         drop((input, turn));
         let observed = link.map(|link| self.watch(keeper, &link, term, until));
         let has_ended = matches!(observed, Ok(Observed { report: Some(Report::Ended { .. }), .. }));

@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::runner::{Missed, Schedule};
 
 use self::times::split_schedule;
+use super::syntax::in_foreground;
 use crate::args::CronOptions;
 use crate::args::values::{duration, retries, retry_delay, timeout};
 use crate::output::{CliError, report, usage};
@@ -57,10 +58,8 @@ pub(super) struct Setting<'a> {
 impl CronJob {
     /// The program and the arguments that run it.
     pub(super) fn words(&self) -> Vec<&str> {
-        // In the foreground, the command's own exit status counts.
-        let command = self.command.trim_end().strip_suffix('&').filter(|rest| !rest.ends_with(['&', '\\']));
         let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
-        in_home.into_iter().flatten().chain([self.shell(), "-c", command.unwrap_or(&self.command)]).collect()
+        in_home.into_iter().flatten().chain([self.shell(), "-c", in_foreground(&self.command)]).collect()
     }
 
     /// What an unnamed job is known by.

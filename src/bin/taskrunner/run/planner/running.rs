@@ -32,13 +32,18 @@ impl Planner {
     }
 
     /// How long a run may take: a quarter more than the longest in the history. Until one has succeeded, a scheduled run
-    /// may also take its whole interval.
+    /// may also take its whole interval, and a requested one a minute.
     pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[Run]) -> Duration {
         let longest = history.iter().filter_map(Run::duration).max().unwrap_or_default();
-        let interval = planned
-            .filter(|_| history.iter().all(|run| run.outcome != RunOutcome::Succeeded))
-            .and_then(|run| self.line.timetable.schedule.next_after(run.due)?.duration_since(run.due).ok());
-        (longest + longest / 4).max(interval.unwrap_or_default())
+        let guess = match planned {
+            _ if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) => Duration::ZERO,
+            Some(run) => {
+                let next = self.line.timetable.schedule.next_after(run.due);
+                next.and_then(|it| it.duration_since(run.due).ok()).unwrap_or(Duration::MAX)
+            }
+            None => Duration::from_secs(60),
+        };
+        (longest + longest / 4).max(guess)
     }
 
     /// The start of a run is recorded. Returns its result if the command must not be started.
@@ -76,9 +81,9 @@ impl Planner {
         Decision { effects, next: None }
     }
 
-    /// The run goes on only for its background processes, so no later due time counts as missed.
-    pub(crate) fn shell_succeeded(&mut self, at: SystemTime) {
-        self.term.run.succeeded_at = Some(at);
+    /// From this time on, the run lasts only for its background processes, so no later due time counts as missed.
+    pub(crate) fn shell_succeeded(&mut self, at: Option<SystemTime>) {
+        self.term.run.succeeded_at = at;
     }
 
     fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {

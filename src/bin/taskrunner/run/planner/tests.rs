@@ -163,3 +163,17 @@ fn a_machine_is_failing_once_two_jobs_have_failed_only_there_since_its_last_succ
     let cases = [&[failure][..], &[failure, failure, earlier], &[failure, failure, later]];
     assert_eq!(cases.map(|jobs| is_machine_failing(jobs.iter().copied())), [false, true, false]);
 }
+
+#[test]
+fn a_run_is_expected_to_take_as_long_as_its_history_says_or_else_its_interval() {
+    for (succeeds, expected) in [(true, [10, 10]), (false, [60, 10])] {
+        let mut world = running();
+        let planned = world.planner(0).term.run.planned;
+        assert_eq!(world.planner(0).expected_duration(None, &[]), Duration::from_secs(60));
+        world.apply([Event::Minutes(8), Event::End { succeeds }]);
+        let history = world.record("a").history.clone();
+        let minutes =
+            [planned, None].map(|run| world.planner(0).expected_duration(run, &history).as_secs() / 60);
+        assert_eq!(minutes, expected);
+    }
+}

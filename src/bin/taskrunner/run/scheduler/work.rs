@@ -1,18 +1,18 @@
 //! The steps of a scheduled job that run a command, and so can take long.
 
 use std::thread;
-use std::time::SystemTime;
 
-use crossbeam_channel::{RecvTimeoutError, bounded};
-use taskrunner::cli::JobChange;
+use crossbeam_channel::bounded;
+use taskrunner::cli::{EndedRun, JobChange};
 use taskrunner::election::{Error, RunLog, RunOutcome};
 
+use super::watch::ActiveRun;
 use super::{RETRY_PAUSE, Scheduler, job_change};
 use crate::lines::rfc3339;
 use crate::output::{CliError, io_error};
 use crate::run::exit::{EarlyExit, Ending};
 use crate::run::job::{Job, ended_run};
-use crate::run::planner::{DueRun, POLL_INTERVAL, RunResult, Work};
+use crate::run::planner::{DueRun, RunResult, Work};
 use crate::run::protocol::now;
 use crate::run::term::Term;
 
@@ -35,12 +35,15 @@ impl Scheduler {
         let Some(record) = self.retry(term, job, false, |log| log.start(&term.leadership, due))? else {
             return Ok(None);
         };
+        let active =
+            ActiveRun { record: &record, start: now(), background: job.invocation.background.as_deref() };
         let (run, ending) = match self.planner.started(planned, record.started_at) {
             Some(run) => (run, None),
             None => {
                 let (ending, result) = self
-                    .execute(term, job, planned, record.started_at)
+                    .execute(term, job, planned, &active)
                     .inspect_err(|_| job.finish(term, &record, &self.planner.refused()))?;
+                self.planner.shell_succeeded(active.succeeded_at());
                 (self.planner.ended(ending, result), Some(ending))
             }
         };
@@ -52,7 +55,10 @@ impl Scheduler {
             }
             return Ok(ending);
         }
-        let change = JobChange { ended: Some(ended_run(&record, &run.result)), ..job_change(&run.change) };
+        // Processes that had to be stopped say nothing about how long the job takes.
+        let at = active.succeeded_at().filter(|_| matches!(ending, Some(Ending::Lingered(_))));
+        let ended = Some(EndedRun { at, ..ended_run(&record, &run.result) });
+        let change = JobChange { ended, ..job_change(&run.change) };
         let recorded = self.retry(term, job, true, |log| log.change(record.token, &change));
         if let Some(due) = due.filter(|_| !matches!(recorded, Ok(Some(())))) {
             self.say(&format!(
@@ -78,37 +84,17 @@ impl Scheduler {
         term: &Term<'_>,
         job: &Job<'_>,
         planned: Option<DueRun>,
-        started_at: SystemTime,
+        active: &ActiveRun<'_>,
     ) -> Result<(Ending, RunResult), CliError> {
-        let (background, start) = (job.invocation.background.as_deref(), now());
-        if let Some(background) = background {
+        if let Some(background) = active.background {
+            let started_at = active.record.started_at;
             let done_until = planned.map_or(started_at, |run| run.done_until);
             background.make_way_for(&self.planner.line().timetable.schedule, done_until, started_at);
         }
-        let note_exit = move |scheduler: &mut Self| {
-            if let Some(exit) = background.and_then(|it| it.exit.get()).filter(|it| it.status.success()) {
-                scheduler.planner.shell_succeeded(started_at + (exit.at - start));
-            }
-        };
         thread::scope(|scope| {
             let (notifier, (abort, aborts), (_running, ended)) =
                 (&job.notifier, bounded(1), bounded::<()>(0));
-            let watch = move || {
-                while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    let Ok(status) = self.log.status() else { continue };
-                    if status.job.is_abort_requested {
-                        abort.send(()).ok();
-                        return;
-                    }
-                    note_exit(self);
-                    if let Ok(record) = self.with_history(&status)
-                        && let Ok(Some(hung)) = self.decide(|planner| planner.watch(&record))
-                    {
-                        notifier.notify(term, &hung);
-                    }
-                }
-                note_exit(self);
-            };
+            let watch = move || self.watch(active, &ended, &abort, |hung| notifier.notify(term, hung));
             let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
             spawned.map_err(|error| io_error("cannot start a thread", &error))?;
             job.rewind_input();

@@ -1,0 +1,70 @@
+//! Follows a job's record while its command runs.
+
+use std::time::{Duration, SystemTime};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use taskrunner::cli::{EndedRun, JobChange};
+use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
+
+use super::Scheduler;
+use crate::run::background::Background;
+use crate::run::planner::{POLL_INTERVAL, RunResult};
+
+/// A success is recorded after this long, even if its background processes go on.
+const RECORD_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) struct ActiveRun<'a> {
+    pub(super) record: &'a RunRecord,
+    /// The start in the record, by this machine's clock.
+    pub(super) start: Duration,
+    pub(super) background: Option<&'a Background>,
+}
+
+impl ActiveRun<'_> {
+    /// When the shell succeeded, if it has left processes behind.
+    pub(super) fn succeeded_at(&self) -> Option<SystemTime> {
+        let exit = self.background?.exit.get().filter(|exit| exit.status.success())?;
+        Some(self.record.started_at + (exit.at - self.start))
+    }
+}
+
+impl Scheduler {
+    /// Returns when `ended` disconnects, or after it has passed on an abort.
+    pub(super) fn watch(
+        &mut self,
+        run: &ActiveRun<'_>,
+        ended: &Receiver<()>,
+        abort: &Sender<()>,
+        notify: impl Fn(&RunResult),
+    ) {
+        while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let Ok(status) = self.log.status() else { continue };
+            if status.job.is_abort_requested {
+                abort.send(()).ok();
+                return;
+            }
+            self.planner.shell_succeeded(run.succeeded_at());
+            if let Ok(record) = self.with_history(&status)
+                && let Ok(hung) = self.decide(|planner| planner.watch(&record))
+            {
+                hung.iter().for_each(&notify);
+                self.follow_background(run, &status);
+            }
+        }
+    }
+
+    fn follow_background(&self, run: &ActiveRun<'_>, status: &GroupStatus) {
+        let Some((background, at)) = run.background.zip(run.succeeded_at()) else { return };
+        if status.job.is_run_requested {
+            background.make_way_now();
+        }
+        if status.now >= at + RECORD_AFTER
+            && status.last_run.iter().any(|it| it.outcome == RunOutcome::Running)
+        {
+            let (outcome, detail) = (RunOutcome::Succeeded, RunRecord::IN_BACKGROUND);
+            let ended = Some(EndedRun { run: run.record, outcome, detail, output: "", at: Some(at) });
+            // The next poll tries again.
+            self.log.change(run.record.token, &JobChange { ended, ..JobChange::default() }).ok();
+        }
+    }
+}
