@@ -1,8 +1,9 @@
 //! Follows a job's record while its command runs.
 
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 use taskrunner::cli::{EndedRun, JobChange};
 use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
 
@@ -12,6 +13,9 @@ use crate::run::planner::{POLL_INTERVAL, RunResult};
 
 /// A success is recorded after this long, even if its background processes go on.
 const RECORD_AFTER: Duration = Duration::from_secs(5);
+
+/// Full while a run reads its record. All jobs share one connection, and a start must not queue behind every run's poll.
+static TURN: LazyLock<(Sender<()>, Receiver<()>)> = LazyLock::new(|| bounded(1));
 
 pub(super) struct ActiveRun<'a> {
     pub(super) record: &'a RunRecord,
@@ -38,7 +42,13 @@ impl Scheduler {
         notify: impl Fn(&RunResult),
     ) {
         while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            let Ok(status) = self.log.status() else { continue };
+            select! {
+                send(TURN.0, ()) -> _ => {}
+                recv(ended) -> _ => return,
+            }
+            let status = self.log.status();
+            TURN.1.try_recv().ok();
+            let Ok(status) = status else { continue };
             if status.job.is_abort_requested {
                 abort.send(()).ok();
                 return;
