@@ -95,12 +95,14 @@ fn a_crontab_can_start_empty_and_become_empty_again() {
     fleet.write("crontab", "# Nothing yet.\n");
     let mut machine = fleet.cron("first", &[]);
     machine.prints("scheduling 0 jobs");
+    assert_has(&fleet.exits(&["cron", "--check", "crontab"], 0), &["has no jobs"]);
     fleet.write("crontab", "# taskrunner: name=backup\n0 3 29 2 * true\n");
     machine.signal(Signal::HUP);
     fleet.wait_for_leader("shop/backup", "first");
     fleet.write("crontab", "");
     machine.signal(Signal::HUP);
     wait_until(|| fleet.status("shop/backup").lease.leader.is_none());
+    wait_until(|| machine.printed().matches("has no jobs").count() == 2);
     machine.signal(Signal::TERM);
     assert_eq!(machine.exit_code(), 128 + 15);
 }
@@ -122,4 +124,46 @@ fn a_reload_works_under_nohup() {
     machine.prints("scheduling 1 job");
     machine.signal(Signal::HUP);
     machine.prints("reloaded");
+}
+
+#[test]
+fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
+    let fleet = Fleet::new();
+    // An empty warning stands for none.
+    let mut cases = vec![
+        ("bash", "source ./env.sh; [[ -e a ]] &> out", ""),
+        ("bash", "shopt -s nullglob; echo $(echo ran > out) '; echo ran > out; '", ""),
+        ("bash", "echo ran > out; echo 'hunter2", "syntax error"),
+        ("sh", "true # taskrunner: timeout=2s", "the line above"),
+        ("sh", "echo '&> ; source # taskrunner: a=b' # 5% > a", ""),
+        ("sh", "date +backup-%F", "percent sign"),
+        ("sh", "echo \"$(date '+a %F')\"", "percent sign"),
+        ("sh", "cat%text", ""),
+        ("sh", "cd /; false &", "remove the final &"),
+        ("sh", "no-such-mail -s hunter2", "its runs will fail"),
+        ("sh", "no-such-user /home/pi/backup", "as that user"),
+        ("false", "echo 'only known shells are asked", ""),
+    ];
+    if fs::exists("/bin/dash").expect("a readable directory") {
+        let lines = ["/bin/false &> /dev/null", "source ./env.sh; job", "cd / && if [[ -e a ]]; then :; fi"];
+        cases.extend(lines.map(|line| ("dash", line, "SHELL=/bin/bash")));
+    }
+    let lines = cases.iter().map(|(shell, line, _)| format!("SHELL=/bin/{shell}\n0 3 29 2 * {line}\n"));
+    fleet.write("crontab", &String::from_iter(lines));
+    let (printed, machine) = (fleet.exits(&["cron", "--check", "crontab"], 0), fleet.cron("first", &[]));
+    for (number, (_, line, warning)) in (1..).zip(cases) {
+        let found =
+            printed.lines().find(|it| it.contains(&format!("crontab:{}: ", 2 * number))).unwrap_or("");
+        assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{line}: {printed}");
+        machine.prints(found);
+    }
+    assert!(!printed.contains("hunter2") && !fleet.dir.path().join("out").exists(), "{printed}");
+}
+
+#[test]
+fn an_edit_that_nobody_reloads_is_logged() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let machine = job.lead(&[]);
+    job.fleet.write("crontab", "@daily true\n");
+    machine.prints("send SIGHUP to reload it");
 }

@@ -4,10 +4,13 @@
 //! gets a thread only while a command of its own runs. That thread holds the job's lease until it is done.
 
 mod crontab;
+mod file;
 mod jobs;
+mod lint;
 mod listing;
 mod open_files;
 mod register;
+mod shell;
 mod syntax;
 
 use std::io::Write;
@@ -20,7 +23,7 @@ use crossbeam_channel::{Receiver, bounded, select, unbounded};
 use signal_hook::consts::{SIGHUP, SIGTERM};
 use taskrunner::election::{ErrorKind, RunLog, Shards};
 
-use self::crontab::Crontab;
+use self::file::CrontabFile;
 use self::jobs::{JobEvent, Jobs};
 use super::capture::flush_output;
 use super::children::Keepers;
@@ -38,15 +41,18 @@ const LOGIN_WAIT: Duration = Duration::from_secs(2);
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(options: &CronOptions, out: &mut impl Write) -> Result<ExitCode, CliError> {
-    let crontab = Crontab::load(options)?;
+    let keepers =
+        Arc::new(Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?);
     match options.group.as_deref().filter(|_| !options.check) {
-        Some(group) => serve(options, group, crontab).map(|signal| EarlyExit::Signal(signal).exit()),
-        None => listing::print(&crontab, out).map(|()| ExitCode::SUCCESS),
+        Some(group) => serve(options, group, keepers).map(|signal| EarlyExit::Signal(signal).exit()),
+        None => listing::print(&CrontabFile::new(options, keepers).load()?, out).map(|()| ExitCode::SUCCESS),
     }
 }
 
 /// Returns the signal that has stopped it.
-fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, CliError> {
+fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i32, CliError> {
+    let mut file = CrontabFile::new(options, Arc::clone(&keepers));
+    let crontab = file.load()?;
     if options.lease.http.is_some() {
         return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
     }
@@ -55,7 +61,6 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
     let signals = signal_hook::flag::register(SIGHUP, Arc::default())
         .and_then(|_| Signals::listen())
         .map_err(|error| io_error("cannot listen for signals", &error))?;
-    let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let (sender, events) = unbounded();
     let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
     let builder = options.shards(store, group);
@@ -77,10 +82,11 @@ fn serve(options: &CronOptions, group: &str, crontab: Crontab) -> Result<i32, Cl
         let pause = jobs.advance();
         match inbox.wait(&mut jobs, pause) {
             Some(signal) if STOP_SIGNALS.contains(&signal) => break signal,
-            Some(SIGHUP) => reload(options, &mut jobs),
+            Some(SIGHUP) => reload(&mut file, &mut jobs),
             _ => {}
         }
     };
+    drop(file);
     stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
     if let lines @ 1.. = flush_output() {
         report(&describe_dropped(lines));
@@ -142,8 +148,8 @@ fn stop(
     Ok(())
 }
 
-fn reload(options: &CronOptions, jobs: &mut Jobs<'_>) {
-    match Crontab::load(options) {
+fn reload(file: &mut CrontabFile<'_>, jobs: &mut Jobs<'_>) {
+    match file.load() {
         Ok(crontab) => {
             let count = crontab.jobs.len();
             jobs.load(crontab);

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::runner::{Missed, Schedule};
 
 use self::times::split_schedule;
-use super::syntax::in_foreground;
+use super::syntax::{in_foreground, mask_quoted};
 use crate::args::CronOptions;
 use crate::args::values::{duration, retries, retry_delay, timeout};
 use crate::output::{CliError, report, usage};
@@ -35,6 +35,7 @@ pub(super) struct Crontab {
     warnings: Vec<(usize, String)>,
 }
 
+#[derive(Clone)]
 pub(super) struct CronJob {
     pub(super) name: String,
     pub(super) line: usize,
@@ -45,6 +46,8 @@ pub(super) struct CronJob {
     pub(super) zone: String,
     pub(super) timetable: Timetable,
     pub(super) timeout: Option<Duration>,
+    /// A warning that its first word is no program, unless its shell knows better.
+    pub(super) not_found: Option<String>,
 }
 
 /// What a file needs from its surroundings.
@@ -97,24 +100,21 @@ impl CronJob {
 }
 
 impl Crontab {
-    /// Reads the file, and prints its warnings.
-    pub(super) fn load(options: &CronOptions) -> Result<Self, CliError> {
-        let (path, mut bytes) = (options.file.display(), Vec::new());
-        let read =
-            File::open(&options.file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| usage(format!("cannot read {path}: {error}")))? as u64 > MAX_BYTES {
-            return Err(usage(format!(
-                "{path} is larger than {} MiB, so it is not a crontab",
-                MAX_BYTES >> 20
-            )));
-        }
+    /// Parses the file, and prints the warnings that need no shell.
+    pub(super) fn load(bytes: &[u8], options: &CronOptions) -> Result<Self, CliError> {
+        let path = options.file.display();
         let (users, zone) =
             (fs::read_to_string("/etc/passwd").unwrap_or_default(), options.zone.as_deref().unwrap_or("UTC"));
         check_zone(zone).map_err(|error| usage(format!("--zone: {error}")))?;
         let setting = Setting { zone, notifies: options.notify.is_some(), users: &users };
-        let crontab = Self::parse(&bytes, &setting)
-            .map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
+        let crontab =
+            Self::parse(bytes, &setting).map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
         crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
+        if crontab.jobs.is_empty() {
+            report(&format!(
+                "{path} has no jobs, so loading it removes all of the group's jobs and their problems"
+            ));
+        }
         if options.zone.is_none()
             && crontab.jobs.iter().any(|job| job.variable("CRON_TZ").is_none())
             && let Some(local) = local_zone()
@@ -187,6 +187,15 @@ impl Crontab {
         }
         Ok(self)
     }
+}
+
+pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, CliError> {
+    let (path, mut bytes) = (file.display(), Vec::new());
+    let read = File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| usage(format!("cannot read {path}: {error}")))? as u64 > MAX_BYTES {
+        return Err(usage(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20)));
+    }
+    Ok(bytes)
 }
 
 struct Parser<'a> {
@@ -262,6 +271,9 @@ impl Parser<'_> {
             "SHELL" if !is_program(value.as_ref(), None) => {
                 self.crontab.warnings.push((number, "SHELL is not an executable file on this machine".to_owned()));
             }
+            _ if mask_quoted(line).contains(" # ") => {
+                self.crontab.warnings.push((number, "as in cron, this comment is part of the value; put it on its own line".to_owned()));
+            }
             _ => {}
         }
         Arc::make_mut(&mut self.env).insert(name.to_owned(), value.to_owned());
@@ -280,12 +292,7 @@ impl Parser<'_> {
         let rest =
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
         let (command, input) = split_input(rest);
-        self.check_command(number, &command)?;
-        // As in `date +%F`.
-        if !input.is_empty() && command.trim_end_matches(['"', '\'']).ends_with('+') {
-            let warning = "as in cron, % ends the command; write \\% for a percent sign";
-            self.crontab.warnings.push((number, warning.to_owned()));
-        }
+        let not_found = self.check_command(&command)?;
         if self.crontab.jobs.len() >= MAX_JOBS {
             return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
         }
@@ -294,11 +301,22 @@ impl Parser<'_> {
         let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
         let (timetable, env) =
             (Timetable { schedule, missed, max_late, retries, retry_delay }, Arc::clone(&self.env));
-        self.crontab.jobs.push(CronJob { name, line: number, command, input, env, zone, timetable, timeout });
+        self.crontab.jobs.push(CronJob {
+            name,
+            line: number,
+            command,
+            input,
+            env,
+            zone,
+            timetable,
+            timeout,
+            not_found,
+        });
         Ok(())
     }
 
-    fn check_command(&mut self, number: usize, command: &str) -> Result<(), String> {
+    /// Returns a warning if the first word is no program.
+    fn check_command(&self, command: &str) -> Result<Option<String>, String> {
         let mut words = command.split_whitespace();
         let first = words.next().ok_or("the command is empty; write \\% for a percent sign")?;
         if first.starts_with('*') {
@@ -320,14 +338,13 @@ impl Parser<'_> {
                  command with `runuser -u {first} --`; if it is a program, install it or give its path"
             ));
         }
-        if is_plain && !is_found {
+        Ok((is_plain && !is_found).then(|| {
             let warning =
                 "the command's first word is not an executable file on this machine, so its runs will fail";
             let advice =
                 "; if it is a user, as in /etc/cron.d, remove that column, and run taskrunner as that user";
-            self.crontab.warnings.push((number, [warning, if may_be_user { advice } else { "" }].concat()));
-        }
-        Ok(())
+            [warning, if may_be_user { advice } else { "" }].concat()
+        }))
     }
 }
 
@@ -358,7 +375,7 @@ impl JobOptions {
 }
 
 /// What follows `# taskrunner:` in a comment, also without the colon if that has an option.
-fn options_in(line: &[u8]) -> Option<String> {
+pub(super) fn options_in(line: &[u8]) -> Option<String> {
     let comment = String::from_utf8_lossy(line.strip_prefix(b"#")?);
     let (word, rest) = comment.trim_start().split_at_checked("taskrunner".len())?;
     let has_option = rest.starts_with(' ') && rest.split_whitespace().all(|it| it.contains('='));

@@ -89,11 +89,11 @@ impl<'a> Jobs<'a> {
         options: &'a CronOptions,
         shards: &'a Shards,
         log: RunLog,
-        keepers: Keepers,
+        keepers: Arc<Keepers>,
         events: Sender<JobEvent>,
     ) -> Self {
         let (slots, pending, failed_polls, max_running, poll_at, polled) = Default::default();
-        let (register, keepers) = (Register::new(log.clone(), shards), Arc::new(keepers));
+        let register = Register::new(log.clone(), shards);
         Self {
             options,
             shards,

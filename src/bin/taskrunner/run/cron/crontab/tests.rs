@@ -102,9 +102,8 @@ fn an_error_has_its_line_and_says_what_to_do() {
             parse(format!("@hourly true\n{line}\n")).err().unwrap_or_else(|| panic!("{line} passes"));
         assert!(number == 2 && error.contains(advice) && !error.contains("hunter2"), "{line}: {error}");
     }
-    let warnings =
-        parse("MAILTO=ops\nMAILTO=\"\"\n@daily ./no-such-program\n@daily cd /").expect("valid").warnings;
-    assert!(matches!(&warnings[..], [(1, mail), (3, _)] if mail.contains("--notify")), "{warnings:?}");
+    let warnings = parse("MAILTO=ops\nMAILTO=\"\"").expect("valid").warnings;
+    assert!(matches!(&warnings[..], [(1, mail)] if mail.contains("--notify")), "{warnings:?}");
     let warnings = parse("TZ=Asia/Tokyo\nSHELL=/no/shell\n## taskrunner: name=a\n# taskrunner runs this")
         .expect("valid")
         .warnings;
@@ -128,9 +127,7 @@ fn the_spellings_of_other_crons_mean_the_same_here() {
 #[test]
 fn a_doubtful_line_gets_the_warning_that_fits() {
     for (text, ending) in [
-        ("PATH=/nowhere\n@daily mail -s hello ops", "its runs will fail"),
-        ("PATH=/nowhere\n@daily pi /home/pi/backup", "run taskrunner as that user"),
-        ("@daily echo%text\n@daily echo $(date '+%F')", "for a percent sign"),
+        ("A='a # b'\nB=shop # the database", "on its own line"),
         ("*/60 */24 */2 * 1 true\n*/90 * * * * true", "use @every"),
         ("\n*/1440 * * * * true", "use @every"),
         ("\n0 */36 * * * true", "use @every"),

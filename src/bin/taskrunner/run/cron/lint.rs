@@ -1,0 +1,90 @@
+//! Warns about a command that will not do what it seems to. No warning quotes it, since it can hold passwords.
+
+use std::io;
+use std::path::Path;
+
+use super::crontab::{CronJob, options_in};
+use super::shell::{ShellProbe, is_known_shell};
+use super::syntax::{in_foreground, mask_quoted};
+use crate::output::report;
+use crate::run::children::Keepers;
+use crate::run::invocation::is_program;
+
+/// Other words are checked only at the start of a line, since its first command may change the `PATH`.
+const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
+const USE_BASH: &str = "put SHELL=/bin/bash above the job";
+
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], keepers: &Keepers) {
+    let checked = ShellProbe::start(keepers).and_then(|mut probe| {
+        jobs.iter().try_for_each(|job| {
+            let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
+            check_text(job, warn);
+            check_with_shell(job, &mut probe, warn)
+        })
+    });
+    if let Err(error) = checked {
+        report(&format!(
+            "{}: some commands were not checked, because a shell did not answer: {error}",
+            path.display()
+        ));
+    }
+}
+
+fn check_text(job: &CronJob, warn: impl Fn(&str)) {
+    let (code, comment) = split_comment(&job.command);
+    // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
+    let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
+    let is_cut = word.starts_with('+') || word.contains(['=', ':']) || job.input.contains(['>', '|']);
+    if is_cut && !job.input.is_empty() && comment.is_empty() {
+        warn("as in cron, % ends the command; write \\% for a percent sign");
+    }
+    if options_in(comment.as_bytes()).is_some() {
+        warn("options after a command are ignored; put them on the line above it");
+    }
+    if code.trim_end().ends_with('&') && in_foreground(&job.command) == job.command {
+        warn("the last command runs in the background, so every run counts as a success; remove the final &");
+    }
+}
+
+fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&str)) -> io::Result<()> {
+    let (shell, (code, _)) = (job.shell(), split_comment(&job.command));
+    let can_answer = is_known_shell(shell) && is_program(shell.as_ref(), None);
+    if let Some((word, warning)) = job.command.split_whitespace().next().zip(job.not_found.as_deref())
+        && (!can_answer || word.contains('/') || !probe.has_builtin(shell, word)?)
+    {
+        warn(warning);
+    }
+    if !can_answer {
+        return Ok(());
+    }
+    if !probe.can_parse(shell, &job.command)? {
+        let advice = match job.input.is_empty() {
+            true => &format!("check its quotes and brackets, and for the syntax of bash, {USE_BASH}"),
+            false => "it ends at the first %, so write \\% for a percent sign",
+        };
+        warn(&format!("the shell finds a syntax error in the command, so its runs will fail; {advice}"));
+    }
+    if code.contains("&>") && !probe.redirects_both_outputs(shell)? {
+        warn(&format!(
+            "this shell reads &> as & and >, so a failure counts as a success; write >FILE 2>&1, or {USE_BASH}"
+        ));
+    }
+    let is_keyword =
+        |word: &&str| ["!", "{", "do", "elif", "else", "if", "then", "until", "while"].contains(word);
+    for command in code.split([';', '&', '|', '(']) {
+        if let Some(word) = command.split_whitespace().find(|word| !is_keyword(word))
+            && BASH_WORDS.contains(&word)
+            && !probe.has_builtin(shell, word)?
+        {
+            warn(&format!("this shell has no `{word}`; {USE_BASH}"));
+        }
+    }
+    Ok(())
+}
+
+/// The command and its comment, with quoted text masked.
+fn split_comment(command: &str) -> (String, String) {
+    let mut code = mask_quoted(command).replace('\t', " ");
+    let comment = code.split_off(code.find(" #").map_or(code.len(), |at| at + 1));
+    (code, comment)
+}
