@@ -10,7 +10,7 @@ pub use super::crontab::CrontabRecord;
 pub use super::run_log::EndedRun;
 use super::run_log::{RunLog, announce, new_run};
 use crate::election::store::record::{KEPT, RawRecord};
-use crate::election::{Error, Group};
+use crate::election::{Error, Group, Operation};
 pub use crate::records::crontab::{CatalogEntry, CrontabMachine, Listed, MachineState};
 use crate::records::fields::*;
 use crate::records::value::Update;
@@ -56,6 +56,12 @@ impl RunLog {
 
     pub fn restore_pause(&self, since: Option<SystemTime>, resumed: Option<SystemTime>) -> Result<(), Error> {
         self.set(&[PAUSED.set(since), RESUMED.set(resumed)])
+    }
+
+    /// Asks the machine that holds this lease of a job to give it up.
+    pub fn resign(&self, lease: &str, token: u64) -> Result<(), Error> {
+        let asked = self.call(|it| it.set(lease, &[RESIGN.set(token)]));
+        asked.map_err(|error| Error::store(Operation::Resign, self.group.name(), error))
     }
 
     pub fn disagree(&self, since: SystemTime, now: SystemTime, text: &str) -> Result<(), Error> {

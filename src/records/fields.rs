@@ -60,6 +60,8 @@ fields! { of_group:
     PAUSED: SystemTime = "paused",
     RESUMED: SystemTime = "resumed",
     RUN_REQUEST: RunStart = "run_request",
+    /// The token of a term that is asked to step down.
+    RESIGN: u64 = "resign",
     ABORT: RunStart = "abort",
     /// Since when a standby has disagreed, when it last said so, and about what.
     DISAGREEMENT: (SystemTime, (SystemTime, String)) = "disagreement",

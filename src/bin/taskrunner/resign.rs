@@ -4,7 +4,9 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::election::{Error, GroupStatus, Inspection, group_status, inspect, resign, resign_to};
+use taskrunner::election::{
+    Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, resign, resign_to,
+};
 
 use crate::args::ResignOptions;
 use crate::lines::one_line;
@@ -30,13 +32,31 @@ pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), C
         successor = Some(id);
     }
     let asked = successor.as_ref().map_or_else(|| resign(&store, group), |id| resign_to(&store, group, id));
-    let Some(asked) = asked.map_err(|error| election_error(&error))? else {
-        let message = format!("nobody leads group {group:?}");
+    let mut asked = asked.map_err(|error| election_error(&error))?;
+    // Without an election of that name, it may be a sharded group or a job of a crontab.
+    let status = asked.is_none().then(|| group_status(&store, group).ok()).flatten();
+    let job = status.as_ref().map(|status| &status.lease).filter(|lease| lease.key.contains(":shard:"));
+    if let Some(Inspection { key, leader: Some(leader), .. }) = job
+        && let Some(token) = leader.token
+    {
+        RunLog::open(&store, group)
+            .and_then(|log| log.resign(key, token))
+            .map_err(|error| election_error(&error))?;
+        asked = Some(leader.clone());
+    }
+    let Some(asked) = asked else {
+        let mut message = format!("nobody leads group {group:?}");
+        if status.is_some_and(|status| status.kind == Some(GroupKind::Shards)) {
+            message += " as a whole, since it has shards; name a job of a crontab as GROUP/JOB";
+        }
         return if successor.is_some() { Err(CliError::Runtime(message)) } else { say(&message) };
     };
     say(&format!("asked {} to step down", asked.id))?;
     let has_left = |found: &Inspection| found.leader.as_ref() != Some(&asked);
-    let look = || inspect(&store, group);
+    let look = || match job {
+        Some(_) => group_status(&store, group).map(|status| status.lease),
+        None => inspect(&store, group),
+    };
     // The leader sees the request only at its next renewal.
     let lease = || look().ok().and_then(|found| found.remaining).unwrap_or_default();
     let limit = options.timeout.unwrap_or_else(|| lease() + STOP_LIMIT);

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, SystemTime};
 
-use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status};
+use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
 
 use crate::args::StatusOptions;
 use crate::lines::{Format, one_line};
@@ -22,7 +22,7 @@ pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), C
         Format::Text => text(group, &status),
     };
     print_all(out, &lines)?;
-    if options.check && !passes_check(options, &status) {
+    if options.check && !passes_check(options, &status)? {
         Err(CliError::Status(CHECK_FAILED))
     } else {
         Ok(())
@@ -30,7 +30,7 @@ pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), C
 }
 
 /// Reports each failure that the status does not show by itself.
-fn passes_check(options: &StatusOptions, status: &GroupStatus) -> bool {
+fn passes_check(options: &StatusOptions, status: &GroupStatus) -> Result<bool, CliError> {
     let group = options.target.group.as_str();
     let is_working = match options.max_age {
         Some(max_age) if !status.has_succeeded_within(max_age) => {
@@ -41,6 +41,15 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> bool {
             false
         }
         Some(_) => true,
+        None if status.kind == Some(GroupKind::Shards) => {
+            let found =
+                inspect_shards(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+            let is_held = !found.members.is_empty() && found.shards.iter().all(|it| it.leader.is_some());
+            if !is_held {
+                report(&format!("not every shard of group {group:?} has a holder"));
+            }
+            is_held
+        }
         None => status.lease.leader.is_some(),
     };
     let (found, required) = (status.standbys.len(), options.min_standbys.unwrap_or(0));
@@ -51,7 +60,7 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> bool {
     disagreement
         .iter()
         .for_each(|(_, text)| report(&format!("the machines of group {group:?} disagree: {text}")));
-    is_working && found >= required && disagreement.is_none()
+    Ok(is_working && found >= required && disagreement.is_none())
 }
 
 fn text(group: &str, status: &GroupStatus) -> Vec<String> {

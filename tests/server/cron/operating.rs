@@ -71,3 +71,18 @@ fn a_request_to_something_that_is_not_a_job_is_refused() {
         assert_has(&job.fleet.exits(&["job", "pause", "--group", group], 2), &["GROUP/JOB"]);
     }
 }
+
+#[test]
+fn resign_and_status_know_who_holds_the_jobs_of_a_crontab() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let mut machine = job.lead(&["--ttl", "4s"]);
+    job.fleet.exits(&["status", "--group", "shop", "--check"], 0);
+    let before = job.status().lease.leader;
+    assert_has(&job.fleet.exits(&["resign", "--group", "shop"], 0), &["GROUP/JOB"]);
+    assert_has(&job.fleet.exits(&["resign", "--group", job.group], 0), &["asked first"]);
+    assert_ne!(job.status().lease.leader, before);
+    job.fleet.wait_for_leader(job.group, "first");
+    machine.kill();
+    wait_until(|| job.status().lease.leader.is_none());
+    job.fleet.exits(&["status", "--group", "shop", "--check"], 3);
+}

@@ -11,7 +11,7 @@ pub(crate) struct StatusOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,
 
-    /// Exit with status 3 if there is no leader
+    /// Exit with status 3 if there is no leader, or a shard or a crontab's job has no holder
     #[arg(long)]
     pub(crate) check: bool,
 
