@@ -11,7 +11,7 @@ pub use super::run_log::EndedRun;
 use super::run_log::{RunLog, announce, new_run};
 use crate::election::store::record::{KEPT, RawRecord};
 use crate::election::{Error, Group, Operation};
-pub use crate::records::crontab::{CatalogEntry, CrontabMachine, Listed, MachineState};
+pub use crate::records::crontab::{CatalogEntry, CrontabMachine, Listed, MachineFailure, MachineState};
 use crate::records::fields::*;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};
@@ -104,6 +104,7 @@ impl RunLog {
     /// Fails if another machine has written since the record was read.
     pub fn write_crontab(&self, record: &CrontabRecord) -> Result<(), Error> {
         let mut updates = vec![EDITION.set(record.edition.clone()), MACHINES.set(record.machines.clone())];
+        updates.push(FAILURES.set(record.failures.clone()));
         updates.extend(record.catalog.clone().map(|catalog| CATALOG.set(catalog)));
         let written = self.write(&Group::crontab_of(self.group.lease()), 0, Some(&record.revision), updates);
         written.map_err(|error| self.write_error(error))

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use crate::election::store::lend_records;
 use crate::election::store::record::RawRecord;
 use crate::election::{Group, LeaseStore};
-use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineFailure, MachineState};
 use crate::records::fields;
 
 /// A machine renews its entry three times as often.
@@ -30,6 +30,7 @@ pub struct CrontabRecord {
     pub catalog: Option<Vec<CatalogEntry>>,
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
+    pub failures: Vec<MachineFailure>,
     pub(super) revision: String,
 }
 
@@ -69,12 +70,15 @@ impl CrontabRecord {
     pub(super) fn parse(record: &RawRecord) -> Self {
         let (now, mut machines) = (record.now(), record.get(fields::MACHINES).unwrap_or_default());
         machines.retain(|it| now.duration_since(it.seen_at).is_ok_and(|age| age < ENTRY_LASTS));
+        let mut failures = record.get(fields::FAILURES).unwrap_or_default();
+        failures.retain(|failure| machines.iter().any(|it| it.id == failure.machine));
         Self {
             now,
             requested: record.get(fields::REQUESTED),
             edition: record.get(fields::EDITION).unwrap_or_default(),
             catalog: record.get(fields::CATALOG),
             machines,
+            failures,
             revision: record.text(fields::REVISION).unwrap_or_default().to_owned(),
         }
     }

@@ -46,6 +46,16 @@ pub enum MachineState {
     Stopping,
 }
 
+/// The first job that has failed only on this machine. Stored as a line `SINCE JOB MACHINE`, a tab and the error.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct MachineFailure {
+    pub machine: String,
+    pub since: SystemTime,
+    pub job: String,
+    pub error: String,
+}
+
 impl MachineState {
     fn parse(word: &str) -> Self {
         [Self::Failing, Self::Stopping].into_iter().find(|it| it.as_str() == word).unwrap_or(Self::Running)
@@ -72,6 +82,20 @@ impl Encode for CrontabMachine {
     fn encode(&self) -> String {
         let Self { id, file, loaded_at, seen_at, state } = self;
         format!("{} {} {file} {} {id}", seen_at.encode(), loaded_at.encode(), state.as_str())
+    }
+}
+
+impl Parse for MachineFailure {
+    fn parse(text: &str) -> Option<Self> {
+        let (head, error) = text.split_once('\t')?;
+        let (since, (job, machine)) = Parse::parse(head)?;
+        Some(Self { machine, since, job, error: error.to_owned() })
+    }
+}
+
+impl Encode for MachineFailure {
+    fn encode(&self) -> String {
+        format!("{} {} {}\t{}", self.since.encode(), self.job, self.machine, self.error)
     }
 }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use super::crontab::{CatalogEntry, CrontabMachine};
+use super::crontab::{CatalogEntry, CrontabMachine, MachineFailure};
 use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::streak::FailedTerms;
 use super::value::Field;
@@ -71,6 +71,7 @@ fields! { of_crontab:
     REQUESTED: SystemTime = "requested",
     EDITION: String = "edition",
     MACHINES: Vec<CrontabMachine> = "machines",
+    FAILURES: Vec<MachineFailure> = "failures",
 }
 
 // It is in the crontab's record too, but is large.

@@ -3,6 +3,7 @@
 //! Nothing here does I/O or reads a clock: the store and the client fill a [`Snapshot`], and every rule is a function of it.
 
 mod backlog;
+mod crontabs;
 mod elections;
 mod failures;
 mod jobs;

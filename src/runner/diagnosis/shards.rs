@@ -1,10 +1,10 @@
 //! The problems of a sharded group.
 
+use super::crontabs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER};
 use crate::election::ShardsInspection;
-use crate::records::crontab::MachineState;
 use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{counted, excerpt, instance_name};
 
@@ -24,34 +24,8 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         .into_iter()
         .chain(unheld)
         .chain(failing)
-        .chain(failing_machines(group, found))
-        .chain(different_files(group))
+        .chain(crontabs::problems(group, found))
         .collect()
-}
-
-fn failing_machines(group: &GroupSnapshot, found: &ShardsInspection) -> impl Iterator<Item = Problem> {
-    let machines = group.crontab.iter().flat_map(|crontab| &crontab.machines);
-    // The entry of a dead machine stays for a while.
-    let live = machines.filter(|machine| found.members.iter().any(|member| member.id == machine.id));
-    live.filter(|machine| machine.state == MachineState::Failing).map(|machine| {
-        let summary: String =
-            format!("Jobs keep failing on {} in group {}", instance_name(&machine.id), group.name());
-        Problem::warning(ProblemKind::FailingInstance, summary)
-            .cause("The same jobs succeed on other machines, which have taken them over.")
-            .advice("Read its log, fix the cause, and restart taskrunner there.")
-    })
-}
-
-fn different_files(group: &GroupSnapshot) -> Option<Problem> {
-    let (since, text) = group.status.disagreement.as_ref()?;
-    let summary = format!("The machines of group {} have different crontabs", group.name());
-    let advice = "Copy the file to every machine, and reload. If their commands differ on purpose, add --commands-differ.";
-    Some(
-        Problem::warning(ProblemKind::Disagreement, summary)
-            .since(*since)
-            .cause(format!("For over a minute, {text}."))
-            .advice(advice),
-    )
 }
 
 fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {

@@ -194,6 +194,10 @@ fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
         problems.iter().any(|problem| problem.summary == "Jobs keep failing on broken in group shop")
     };
     wait_until(is_reported);
+    assert_has(
+        &fleet.exits(&["problems"], 3),
+        &["in group shop (for ", "The first was shop/", "Error: exit status 1"],
+    );
     fleet.write("crontab", "");
     broken.signal(Signal::HUP);
     wait_until(|| !is_reported());

@@ -31,7 +31,9 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
     let now = crate::problems::now(snapshot);
     let row = |mut problem: Problem| {
         source.hide_quoted_payload(problem.error.as_mut());
-        if source.hides_payloads && problem.kind == ProblemKind::JobFailed {
+        if source.hides_payloads
+            && matches!(problem.kind, ProblemKind::JobFailed | ProblemKind::FailingInstance)
+        {
             // The last line of the job's output follows the colon.
             problem
                 .error

@@ -18,5 +18,5 @@ pub(super) use self::catalog::{Catalog, Listing};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
 pub(super) use self::state::{
-    Decision, DueRun, Evidence, Line, POLL_INTERVAL, Planner, RunResult, is_machine_failing,
+    Decision, DueRun, Evidence, Line, POLL_INTERVAL, Planner, RunResult, failing_since,
 };

@@ -6,7 +6,7 @@ mod work;
 use std::time::Duration;
 
 use taskrunner::cli::JobChange;
-use taskrunner::election::{Error, GroupStatus, Leadership, RunLog};
+use taskrunner::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 
 use super::invocation::Invocation;
 use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
@@ -19,6 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Scheduler {
     pub(super) planner: Planner,
     pub(super) log: RunLog,
+    /// How the last run ended that did not succeed on this machine.
+    pub(super) last_error: String,
     /// The start of its messages.
     prefix: String,
     ttl: Duration,
@@ -31,7 +33,15 @@ pub(super) struct Scheduler {
 impl Scheduler {
     pub(super) fn new(line: Line, invocation: &Invocation, log: RunLog) -> Self {
         let prefix = invocation.output_prefix.clone().unwrap_or_default();
-        Self { planner: Planner::new(line), log, prefix, ttl: invocation.ttl, token: 0, errors: None }
+        Self {
+            planner: Planner::new(line),
+            log,
+            last_error: String::new(),
+            prefix,
+            ttl: invocation.ttl,
+            token: 0,
+            errors: None,
+        }
     }
 
     /// For the leader: reads the record, and writes what needs no command.
@@ -41,6 +51,12 @@ impl Scheduler {
             self.planner.promoted();
         }
         let planned = self.log.status().and_then(|status| {
+            if let Some(run) = &status.last_run
+                && run.token == self.token
+                && run.outcome != RunOutcome::Succeeded
+            {
+                self.last_error = run.detail_with_last_line();
+            }
             let record = self.with_history(&status)?;
             let aliases = self
                 .planner

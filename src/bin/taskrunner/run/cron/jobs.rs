@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::Sender;
 use signal_hook::consts::SIGTERM;
-use taskrunner::cli::MachineState;
+use taskrunner::cli::{MachineFailure, MachineState};
 use taskrunner::election::{Leadership, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
@@ -20,7 +20,7 @@ use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
 use crate::run::job::Job;
-use crate::run::planner::{Evidence, Line, Listing, NextStep, POLL_INTERVAL, Work, is_machine_failing};
+use crate::run::planner::{Evidence, Line, Listing, NextStep, POLL_INTERVAL, Work, failing_since};
 use crate::run::protocol::now;
 use crate::run::scheduler::Scheduler;
 use crate::run::signals::Signals;
@@ -53,6 +53,8 @@ pub(super) struct Jobs<'a> {
     pending: Option<Crontab>,
     /// Once this machine is stopping, when all runs must have ended.
     finish_by: Option<Duration>,
+    /// Whether jobs fail only here. This machine then takes only those that no other does.
+    is_failing: bool,
     failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
@@ -104,6 +106,7 @@ impl<'a> Jobs<'a> {
             register,
             pending,
             finish_by: None,
+            is_failing: false,
             failed_polls,
             max_running,
             poll_at,
@@ -271,12 +274,14 @@ impl<'a> Jobs<'a> {
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
-        let state = match is_machine_failing(self.slots.values().filter_map(|slot| slot.evidence)) {
+        let since = failing_since(self.slots.values().filter_map(|slot| slot.evidence));
+        let was_failing = std::mem::replace(&mut self.is_failing, since.is_some());
+        let state = match self.is_failing {
             _ if self.is_stopping() => MachineState::Stopping,
             true => MachineState::Failing,
             false => MachineState::Running,
         };
-        let record = self.register.poll(state);
+        let record = self.register.poll(state, since.and_then(|since| self.failure_at(since)));
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
             Ok(record) => self.follow_catalog(record.now),
@@ -293,7 +298,7 @@ impl<'a> Jobs<'a> {
             .polled
             .zip(polled)
             .is_some_and(|(old, new)| (old.0 - new.0).abs() < CLOCK_TOLERANCE && old.1 == new.1);
-        if !is_same {
+        if !is_same || self.is_failing != was_failing {
             // A standby has to know of a pause too, in case Redis loses it. The leaders go first.
             for slot in self.slots.values_mut() {
                 let delay = if slot.leadership.is_some() { Duration::ZERO } else { ROUND };
@@ -308,6 +313,14 @@ impl<'a> Jobs<'a> {
             (slot.leadership, slot.wake_at) = (None, now());
         }
         self.poll_at = now() + if polled.is_some() { POLL_INTERVAL } else { POLL_INTERVAL / 5 };
+    }
+
+    fn failure_at(&self, since: SystemTime) -> Option<MachineFailure> {
+        let (job, slot) =
+            self.slots.iter().find(|(_, it)| it.evidence == Some(Evidence::FailedOnlyHere(since)))?;
+        let SlotState::Idle(scheduler) = &slot.state else { return None };
+        let (machine, error) = (self.shards.id().to_owned(), scheduler.last_error.clone());
+        Some(MachineFailure { machine, since, job: job.clone(), error })
     }
 
     fn follow_catalog(&mut self, server_now: SystemTime) {
@@ -330,7 +343,7 @@ impl<'a> Jobs<'a> {
         if std::mem::take(&mut slot.is_changed) {
             scheduler.planner.redefine(self.line(job, &slot.listing));
         }
-        let is_last_resort = self.is_stopping() || scheduler.planner.avoids_job();
+        let is_last_resort = self.is_stopping() || self.is_failing || scheduler.planner.avoids_job();
         if slot.is_last_resort.replace(is_last_resort) != Some(is_last_resort) {
             taskrunner::cli::set_last_resort(self.shards, name, is_last_resort);
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use taskrunner::cli::{CrontabMachine, CrontabRecord, Listed, MachineState};
+use taskrunner::cli::{CrontabMachine, CrontabRecord, Listed, MachineFailure, MachineState};
 use taskrunner::election::{Error, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
@@ -55,7 +55,11 @@ impl<'a> Register<'a> {
     }
 
     /// One read, unless the catalog has changed or a heartbeat is due.
-    pub(super) fn poll(&mut self, state: MachineState) -> Result<CrontabRecord, Error> {
+    pub(super) fn poll(
+        &mut self,
+        state: MachineState,
+        failure: Option<MachineFailure>,
+    ) -> Result<CrontabRecord, Error> {
         let mut record = self.log.read_crontab(false)?;
         if self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition) {
             record = self.log.read_crontab(true)?;
@@ -65,6 +69,8 @@ impl<'a> Register<'a> {
             }
         }
         let is_heartbeat_due = self.renew_entry(&mut record, state);
+        record.failures.retain(|it| it.machine != self.shards.id());
+        record.failures.extend(failure);
         let all_agree = record.machines.iter().all(|machine| machine.file == self.digest);
         // The file that was loaded last counts, for as long as any machine has it.
         let is_orphaned = !record.machines.iter().any(|machine| record.edition.starts_with(&machine.file));

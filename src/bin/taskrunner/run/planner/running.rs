@@ -63,6 +63,7 @@ impl Planner {
             let result = RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() };
             return Some(FinishedRun { result, change: self.complete(run), notifies: true, message });
         }
+        self.memory.later_successes = 0;
         self.term.run = RunWatch { planned, started_at: Some(at), ..RunWatch::default() };
         None
     }

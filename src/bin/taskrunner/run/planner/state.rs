@@ -11,7 +11,9 @@ use crate::timetable::Timetable;
 
 /// How often a job looks for an operator's requests.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A machine avoids a job that has failed on it until the job succeeds elsewhere this much later.
+/// A machine avoids a job that has failed on it until the job has succeeded elsewhere this often.
+const AVOID_RUNS: u32 = 5;
+/// The last of those runs must be this much later, or a frequent job would return at once.
 const AVOID_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// A job as this machine defines it.
@@ -65,6 +67,8 @@ pub(super) struct Memory {
     pub(super) unrecorded: Option<FinishedRun>,
     pub(super) killed_keepers: u32,
     pub(super) failed_at: Option<SystemTime>,
+    /// How many successes this machine has seen since its last run.
+    pub(super) later_successes: u32,
     /// When the last successful run began here, and when the last one ended on any machine.
     pub(super) succeeded_at: Option<SystemTime>,
     pub(super) last_success: Option<SystemTime>,
@@ -114,19 +118,23 @@ pub(super) struct RunWatch {
 }
 
 /// What a job says about the health of this machine, with the start of its run here.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
     Succeeded(SystemTime),
     /// It has succeeded on another machine since.
     FailedOnlyHere(SystemTime),
 }
 
-/// Whether several jobs have failed only on this machine since its last success. One may just be flaky.
-pub(crate) fn is_machine_failing(jobs: impl Iterator<Item = Evidence> + Clone) -> bool {
+/// The first failure, if several jobs have failed only on this machine since its last success. One may just be flaky.
+pub(crate) fn failing_since(jobs: impl Iterator<Item = Evidence> + Clone) -> Option<SystemTime> {
     let successes =
         jobs.clone().filter_map(|it| if let Evidence::Succeeded(at) = it { Some(at) } else { None });
     let since: Option<SystemTime> = successes.max();
-    jobs.filter(|it| matches!(it, Evidence::FailedOnlyHere(at) if Some(*at) > since)).count() > 1
+    let failures = jobs.filter_map(|it| match it {
+        Evidence::FailedOnlyHere(at) if Some(at) > since => Some(at),
+        _ => None,
+    });
+    failures.clone().min().filter(|_| failures.count() > 1)
 }
 
 impl Planner {
@@ -162,8 +170,12 @@ impl Planner {
             let read = Progress::from(record);
             memory.progress = Some(Progress { unfinished: read.unfinished.or(unfinished), ..read });
         }
+        memory.later_successes =
+            memory.later_successes.saturating_add((record.last_success > memory.last_success).into());
         memory.last_success = record.last_success;
-        memory.failed_at.take_if(|at| record.last_success > Some(*at + AVOID_FOR));
+        memory.failed_at.take_if(|at| {
+            memory.later_successes >= AVOID_RUNS && record.last_success > Some(*at + AVOID_FOR)
+        });
         // A time in the future means that the clock was set back.
         if memory.pause.decided_at().filter(|at| *at <= record.now) <= record.pause.decided_at() {
             memory.pause = record.pause;

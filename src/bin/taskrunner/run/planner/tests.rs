@@ -101,12 +101,18 @@ fn a_run_hangs_once_it_blocks_a_due_time_and_takes_three_times_as_long_as_any_su
 }
 
 #[test]
-fn a_machine_avoids_a_failed_job_until_that_succeeds_elsewhere_an_hour_later() {
+fn a_machine_avoids_a_failed_job_until_that_has_succeeded_elsewhere_five_times_however_long_that_takes() {
     let mut world = running();
     world.apply([Event::End { succeeds: false }, Event::Visit(0)]);
-    for is_avoided in [true, false] {
-        world.apply([Event::Minutes(45), Event::Visit(1), Event::End { succeeds: true }, Event::Visit(0)]);
+    for is_avoided in [true, true, true, true, false] {
+        world.apply([
+            Event::Minutes(24 * 60),
+            Event::Visit(1),
+            Event::End { succeeds: true },
+            Event::Visit(0),
+        ]);
         assert_eq!(world.planner(0).avoids_job(), is_avoided);
+        assert_eq!(world.planner(0).evidence().is_some(), is_avoided);
     }
 }
 
@@ -161,7 +167,7 @@ fn a_machine_is_failing_once_two_jobs_have_failed_only_there_since_its_last_succ
     let [failure, later] = [0, 1].map(|machine| world.planner(machine).evidence().expect("it has run"));
     let earlier = Evidence::Succeeded(std::time::UNIX_EPOCH);
     let cases = [&[failure][..], &[failure, failure, earlier], &[failure, failure, later]];
-    assert_eq!(cases.map(|jobs| is_machine_failing(jobs.iter().copied())), [false, true, false]);
+    assert_eq!(cases.map(|jobs| failing_since(jobs.iter().copied()).is_some()), [false, true, false]);
 }
 
 #[test]
