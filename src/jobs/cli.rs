@@ -6,12 +6,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub use super::crontab::CrontabRecord;
+pub use super::crontab::{CrontabRecord, JobMismatch};
 pub use super::run_log::EndedRun;
 use super::run_log::{RunLog, announce, new_run};
 use crate::election::store::record::{KEPT, RawRecord};
 use crate::election::{Error, Group, Operation};
-pub use crate::records::crontab::{CatalogEntry, CrontabMachine, Listed, MachineFailure, MachineState};
+pub use crate::records::crontab::{
+    CatalogEntry, CrontabMachine, Edition, Listed, MachineFailure, MachineState,
+};
 use crate::records::fields::*;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};

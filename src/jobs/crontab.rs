@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use crate::election::store::lend_records;
 use crate::election::store::record::RawRecord;
 use crate::election::{Group, LeaseStore};
-use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineFailure, MachineState};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, MachineFailure, MachineState};
 use crate::records::fields;
 
 /// A machine renews its entry three times as often.
@@ -24,8 +24,8 @@ pub struct CrontabRecord {
     pub now: SystemTime,
     /// When one of its jobs last got a request.
     pub requested: Option<SystemTime>,
-    /// Changes with the catalog. Empty if there is none.
-    pub edition: String,
+    /// Changes with the catalog.
+    pub edition: Option<Edition>,
     /// It is large, so it is read and written only on demand.
     pub catalog: Option<Vec<CatalogEntry>>,
     /// The live ones.
@@ -34,19 +34,47 @@ pub struct CrontabRecord {
     pub(super) revision: String,
 }
 
+/// How the jobs that the machines have differ from those of the newest file. A job counts under any of its names.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct JobMismatch<'a> {
+    /// In that file, but on no machine.
+    pub missing: Vec<&'a CatalogEntry>,
+    /// On a machine, but removed from that file.
+    pub removed: Vec<&'a CatalogEntry>,
+}
+
+impl<'a> JobMismatch<'a> {
+    #[must_use]
+    pub fn between(catalog: &'a [CatalogEntry], names: &BTreeSet<&str>) -> Self {
+        let listed = Vec::from_iter(catalog.iter().filter(|entry| entry.removed_at.is_none()));
+        let loaded = Vec::from_iter(catalog.iter().filter(|entry| names.contains(&*entry.line.name)));
+        let without = |entries: &[&'a CatalogEntry], others: &[&CatalogEntry]| {
+            let jobs = BTreeSet::from_iter(others.iter().map(|entry| entry.job));
+            entries.iter().copied().filter(|entry| !jobs.contains(&entry.job)).collect()
+        };
+        Self { missing: without(&listed, &loaded), removed: without(&loaded, &listed) }
+    }
+}
+
 /// `None` if this sharded group is not a crontab, or if that cannot be read.
 pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<CrontabRecord> {
-    let names = CrontabRecord::field_names(false);
+    let names = CrontabRecord::field_names(true);
     let record = lend_records(store).ok()?.read_one(&Group::crontab_of(lease), &names, false).ok()?;
     record.exists().then(|| CrontabRecord::parse(&record))
 }
 
 impl CrontabRecord {
+    #[must_use]
+    pub fn is_newest(&self, file: &str) -> bool {
+        self.edition.as_ref().is_some_and(|edition| edition.file == file)
+    }
+
     /// Since when the machines have had different files, and which, if that has outlasted a deploy.
     #[must_use]
     pub fn disagreement(&self) -> Option<(SystemTime, String)> {
         let staying = self.machines.iter().filter(|machine| machine.state != MachineState::Stopping);
-        let latest = &staying.clone().max_by_key(|machine| machine.loaded_at)?.file;
+        let latest = &staying.clone().max_by_key(|it| (self.is_newest(&it.file), it.loaded_at))?.file;
         let [old, new] =
             [false, true].map(|is_new| staying.clone().filter(move |it| (it.file == *latest) == is_new));
         let since = old.clone().map(|it| it.loaded_at).min()?.max(new.clone().map(|it| it.loaded_at).min()?);
@@ -75,7 +103,7 @@ impl CrontabRecord {
         Self {
             now,
             requested: record.get(fields::REQUESTED),
-            edition: record.get(fields::EDITION).unwrap_or_default(),
+            edition: record.get(fields::EDITION),
             catalog: record.get(fields::CATALOG),
             machines,
             failures,

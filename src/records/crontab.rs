@@ -4,6 +4,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::value::{Encode, Parse, words};
 
+/// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edition {
+    /// A digest of its jobs.
+    pub file: String,
+    pub recorded_at: SystemTime,
+    /// A machine that starts with an older file does not replace it. `None` if an older release has recorded it, or if its
+    /// last machine has stopped, which may be a rollback.
+    pub changed_at: Option<SystemTime>,
+}
+
 /// A job in a file, with digests of its command and its schedule.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +79,22 @@ impl MachineState {
             Self::Failing => "failing",
             Self::Stopping => "stopping",
         }
+    }
+}
+
+impl Parse for Edition {
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let (file, recorded_at) = (words.next()?.to_owned(), SystemTime::parse(words.next()?)?);
+        Some(Self { file, recorded_at, changed_at: words.next().and_then(SystemTime::parse) })
+    }
+}
+
+impl Encode for Edition {
+    fn encode(&self) -> String {
+        // Without that time, it must stay as an older release wrote it.
+        let changed_at = self.changed_at.map(|at| format!(" {}", at.encode())).unwrap_or_default();
+        format!("{} {}{changed_at}", self.file, self.recorded_at.encode())
     }
 }
 

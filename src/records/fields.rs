@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use super::crontab::{CatalogEntry, CrontabMachine, MachineFailure};
+use super::crontab::{CatalogEntry, CrontabMachine, Edition, MachineFailure};
 use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::streak::FailedTerms;
 use super::value::Field;
@@ -69,7 +69,7 @@ fields! { of_group:
 
 fields! { of_crontab:
     REQUESTED: SystemTime = "requested",
-    EDITION: String = "edition",
+    EDITION: Edition = "edition",
     MACHINES: Vec<CrontabMachine> = "machines",
     FAILURES: Vec<MachineFailure> = "failures",
 }

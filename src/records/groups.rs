@@ -1,5 +1,6 @@
 //! Reads the records of one group or of all groups.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::crontab::CatalogEntry;
@@ -117,9 +118,13 @@ impl GroupKeyList {
             let roster = Roster::read(&mut *session, lease).unwrap_or_default();
             let members =
                 session.read_hashes(&[format!("{{{lease}}}:shards")], &["name"]).unwrap_or_default();
-            // While a crontab has instances, they hold all its jobs.
+            let orphans = orphaned_jobs(&mut *session, lease).unwrap_or_default();
+            // While a crontab has instances, they hold all the jobs of their files.
             let is_removed = |job: &GroupStatus| match members.iter().flatten().any(Option::is_some) {
-                true => !has_just_failed(job),
+                true => {
+                    !has_just_failed(job)
+                        && !job.label().rsplit_once('/').is_some_and(|it| orphans.contains(it.1))
+                }
                 false => roster.as_ref().zip(job.name.as_ref()).is_some_and(|(it, name)| !it.has_job(name)),
             };
             for (shard, record) in shards.iter().zip(session.read(&shards, &fields::of_status(), false)) {
@@ -136,6 +141,20 @@ impl GroupKeyList {
         groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
         Ok(groups)
     }
+}
+
+/// The jobs of a crontab's newest file, if no machine has that file any more.
+fn orphaned_jobs(session: &mut dyn RecordSession, lease: &str) -> Option<BTreeSet<String>> {
+    let mut read = |names: Vec<String>| session.read_one(&Group::crontab_of(lease), &names, false).ok();
+    let record = read(fields::of_crontab())?;
+    let newest = record.get(fields::EDITION)?.file;
+    if record.get(fields::MACHINES)?.iter().any(|machine| machine.file == newest) {
+        return None;
+    }
+    let catalog = read(fields::of_catalog())?.get(fields::CATALOG)?;
+    Some(
+        catalog.into_iter().filter(|entry| entry.removed_at.is_none()).map(|entry| entry.line.name).collect(),
+    )
 }
 
 /// A machine gives up a job that has failed, so for a moment nobody holds it.

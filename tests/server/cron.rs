@@ -9,6 +9,7 @@ mod isolation;
 mod jobs;
 mod operating;
 mod outages;
+mod stale;
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,19 +1,89 @@
 //! The problems of a crontab's machines and files.
 
-use super::problem::{Problem, ProblemKind};
-use super::snapshot::GroupSnapshot;
-use crate::election::ShardsInspection;
-use crate::jobs::crontab::CrontabRecord;
-use crate::records::crontab::MachineState;
-use crate::runner::text::instance_name;
+use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection) -> Vec<Problem> {
+use super::outcomes::Check;
+use super::problem::{Problem, ProblemKind};
+use super::snapshot::{GroupSnapshot, HANDOVER};
+use crate::election::ShardsInspection;
+use crate::jobs::crontab::{CrontabRecord, JobMismatch};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
+use crate::runner::text::{counted, excerpt, instance_name};
+
+pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Vec<Problem> {
     let Some(crontab) = &group.crontab else { return Vec::new() };
     // The entry of a dead machine stays for a while.
     let live = crontab.machines.iter().filter(|machine| found.members.iter().any(|it| it.id == machine.id));
-    let failing = live.filter(|machine| machine.state == MachineState::Failing);
-    let failing = failing.map(|machine| failing_machine(group, crontab, &machine.id));
-    failing.chain(different_files(group)).collect()
+    let holders = BTreeMap::from_iter(found.shards.iter().map(|it| (&*it.name, it.leader.as_ref())));
+    let names = BTreeSet::from_iter(holders.keys().copied());
+    let mismatch = JobMismatch::between(crontab.catalog.as_deref().unwrap_or_default(), &names);
+    let mut problems = Vec::new();
+    for machine in live.clone() {
+        if machine.state == MachineState::Failing {
+            problems.push(failing_machine(group, crontab, &machine.id));
+        }
+        // Any other machine is only finishing a run.
+        if machine.state != MachineState::Stopping && !crontab.is_newest(&machine.file) {
+            let is_held =
+                |job: &&CatalogEntry| holders[&*job.line.name].is_some_and(|it| it.id == machine.id);
+            let held = Vec::from_iter(mismatch.removed.iter().copied().filter(is_held));
+            problems.extend(stale_machine(group, machine, &held, check));
+        }
+    }
+    // A release that keeps no catalog has no entry either.
+    let outdated = live.filter(|machine| !crontab.is_newest(&machine.file)).count();
+    if outdated > 0 && outdated == found.members.len() {
+        problems.extend(missing_jobs(group, crontab, &mismatch.missing, check));
+    }
+    problems.extend(different_files(group));
+    problems
+}
+
+fn stale_machine(
+    group: &GroupSnapshot,
+    machine: &CrontabMachine,
+    removed: &[&CatalogEntry],
+    check: Check,
+) -> Option<Problem> {
+    let removed_at = removed.iter().filter_map(|job| job.removed_at).min()?;
+    // The deploy may not have reached it yet.
+    if machine.loaded_at < removed_at && check.age(removed_at) < check.stuck_after {
+        return None;
+    }
+    let name = instance_name(&machine.id);
+    let summary =
+        format!("Group {} still runs {} on {name}", group.name(), counted(removed.len(), "removed job"));
+    Some(
+        Problem::critical(ProblemKind::Disagreement, summary)
+            .since(removed_at.max(machine.loaded_at))
+            .cause(format!("The crontab on {name} is stale: the newest one no longer has {}.", names(removed)))
+            .advice(format!("Copy the newest file to {name}, and reload. To roll back, reload the old file on every machine.")),
+    )
+}
+
+fn missing_jobs(
+    group: &GroupSnapshot,
+    crontab: &CrontabRecord,
+    missing: &[&CatalogEntry],
+    check: Check,
+) -> Option<Problem> {
+    let seen_at = crontab.machines.iter().filter(|it| crontab.is_newest(&it.file)).map(|it| it.seen_at).max();
+    if missing.is_empty() || seen_at.is_some_and(|at| check.age(at) < HANDOVER.min(check.stuck_after)) {
+        return None;
+    }
+    let summary = format!("Group {} has no machine for {}", group.name(), counted(missing.len(), "job"));
+    Some(
+        Problem::critical(ProblemKind::UnheldShards, summary)
+            .cause(format!(
+                "The machines with the newest crontab are gone, and the others lack {}.",
+                names(missing)
+            ))
+            .advice("Copy that file to the others, and reload. To remove those jobs instead, only reload."),
+    )
+}
+
+fn names(jobs: &[&CatalogEntry]) -> String {
+    excerpt(&Vec::from_iter(jobs.iter().map(|job| &*job.line.name)).join(", "), 100)
 }
 
 fn failing_machine(group: &GroupSnapshot, crontab: &CrontabRecord, id: &str) -> Problem {
@@ -30,7 +100,7 @@ fn failing_machine(group: &GroupSnapshot, crontab: &CrontabRecord, id: &str) -> 
 fn different_files(group: &GroupSnapshot) -> Option<Problem> {
     let (since, text) = group.status.disagreement.as_ref()?;
     let summary = format!("The machines of group {} have different crontabs", group.name());
-    let advice = "Copy the file to every machine, and reload. If their commands differ on purpose, add --commands-differ.";
+    let advice = "Copy the newest file to every machine, and reload. If their commands differ on purpose, add --commands-differ.";
     let problem = Problem::warning(ProblemKind::Disagreement, summary).since(*since);
     Some(problem.cause(format!("For over a minute, {text}.")).advice(advice))
 }

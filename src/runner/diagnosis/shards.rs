@@ -24,7 +24,7 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         .into_iter()
         .chain(unheld)
         .chain(failing)
-        .chain(crontabs::problems(group, found))
+        .chain(crontabs::problems(group, found, check))
         .collect()
 }
 

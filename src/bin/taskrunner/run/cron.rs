@@ -29,6 +29,7 @@ use super::capture::flush_output;
 use super::children::Keepers;
 use super::exit::EarlyExit;
 use super::job::describe_dropped;
+use super::planner::Load;
 use super::protocol::now;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::args::CronOptions;
@@ -69,7 +70,7 @@ fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i3
     });
     let shards = Arc::new(builder.start().map_err(failed)?);
     let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());
-    jobs.load(crontab);
+    jobs.load(crontab, Load::Start);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
         && error.kind() == ErrorKind::Permanent
     {
@@ -141,6 +142,7 @@ fn stop(
         interrupt.into_iter().for_each(|signal| jobs.signal(signal));
         interrupt = inbox.wait(jobs, Duration::MAX).filter(is_stop);
     }
+    jobs.leave();
     match stopped.recv_timeout(RELEASE_LIMIT) {
         Ok(result) => result.unwrap_or_else(|error| report(&error.to_string())),
         Err(_) => report("some leases could not be released, and will expire"),
@@ -152,7 +154,7 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut Jobs<'_>) {
     match file.load() {
         Ok(crontab) => {
             let count = crontab.jobs.len();
-            jobs.load(crontab);
+            jobs.load(crontab, Load::Reload);
             report(&format!("reloaded; scheduling {}", counted(count, "job")));
         }
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {

@@ -5,6 +5,7 @@
 //! next leader repeats a run that has no result.
 
 mod catalog;
+mod edition;
 mod leading;
 mod progress;
 mod record;
@@ -15,6 +16,7 @@ mod state;
 mod tests;
 
 pub(super) use self::catalog::{Catalog, Listing};
+pub(super) use self::edition::{Load, LoadedFile};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
 pub(super) use self::state::{

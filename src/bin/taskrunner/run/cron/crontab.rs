@@ -31,6 +31,8 @@ const BUILTINS: &str = ". : [ case cd command echo eval exec exit export false f
 
 pub(super) struct Crontab {
     pub(super) jobs: Vec<CronJob>,
+    /// By this machine's clock.
+    pub(super) changed_at: Option<SystemTime>,
     /// Each with its line.
     warnings: Vec<(usize, String)>,
 }
@@ -138,7 +140,7 @@ impl Crontab {
             setting,
             env: Arc::default(),
             options: None,
-            crontab: Self { jobs: Vec::new(), warnings: Vec::new() },
+            crontab: Self { jobs: Vec::new(), changed_at: None, warnings: Vec::new() },
         };
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == ending)) {
             let line = line.trim_ascii();

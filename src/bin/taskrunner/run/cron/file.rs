@@ -1,9 +1,10 @@
 //! Loading the crontab while jobs may be running, and noticing an edit that nobody has loaded.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
@@ -32,7 +33,7 @@ impl<'a> CrontabFile<'a> {
     /// Reads the file, and prints its warnings.
     pub(super) fn load(&mut self) -> Result<Crontab, CliError> {
         let (path, keepers) = (self.options.file.clone(), Arc::clone(&self.keepers));
-        let bytes = read_file(&path)?;
+        let (changed_at, bytes) = (changed_at(&path), read_file(&path)?);
         let crontab = Crontab::load(&bytes, self.options);
         let jobs = crontab.as_ref().map(|it| it.jobs.clone()).unwrap_or_default();
         let ((linting, linted), (watching, replaced)) = (bounded::<()>(0), bounded(0));
@@ -47,8 +48,17 @@ impl<'a> CrontabFile<'a> {
         }
         // Each question to a shell has a time limit of its own.
         linted.recv_timeout(if self.options.check { Duration::MAX } else { LINT_WAIT }).ok();
-        crontab
+        let mut crontab = crontab?;
+        crontab.changed_at = changed_at;
+        Ok(crontab)
     }
+}
+
+/// When the file was put in its place. A rollback may keep its modification time, or only switch a link on its path.
+fn changed_at(path: &Path) -> Option<SystemTime> {
+    let links = path.ancestors().filter_map(|it| it.symlink_metadata().ok()).filter(|it| it.is_symlink());
+    let (seconds, nanos) = links.chain(path.metadata()).map(|it| (it.ctime(), it.ctime_nsec())).max()?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
 }
 
 /// It takes two looks in a row, so that a deploy has time to reload.

@@ -20,7 +20,7 @@ use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
 use crate::run::job::Job;
-use crate::run::planner::{Evidence, Line, Listing, NextStep, POLL_INTERVAL, Work, failing_since};
+use crate::run::planner::{Evidence, Line, Listing, Load, NextStep, POLL_INTERVAL, Work, failing_since};
 use crate::run::protocol::now;
 use crate::run::scheduler::Scheduler;
 use crate::run::signals::Signals;
@@ -34,6 +34,7 @@ const CLOCK_TOLERANCE: f64 = 0.5;
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 /// Fewer failed polls in a row may be just machines that reload at the same time.
 const QUIET_POLLS: u32 = 5;
+const LEAVE_RETRIES: Duration = Duration::from_millis(300);
 
 pub(super) enum JobEvent {
     Promoted(String, Leadership),
@@ -114,8 +115,8 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    pub(super) fn load(&mut self, crontab: Crontab) {
-        self.register.load(&crontab, self.options.commands_differ);
+    pub(super) fn load(&mut self, crontab: Crontab, load: Load) {
+        self.register.load(&crontab, load, self.options.commands_differ);
         self.pending = Some(crontab);
         self.poll();
     }
@@ -208,6 +209,14 @@ impl<'a> Jobs<'a> {
             slot.is_changed = true;
         }
         self.drop_outdated();
+    }
+
+    /// Records that this machine has stopped on purpose. Others that stop with it can make a write fail.
+    pub(super) fn leave(&mut self) {
+        let until = now() + LEAVE_RETRIES;
+        while self.register.poll(MachineState::Stopping, None).is_err() && now() < until {
+            thread::sleep(LEAVE_RETRIES / 20);
+        }
     }
 
     /// A stopping machine gets no reload, so it follows the removals of the others.
@@ -327,8 +336,7 @@ impl<'a> Jobs<'a> {
         if let Some(crontab) = self.pending.take() {
             self.apply(crontab, server_now);
         }
-        for (name, listing) in self.register.take_catalog().into_iter().flat_map(|catalog| catalog.listings())
-        {
+        for (name, listing) in self.register.take_listings() {
             if let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.listing != listing) {
                 (slot.listing, slot.is_changed) = (listing, true);
             }

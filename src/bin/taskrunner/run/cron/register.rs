@@ -1,15 +1,15 @@
 //! Keeps this machine's file and the crontab's record in step.
 
 use std::collections::VecDeque;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use taskrunner::cli::{CrontabMachine, CrontabRecord, Listed, MachineFailure, MachineState};
+use taskrunner::cli::{CrontabMachine, CrontabRecord, Edition, Listed, MachineFailure, MachineState};
 use taskrunner::election::{Error, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use crate::output::report;
 use crate::run::invocation::short_digest;
-use crate::run::planner::Catalog;
+use crate::run::planner::{Catalog, Listing, Load, LoadedFile};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.
@@ -18,12 +18,12 @@ const RETIRED_AT_ONCE: usize = 20;
 pub(super) struct Register<'a> {
     log: RunLog,
     shards: &'a Shards,
-    file: Vec<Listed>,
-    digest: String,
+    /// Until `loaded_at` is set, its time is by this machine's clock.
+    file: LoadedFile,
     /// `None` until the record has this file.
     loaded_at: Option<SystemTime>,
     /// As last read, with its edition.
-    catalog: Option<(String, Catalog)>,
+    catalog: Option<(Option<Edition>, Catalog)>,
     is_catalog_new: bool,
     to_retire: VecDeque<(String, SystemTime)>,
     disagrees: bool,
@@ -31,12 +31,13 @@ pub(super) struct Register<'a> {
 
 impl<'a> Register<'a> {
     pub(super) fn new(log: RunLog, shards: &'a Shards) -> Self {
-        let (file, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
-        Self { log, shards, file, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees }
+        let (lines, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
+        let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: Load::Start };
+        Self { log, shards, file, loaded_at, catalog, is_catalog_new, to_retire, disagrees }
     }
 
     /// The next successful poll records the file. Comments and the order of the jobs do not count.
-    pub(super) fn load(&mut self, crontab: &Crontab, commands_differ: bool) {
+    pub(super) fn load(&mut self, crontab: &Crontab, load: Load, commands_differ: bool) {
         let listed = |job: &CronJob| Listed {
             name: job.name.clone(),
             command: short_digest(job.text().as_bytes()),
@@ -44,14 +45,20 @@ impl<'a> Register<'a> {
         };
         let mut digests = Vec::from_iter(crontab.jobs.iter().map(|job| job.digest(!commands_differ)));
         digests.sort();
-        (self.file, self.digest) =
-            (crontab.jobs.iter().map(listed).collect(), short_digest(digests.concat().as_bytes()));
+        self.file = LoadedFile {
+            lines: crontab.jobs.iter().map(listed).collect(),
+            digest: short_digest(digests.concat().as_bytes()),
+            changed_at: crontab.changed_at.unwrap_or_else(SystemTime::now),
+            load,
+        };
         (self.loaded_at, self.is_catalog_new) = (None, true);
     }
 
-    /// The catalog, if it or the file has changed since the last call.
-    pub(super) fn take_catalog(&mut self) -> Option<&Catalog> {
-        self.catalog.as_ref().filter(|_| std::mem::take(&mut self.is_catalog_new)).map(|(_, catalog)| catalog)
+    /// What the catalog says about each name, if it or the file has changed since the last call.
+    pub(super) fn take_listings(&mut self) -> impl Iterator<Item = (&str, Listing)> {
+        let new =
+            self.catalog.as_ref().zip(self.loaded_at).filter(|_| std::mem::take(&mut self.is_catalog_new));
+        new.into_iter().flat_map(|((_, catalog), loaded_at)| catalog.listings(loaded_at))
     }
 
     /// One read, unless the catalog has changed or a heartbeat is due.
@@ -65,30 +72,16 @@ impl<'a> Register<'a> {
             record = self.log.read_crontab(true)?;
             // If Redis has lost the catalog, this machine's copy replaces it.
             if let Some(entries) = record.catalog.take() {
-                self.note(&record.edition, Catalog(entries));
+                self.note(&record, Catalog(entries));
             }
         }
         let is_heartbeat_due = self.renew_entry(&mut record, state);
         record.failures.retain(|it| it.machine != self.shards.id());
         record.failures.extend(failure);
-        let all_agree = record.machines.iter().all(|machine| machine.file == self.digest);
-        // The file that was loaded last counts, for as long as any machine has it.
-        let is_orphaned = !record.machines.iter().any(|machine| record.edition.starts_with(&machine.file));
-        // With `--commands-differ`, an edited command leaves the digest as it was.
-        let is_recorded = || {
-            record.edition.starts_with(&self.digest)
-                && self.catalog.as_ref().is_some_and(|(_, catalog)| catalog.has_file(&self.file))
-        };
-        if is_orphaned || self.loaded_at.is_none() && !is_recorded() {
-            let catalog = match &self.catalog {
-                Some((_, catalog)) => catalog.with_file(&self.file, record.now),
-                None => Catalog::first(&self.file),
-            };
-            let micros = record.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-            (record.edition, record.catalog) = (format!("{} {micros}", self.digest), Some(catalog.0.clone()));
-            self.log.write_crontab(&record)?;
-            self.note(&record.edition, catalog);
-        } else if is_heartbeat_due {
+        let all_agree = record.machines.iter().all(|machine| machine.file == self.file.digest);
+        if state == MachineState::Stopping && self.loaded_at.is_some() {
+            self.record_stop(&mut record, is_heartbeat_due)?;
+        } else if !self.record_file(&mut record)? && is_heartbeat_due {
             // If another machine was faster, the next poll tries again.
             self.log.write_crontab(&record).ok();
         }
@@ -103,6 +96,7 @@ impl<'a> Register<'a> {
         }
         // A machine of an older release has no entry, and may still have the job.
         if all_agree
+            && record.is_newest(&self.file.digest)
             && !self.to_retire.is_empty()
             && (1..=record.machines.len()).contains(&self.shards.status().members)
         {
@@ -111,14 +105,44 @@ impl<'a> Register<'a> {
         Ok(record)
     }
 
-    fn note(&mut self, edition: &str, catalog: Catalog) {
+    /// Makes this machine's file the group's, if it is the newest. Returns whether it has written the record.
+    fn record_file(&mut self, record: &mut CrontabRecord) -> Result<bool, Error> {
+        let mut file = self.file.clone();
+        if self.loaded_at.is_none() {
+            file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
+        }
+        let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
+        let change = file.compare(record.edition.as_ref(), known, record.now);
+        let is_changed = change.is_some();
+        if let Some((edition, catalog)) = change {
+            (record.edition, record.catalog) = (Some(edition), Some(catalog.0.clone()));
+            self.log.write_crontab(record)?;
+            self.note(record, catalog);
+        } else if file.load == Load::Start && self.loaded_at.is_none() {
+            report(
+                "this crontab is stale, because the group has loaded a newer one; unless this is a rollback, copy that here and reload",
+            );
+        }
+        self.file = file;
+        Ok(is_changed)
+    }
+
+    /// The last machine with the newest file lets an older one replace it, as in a rollback to an earlier image.
+    fn record_stop(&self, record: &mut CrontabRecord, is_heartbeat_due: bool) -> Result<(), Error> {
+        let mut staying = record.machines.iter().filter(|it| it.state != MachineState::Stopping);
+        let is_last = record.is_newest(&self.file.digest) && staying.all(|it| it.file != self.file.digest);
+        let is_changed = is_last && record.edition.as_mut().and_then(|it| it.changed_at.take()).is_some();
+        if is_changed || is_heartbeat_due { self.log.write_crontab(record) } else { Ok(()) }
+    }
+
+    fn note(&mut self, record: &CrontabRecord, catalog: Catalog) {
         self.to_retire = catalog.removed().collect();
-        (self.catalog, self.is_catalog_new) = (Some((edition.to_owned(), catalog)), true);
+        (self.catalog, self.is_catalog_new) = (Some((record.edition.clone(), catalog)), true);
     }
 
     /// Returns whether the stored entry is out of date.
     fn renew_entry(&self, record: &mut CrontabRecord, state: MachineState) -> bool {
-        let (id, file, now) = (self.shards.id().to_owned(), self.digest.clone(), record.now);
+        let (id, file, now) = (self.shards.id().to_owned(), self.file.digest.clone(), record.now);
         let stored = record.machines.extract_if(.., |it| it.id == id).last().filter(|it| it.file == file);
         let loaded_at = stored.as_ref().map(|it| it.loaded_at).or(self.loaded_at).unwrap_or(now);
         record.machines.push(CrontabMachine { id, file, loaded_at, seen_at: now, state });

@@ -13,7 +13,7 @@ const MAX_REMOVED: usize = 1000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
     pub(super) is_in_crontab: bool,
-    /// Whether the file that was loaded last lacks this name.
+    /// Whether the newest file lacks this name.
     pub(crate) is_removed: bool,
     /// When it was last added. `None` if that was before the catalog began.
     pub(super) since: Option<SystemTime>,
@@ -35,9 +35,14 @@ impl Catalog {
         )
     }
 
-    /// Whether the file that was loaded last has exactly these lines.
+    /// Whether the newest file has exactly these lines.
     pub(crate) fn has_file(&self, file: &[Listed]) -> bool {
         self.0.iter().filter(|entry| entry.removed_at.is_none()).map(|entry| &entry.line).eq(file)
+    }
+
+    pub(super) fn has_names(&self, file: &[Listed]) -> bool {
+        let names: HashSet<_> = self.0.iter().map(|entry| &entry.line.name).collect();
+        file.iter().all(|line| names.contains(&line.name))
     }
 
     /// The catalog after a machine has loaded this file.
@@ -87,17 +92,19 @@ impl Catalog {
         found
     }
 
-    pub(crate) fn listings(&self) -> impl Iterator<Item = (&str, Listing)> {
+    /// A job that was removed before this machine loaded its file has missed nothing until then.
+    pub(crate) fn listings(&self, loaded_at: SystemTime) -> impl Iterator<Item = (&str, Listing)> {
         let jobs = self.by_job();
         self.0.iter().map(move |entry| {
             let (all, name) = (jobs[&entry.job].iter(), &*entry.line.name);
+            let is_restored = all.clone().all(|it| it.removed_at.is_some_and(|at| at < loaded_at));
             let aliases = all.clone().map(|it| it.line.name.clone()).filter(|it| it != name).collect();
             (
                 name,
                 Listing {
                     is_in_crontab: true,
                     is_removed: entry.removed_at.is_some(),
-                    since: all.filter_map(|it| it.since).max(),
+                    since: all.filter_map(|it| it.since).chain(is_restored.then_some(loaded_at)).max(),
                     aliases,
                 },
             )

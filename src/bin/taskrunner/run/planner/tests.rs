@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use taskrunner::cli::Listed;
-use taskrunner::runner::Missed;
+use taskrunner::runner::{Missed, Schedule};
 
 use self::world::{Bug, Event, File, MACHINES, World};
 use super::*;
@@ -35,21 +35,31 @@ fn search(config: Config, bug: Bug) -> Result<(), String> {
     let missed = proptest::sample::select(&[Missed::Once, Missed::Skip, Missed::All]);
     // Two hours before the clocks of Berlin change.
     let start = proptest::sample::select(&["2027-03-27T23:00:00Z", "2027-10-30T23:00:00Z"]);
-    let result = TestRunner::new(config).run(&(events, missed, start), |(events, missed, start)| {
-        let mut world = World::new(start, missed, FILE);
-        world.bug = bug;
-        world.apply(events);
-        world.apply((0..MACHINES).map(Event::Restart));
-        world.apply([Event::Deploy { file: FILE, missed_by: MACHINES }, Event::Minutes(45)]);
-        for _ in 0..200 {
-            world.apply([Event::Pause(false), Event::Visit(0), Event::End { succeeds: true }]);
-            if world.unrecorded.is_empty() {
-                break;
+    let result = TestRunner::new(config).run(
+        &(events, missed, start, any::<bool>()),
+        |(events, missed, start, is_nightly)| {
+            let mut world = World::new(start, missed, FILE);
+            world.bug = bug;
+            if is_nightly {
+                world.schedules =
+                    ["30 4 * * *", "30 4,16 * * *"].map(|it| Schedule::cron(it, "Europe/Berlin"));
             }
-        }
-        prop_assert_eq!(world.unrecorded, [], "a due time is not recorded");
-        Ok(())
-    });
+            world.apply(events.into_iter().map(|event| match event {
+                Event::Minutes(minutes) if is_nightly => Event::Minutes(24 * minutes),
+                event => event,
+            }));
+            world.apply((0..MACHINES).map(Event::Restart));
+            world.apply([Event::Deploy { file: FILE, missed_by: MACHINES }, Event::Minutes(45)]);
+            for _ in 0..200 {
+                world.apply([Event::Pause(false), Event::Visit(0), Event::End { succeeds: true }]);
+                if world.unrecorded.is_empty() {
+                    break;
+                }
+            }
+            prop_assert_eq!(world.unrecorded, [], "a due time is not recorded");
+            Ok(())
+        },
+    );
     result.map_err(|error| error.to_string())
 }
 
@@ -153,7 +163,7 @@ fn a_new_name_continues_a_job_only_if_the_old_name_leaves_the_file() {
         let now = std::time::UNIX_EPOCH + Duration::from_secs(1);
         let catalog =
             files.iter().fold(Catalog::first(&[]), |catalog, text| catalog.with_file(&file(text), now));
-        let aliases = catalog.listings().take(expected.len()).map(|(_, listing)| listing.aliases.concat());
+        let aliases = catalog.listings(now).take(expected.len()).map(|(_, listing)| listing.aliases.concat());
         assert_eq!(Vec::from_iter(aliases), expected, "{files:?}");
     }
 }

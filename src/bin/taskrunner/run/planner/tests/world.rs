@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
-use taskrunner::cli::Listed;
+use taskrunner::cli::{Edition, JobMismatch, Listed};
 use taskrunner::election::RunOutcome;
 use taskrunner::runner::{Missed, Schedule};
 
@@ -52,9 +52,13 @@ type Slot = (usize, &'static str);
 pub(super) struct World {
     now: SystemTime,
     missed: Missed,
-    schedules: [Schedule; 2],
+    pub(super) schedules: [Schedule; 2],
     catalog: Catalog,
-    last_loaded: File,
+    edition: Option<Edition>,
+    /// The file that was deployed last, of those that a machine has loaded, and when.
+    newest: (File, SystemTime),
+    deployed_at: [SystemTime; MACHINES],
+    loaded_at: [SystemTime; MACHINES],
     files: [File; MACHINES],
     is_alive: [bool; MACHINES],
     planners: BTreeMap<Slot, Planner>,
@@ -105,7 +109,10 @@ impl World {
             missed,
             schedules: ["30 0-23 * * *", "*/30 * * * *"].map(|it| Schedule::cron(it, "Europe/Berlin")),
             catalog: Catalog::first(&file.listed()),
-            last_loaded: file,
+            edition: Some(Edition { file: format!("{file:?}"), recorded_at: now, changed_at: Some(now) }),
+            newest: (file, now),
+            deployed_at: [now; MACHINES],
+            loaded_at: [now; MACHINES],
             files: [file; MACHINES],
             is_alive: [true; MACHINES],
             planners: BTreeMap::new(),
@@ -129,7 +136,10 @@ impl World {
             self.now += Duration::from_millis(1);
             match event {
                 Event::Deploy { file, missed_by } => {
-                    (0..MACHINES).filter(|it| *it != missed_by).for_each(|it| self.load(it, file));
+                    for machine in (0..MACHINES).filter(|it| *it != missed_by) {
+                        (self.files[machine], self.deployed_at[machine]) = (file, self.now);
+                        self.load(machine, Load::Reload);
+                    }
                 }
                 Event::Visit(machine) => {
                     self.name_on(machine).into_iter().for_each(|name| self.visit((machine, name)));
@@ -140,12 +150,13 @@ impl World {
                 Event::Restart(machine) => {
                     self.kill(machine);
                     self.is_alive[machine] = true;
-                    self.load(machine, self.files[machine]);
+                    self.load(machine, Load::Start);
                 }
                 Event::Pause(pauses) => self.pause(pauses),
                 Event::Retire => self.retire(),
             }
             self.release_unwanted();
+            self.check_reports();
         }
     }
 
@@ -154,7 +165,7 @@ impl World {
     }
 
     fn is_absent(&self) -> bool {
-        self.last_loaded.name.is_none() && (0..MACHINES).all(|machine| self.name_on(machine).is_none())
+        self.newest.0.name.is_none() && (0..MACHINES).all(|machine| self.name_on(machine).is_none())
     }
 
     pub(super) fn record(&mut self, name: &str) -> &mut Record {
@@ -164,19 +175,39 @@ impl World {
         record
     }
 
-    fn load(&mut self, machine: usize, file: File) {
-        self.files[machine] = file;
-        if self.is_alive[machine] {
-            self.catalog = self.catalog.with_file(&file.listed(), self.now);
-            self.last_loaded = file;
+    fn load(&mut self, machine: usize, load: Load) {
+        if !self.is_alive[machine] {
+            return;
         }
+        let (file, changed_at) = (self.files[machine], self.deployed_at[machine]);
+        if changed_at >= self.newest.1 {
+            self.newest = (file, changed_at);
+        } else if !self.catalog.has_names(&file.listed()) {
+            // The group has never seen this file, so it has not replaced it.
+            self.newest = (file, self.now);
+        }
+        let mut loaded = LoadedFile { lines: file.listed(), digest: format!("{file:?}"), changed_at, load };
+        if let Some((edition, catalog)) = loaded.compare(self.edition.as_ref(), Some(&self.catalog), self.now)
+        {
+            (self.edition, self.catalog) = (Some(edition), catalog);
+        }
+        self.loaded_at[machine] = self.now;
+    }
+
+    /// A job in the newest file is on a machine or reported, and a job outside it is on none or reported.
+    fn check_reports(&self) {
+        let names = (0..MACHINES).filter_map(|machine| self.name_on(machine)).collect();
+        let (found, is_wanted) =
+            (JobMismatch::between(&self.catalog.0, &names), self.newest.0.name.is_some());
+        assert_eq!(!found.missing.is_empty(), is_wanted && names.is_empty(), "the report of a missing job");
+        assert_eq!(!found.removed.is_empty(), !is_wanted && !names.is_empty(), "the report of a removed job");
     }
 
     fn pass(&mut self, time: Duration) {
         let (from, until) = (self.now, self.now + time);
         self.absences.extend(self.is_absent().then_some(from..until));
         // A new job begins with its first leader.
-        if self.last_loaded.name.is_some() && self.records.values().any(|it| it.last_due.is_some()) {
+        if self.newest.0.name.is_some() && self.records.values().any(|it| it.last_due.is_some()) {
             let times = std::iter::successors(Some(from), |time| self.schedules[0].next_after(*time));
             self.unrecorded.extend(times.skip(1).take_while(|time| *time <= until));
         }
@@ -240,7 +271,11 @@ impl World {
             retries: 1,
             retry_delay: Duration::from_secs(40 * 60),
         };
-        let (_, listing) = self.catalog.listings().find(|(it, _)| *it == name).expect("it was loaded");
+        let (_, listing) = self
+            .catalog
+            .listings(self.loaded_at[machine])
+            .find(|(it, _)| *it == name)
+            .expect("it was loaded");
         Line { timetable, digest: String::new(), listing, is_stopping: false }
     }
 

@@ -1,0 +1,67 @@
+//! Which machine's file is the group's newest: the one that was changed or reloaded last. Starting later does not count.
+
+use std::time::{Duration, SystemTime};
+
+use taskrunner::cli::{Edition, Listed};
+
+use super::catalog::Catalog;
+
+/// The file that this machine has loaded.
+#[derive(Clone)]
+pub(crate) struct LoadedFile {
+    pub(crate) lines: Vec<Listed>,
+    pub(crate) digest: String,
+    /// By the clock of Redis.
+    pub(crate) changed_at: SystemTime,
+    pub(crate) load: Load,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// It stays in this state for as long as the group has a newer file.
+    Start,
+    Reload,
+    /// It is or was the newest.
+    Recorded,
+}
+
+impl LoadedFile {
+    /// Compares it with the group's file. Returns the edition and the catalog to store, if they should change.
+    pub(crate) fn compare(
+        &mut self,
+        edition: Option<&Edition>,
+        catalog: Option<&Catalog>,
+        now: SystemTime,
+    ) -> Option<(Edition, Catalog)> {
+        // A time in the future means that the clock was set back.
+        let theirs = edition.and_then(|it| it.changed_at).filter(|at| *at <= now);
+        self.changed_at = self.changed_at.min(now);
+        // A stored time is less precise than ours.
+        let is_newer = theirs.is_none_or(|at| self.changed_at >= at + Duration::from_micros(1));
+        let is_same = edition.is_some_and(|it| it.file == self.digest);
+        let replaces = match self.load {
+            // Once the machines with the newest file have stopped, it still takes a load to remove their jobs.
+            Load::Recorded => is_newer && (is_same || theirs.is_some() || edition.is_none()),
+            // With `--commands-differ`, an edited command leaves the digest as it was.
+            _ if is_same && catalog.is_some_and(|it| it.has_file(&self.lines)) => is_newer,
+            // A name must be in the catalog before it runs, since it may be another name of a running job.
+            Load::Start if !is_same && !is_newer && catalog.is_some_and(|it| it.has_names(&self.lines)) => {
+                return None;
+            }
+            Load::Start | Load::Reload => true,
+        };
+        self.load = Load::Recorded;
+        if !replaces {
+            return None;
+        }
+        if !is_newer {
+            self.changed_at = now;
+        }
+        let catalog =
+            catalog.map_or_else(|| Catalog::first(&self.lines), |it| it.with_file(&self.lines, now));
+        Some((
+            Edition { file: self.digest.clone(), recorded_at: now, changed_at: Some(self.changed_at) },
+            catalog,
+        ))
+    }
+}
