@@ -19,8 +19,11 @@ impl Snapshot {
     pub(super) fn suggest_forgetting(&self, group: &GroupSnapshot, mut problem: Problem) -> Problem {
         // A job that is checked on its own says nothing about the rest of its crontab.
         let name: &str = group.crontab_name().filter(|_| self.groups.len() > 1).unwrap_or(group.name());
-        // Instances that pause after a failed term are not listed, and a pause has its own remedy.
-        let is_leftover = !matches!(problem.kind, ProblemKind::Failing | ProblemKind::Paused);
+        // Instances that pause after a failed term are not listed, and the other two have their own remedies.
+        let is_leftover = !matches!(
+            problem.kind,
+            ProblemKind::Failing | ProblemKind::Paused | ProblemKind::LeftoverProcesses
+        );
         if !(is_leftover && group.status.exists && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }

@@ -20,6 +20,7 @@ fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
     job.control("run");
     job.wait_for_runs(&[Succeeded]);
     assert_eq!(job.fleet.read("out"), "done\n");
+    wait_until(|| job.fleet.runs(job.group)[0].detail.contains("terminated"));
     assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\"", "--linger"]);
     job.fleet.write("job.sh", "true");
     job.control("run");

@@ -64,7 +64,8 @@ fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i3
         .map_err(|error| io_error("cannot listen for signals", &error))?;
     let (sender, events) = unbounded();
     let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
-    let builder = options.shards(store, group);
+    // The callback only notifies: a run holds its lease with a guard.
+    let builder = options.shards(store, group).wait_for_callbacks(false);
     let builder = builder.on_promote(move |name, leadership| {
         _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership));
     });
