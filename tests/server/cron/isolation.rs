@@ -27,7 +27,8 @@ fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
 
 /// Starts a machine after this `ulimit`, with jobs that are due together and hold on to their open files.
 fn crowded(fleet: &Fleet, limit: &str, jobs: usize) -> Process {
-    let line = |number| format!("@every 1s echo {number} >> out; exec sleep 600\n");
+    let line =
+        |number| format!("# taskrunner: name={number:03}\n@every 1s echo {number} >> out; exec sleep 600\n");
     fleet.write("crontab", &String::from_iter((0..jobs).map(line)));
     let script = format!("ulimit {limit}; exec \"$0\" cron --group shop --ttl 1h crontab");
     let mut command = Command::new("sh");
@@ -40,6 +41,10 @@ fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
     for (limit, jobs) in [("-n 1024", 200), ("-S -n 64", 30)] {
         let fleet = Fleet::new();
         let machine = crowded(&fleet, limit, jobs);
+        // Every job is planned before the first one runs, which takes long on a busy machine.
+        for number in (0..jobs).step_by(10) {
+            wait_until(|| fleet.status(&format!("shop/{number:03}")).last_due.is_some());
+        }
         for count in (10..=jobs).step_by(10) {
             fleet.wait_for_lines("out", count);
         }
