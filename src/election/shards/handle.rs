@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -55,6 +56,10 @@ pub struct Shards {
     /// Disconnects when the coordinator has ended.
     pub(super) coordinator_ended: Receiver<()>,
 }
+
+// All state is behind locks, and the user's closures run on other threads, so a caught panic leaves nothing half done.
+impl UnwindSafe for Shards {}
+impl RefUnwindSafe for Shards {}
 
 impl Shards {
     /// Configures an instance that knows the shards with these names. `store` is as for
