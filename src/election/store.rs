@@ -61,12 +61,6 @@ pub(crate) mod sealed {
             None
         }
 
-        /// Whether the groups are spread over several servers. Then each group needs its own session, so that a server
-        /// that hangs delays only its own groups.
-        fn spreads_groups(&self) -> bool {
-            false
-        }
-
         /// Whether the leases are in this process, where no Redis script can check them.
         fn is_in_memory(&self) -> bool {
             false

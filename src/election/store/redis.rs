@@ -293,8 +293,4 @@ impl sealed::Open for RedisStore {
     fn kept(&self) -> Option<&KeptSessions> {
         self.kept.as_ref().map(|kept| &kept.0)
     }
-
-    fn spreads_groups(&self) -> bool {
-        self.endpoint.is_cluster()
-    }
 }
