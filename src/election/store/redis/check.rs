@@ -19,7 +19,9 @@ use crate::election::store::{Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
 
 const CHECK: &str = script!("check.lua");
+const INFO: &str = script!("info.lua");
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
+const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///
@@ -100,13 +102,19 @@ impl RedisStore {
                 }
                 Err(error) => return Err(failed(error)),
             };
-        let can_listen = match listener.next(from_ref(&group), &deadline) {
-            Ok(_) => true,
-            Err(error) if is_refused(&error) => false,
-            Err(error) => return Err(failed(error)),
-        };
-
         let mut findings = Vec::new();
+        let may_listen = match listener.next(from_ref(&group), &deadline) {
+            Ok(_) => true,
+            Err(error) if !is_refused(&error) => return Err(failed(error)),
+            // Redis checks the rights before the memory.
+            Err(error) if error.to_string().contains("OOM ") => {
+                let text =
+                    "Redis is at maxmemory and refuses SUBSCRIBE, so others may notice a clean stop late";
+                findings.push(Finding::problem("memory", text, MEMORY_ADVICE));
+                true
+            }
+            Err(_) => false,
+        };
         if !lacking.is_empty() {
             let missing: String = lacking.iter().map(|name| format!(" +{}", name.to_lowercase())).collect();
             findings.push(Finding::problem("rights", "this user can't lead", format!("give it{missing}")));
@@ -117,7 +125,7 @@ impl RedisStore {
                 findings.push(Finding::problem("lease", text, format!("delete the key {}", group.lease())));
             }
         }
-        if !can_publish || !can_listen {
+        if !can_publish || !may_listen {
             let text = "others notice a clean stop only when the lease expires";
             let advice = "give this user +publish +subscribe &taskrunner:leader:*";
             findings.push(Finding::problem("rights", text, advice));
@@ -209,9 +217,7 @@ impl RedisStore {
 impl RedisSession {
     /// The INFO of the server that has this key. Empty if the user may not read it.
     fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
-        // In a script, so that a cluster redirects it.
-        let script = "local info = redis.pcall('INFO') return type(info) == 'string' and info or ''";
-        let info = self.call(key, cmd("EVAL").arg(script).arg(1).arg(key), deadline)?;
+        let info = self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)?;
         from_redis_value(info).map_err(|_| self.connection.unexpected_reply())
     }
 
@@ -295,7 +301,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
         let text = format!(
             "Redis is using {percent} % of maxmemory, and at the limit it refuses writes or evicts keys"
         );
-        problems.push(Finding::problem("memory", text, "raise maxmemory or free some memory"));
+        problems.push(Finding::problem("memory", text, MEMORY_ADVICE));
     }
     for (status, file) in
         [("aof_last_write_status", "append-only file"), ("rdb_last_bgsave_status", "snapshot")]

@@ -1,5 +1,7 @@
 //! Strict mode: when a win or a renewal counts, and when a lease is parked.
 
+mod replicas;
+
 use super::*;
 use crate::election::model::StrictHolder;
 use crate::election::store::Finding;

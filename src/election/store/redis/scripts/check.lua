@@ -3,6 +3,7 @@
 -- right to INFO.
 -- KEYS: a lease and a term that belong to no group.
 --#include "includes/check_write.lua"
+--#include "includes/replicas.lua"
 
 local lease, term_key = unpack(KEYS)
 
@@ -32,4 +33,4 @@ for _, section in ipairs({'memory', 'persistence', 'replication'}) do
   local part = redis.pcall('INFO', section)
   if type(part) == 'string' then info = info .. part end
 end
-return {lacking, type(published) == 'number' and 1 or 0, info}
+return {lacking, type(published) == 'number' and 1 or 0, with_real_replicas(info)}

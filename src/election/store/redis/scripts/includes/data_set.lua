@@ -1,7 +1,8 @@
 -- What strict mode reads of the server.
+--#include "replicas.lua"
 
--- Returns the id of the server's data set, as `DataSetId` in model/strictness.rs describes it, and how many replicas are
--- attached. Returns an error if the server does not tell the id, or if it has too many replicas.
+-- Returns the id of the server's data set, as `DataSetId` in model/strictness.rs describes it, and how many replicas
+-- are attached. Returns an error if the server does not tell the id, or if it has too many replicas.
 local function read_data_set(replicas)
   local info = redis.pcall('INFO', 'replication')
   local id = type(info) == 'string' and string.match(info, 'master_replid:(%w+)')
@@ -9,16 +10,15 @@ local function read_data_set(replicas)
     return redis.error_reply('INVALID strict mode needs master_replid of INFO replication, but '
       .. (type(info) == 'table' and 'the server refused: ' .. info.err or 'this server does not have it'))
   end
-  -- A replica that has connected again can be listed twice for a while.
-  local attached, count = {}, 0
-  for replica in string.gmatch(info, 'slave%d+:(ip=[^,]*,port=%d+)') do
-    if not attached[replica] then attached[replica], count = true, count + 1 end
-  end
+  local count, addresses = list_replicas(info)
   -- The rule of `most_replicas` in model/strictness.rs.
   local most = replicas == '0' and 0 or replicas + 1
   if count > most then
-    return redis.error_reply('INVALID this server has ' .. count .. ' replicas, but strict mode is configured for '
-      .. replicas .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number')
+    local problem = 'this server has ' .. count .. ' replicas, but strict mode is configured for ' .. replicas
+      .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number'
+    if addresses > most then return redis.error_reply('INVALID ' .. problem) end
+    -- This error is transient, because the server drops a dead connection after its repl-timeout.
+    return redis.error_reply('ERR ' .. problem .. ' (some share an address, so one may only have reconnected)')
   end
   local syncs = replicas ~= '0' and string.match(redis.call('INFO', 'stats'), '\nsync_full(:[1-9]%d*)')
   return id .. (syncs or ''), count
