@@ -118,10 +118,14 @@ impl GroupKeys {
                 {
                     // This term has ended, so other instances need not wait for its expiry.
                     term.until = term.until.and(Some(Duration::ZERO));
+                    if matches!(operation.action, Action::Withdraw { .. }) {
+                        term.holder = parked_by(id);
+                    } else if is_held {
+                        self.standbys.term_released();
+                    }
                 }
                 if is_held {
                     self.lease = None;
-                    self.standbys.term_released();
                     let wake = server.wake.filter(|_| operation.notifies());
                     let has_successor =
                         wake.is_some_and(|wake| self.standbys.wake_successor(token, time, wake));
@@ -184,7 +188,7 @@ impl GroupKeys {
         if !is_parked_by_us && self.lease.as_ref().is_some_and(|lease| lease.holder != *id) {
             return Ok(self.look(server.now).into());
         }
-        let parked_id = InstanceId::from(&*format!("{PARKED_PREFIX}{id}"));
+        let parked_id = parked_by(id);
         let mut term = self.term.clone().unwrap_or_default();
         if (term.holder == *id || term.holder == parked_id) && attempt <= term.attempt {
             return Ok(Answer::Outdated.into());
@@ -339,6 +343,10 @@ impl StoredTerm {
     fn longest_ttl(&self, strict: Strictness) -> Duration {
         self.strict.map_or(strict.longest, |known| known.longest.max(strict.longest))
     }
+}
+
+fn parked_by(id: &InstanceId) -> InstanceId {
+    InstanceId::from(&*format!("{PARKED_PREFIX}{id}"))
 }
 
 fn remaining(lease: &Lease, now: Duration) -> Option<Duration> {

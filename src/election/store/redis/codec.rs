@@ -23,7 +23,7 @@ fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
         (Action::Acquire { .. }, None) if reads_policy => script!("first_acquire.lua"),
         (Action::Acquire { .. }, None) => script!("acquire.lua"),
         (Action::Renew { .. }, None) => script!("renew.lua"),
-        (Action::Release { .. } | Action::Withdraw { .. }, _) => script!("release.lua"),
+        (Action::Release { .. }, _) => script!("release.lua"),
         (Action::Announce { .. }, _) => script!("announce.lua"),
         (Action::Look, _) => script!("look.lua"),
         (Action::Resign, _) => script!("resign.lua"),
@@ -32,6 +32,7 @@ fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
         (Action::Acquire { .. }, Some(_)) if reads_policy => script!("first_acquire_strict.lua"),
         (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
         (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
+        (Action::Withdraw { .. }, _) => script!("withdraw.lua"),
         (Action::ConfirmParked, _) => script!("confirm_parked.lua"),
         (Action::ForgetReplica { .. }, _) => script!("forget_replica.lua"),
     }
@@ -63,13 +64,14 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
             command.arg(group.name()).arg(group.kind().as_str())
         }
         Action::Renew { token } => command.arg(id).arg(token).arg(ttl).arg(replicas).arg(data_set),
-        Action::Release { token } | Action::Withdraw { token } => {
+        Action::Release { token } => {
             command.arg(id).arg(token).arg(u8::from(operation.notifies())).arg(operation.end_reason().0)
         }
         Action::Announce { token } => command.arg(token),
         Action::Look => &mut command,
         Action::Resign => command.arg(id),
         Action::RecordFailure { token } => command.arg(id).arg(token).arg(operation.end_reason()),
+        Action::Withdraw { token } => command.arg(id).arg(token),
         Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest).arg(replicas),
         Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
     };

@@ -585,3 +585,32 @@ fn without_a_right_for_strict_mode_the_error_names_it_and_nobody_wins() {
         assert_absent(&server, b.group.lease());
     }
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn an_unconfirmed_win_is_no_leader_and_no_term() {
+    use crate::election::{history, inspect};
+
+    let (server, [replica]) = primary_with();
+    let mut a = instance(&server.url(), "a").strict(1);
+    let (url, group) = (server.url(), a.group.clone());
+    let shown = || {
+        let history = history(&url, group.name()).expect("the server answers");
+        let leader = inspect(&url, group.name()).expect("the server answers").leader;
+        assert_eq!(leader, history.status.lease.leader);
+        (leader.and_then(|it| it.token), Vec::from_iter(history.terms.iter().map(|term| term.token)))
+    };
+    let first = a.win_at_once(&server);
+    expect_answer(a.release(first), Answer::Released);
+    replica.freeze();
+    thread::scope(|scope| {
+        let attempt = scope.spawn(|| expect_refused(a.acquire_above(0), ErrorClass::Transient));
+        wait_until(|| attempt.is_finished() || server.command(&["EXISTS", group.lease()]).int() == 1);
+        assert_eq!(shown(), (None, vec![first]));
+    });
+    assert_eq!(shown(), (None, vec![first]));
+    replica.thaw();
+    wait_for_synced(&server, 1);
+    let second = a.win();
+    assert_eq!(shown(), (Some(second), vec![second, first]));
+}

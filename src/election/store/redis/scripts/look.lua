@@ -1,9 +1,10 @@
 -- Reads who holds the lease. Writes nothing, so it also works for a user without the right to write.
 -- KEYS: lease, term.
 --#include "includes/held.lua"
+--#include "includes/unconfirmed.lua"
 
 local lease, term_key = unpack(KEYS)
 
 local holder = redis.call('GET', lease)
-if not holder then return {'vacant'} end
+if not holder or unconfirmed_token(term_key, holder) then return {'vacant'} end
 return held(lease, term_key, holder)

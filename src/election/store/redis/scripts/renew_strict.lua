@@ -25,6 +25,8 @@ local left = redis.call('PTTL', lease)
 
 redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
+-- A failover can keep a win and lose its confirmation.
+redis.call('HDEL', term_key, 'unconfirmed')
 -- The lease has survived a restart, a failover or a full sync, so the new data set counts as known from now on.
 if acknowledged == data_set and recorded_data_set(term_key) ~= data_set then record_data_set(term_key, data_set) end
 data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(term[3]) or tonumber(ttl))

@@ -2,7 +2,7 @@
 
 use redis::{Cmd, Value, cmd};
 
-use super::RedisSession;
+use super::{RedisSession, Replies};
 use crate::clock::Instant;
 use crate::election::model::{Answer, DataSetId, LeaseOperation, ScriptReply};
 use crate::election::store::redis::codec::{command, millis};
@@ -39,13 +39,9 @@ impl RedisSession {
             acknowledged = replica_count(reply);
         }
 
-        let is_win = |reply: &ScriptReply| matches!(reply.answer, Answer::Won { .. });
-        let won_in = replies.iter().flatten().filter(|it| is_win(it)).find_map(|it| it.data_set.as_ref());
-        let for_wins = match (&acknowledged, won_in) {
-            (&Ok(count @ 1..), Some(data_set)) => self.check_syncs(lease, data_set, deadline).map(|()| count),
-            _ => acknowledged.clone(),
-        };
-
+        let for_wins = acknowledged
+            .clone()
+            .and_then(|count| self.confirm_wins(batch, &replies, count, deadline).map(|()| count));
         let (now, mut evaluations) = (Instant::now(), Vec::new());
         for (operation, reply) in batch.iter().zip(replies) {
             let count = if reply.as_ref().is_ok_and(is_win) { &for_wins } else { &acknowledged };
@@ -59,14 +55,24 @@ impl RedisSession {
         evaluations.into_iter().map(|evaluation| evaluation.result).collect()
     }
 
-    /// Fails if the acknowledgements of the last call may come from a replica that has just left another primary.
-    fn check_syncs(
+    /// Shows readers the wins that have their quorum with this many acknowledgements. Fails if those may come from a replica
+    /// that has just left another primary.
+    fn confirm_wins(
         &mut self,
-        lease: &str,
-        data_set: &DataSetId,
+        batch: &[LeaseOperation],
+        replies: &Replies,
+        count: u32,
         deadline: &Deadline,
     ) -> Result<(), CallError> {
-        let stats = self.connection.ask_again(lease, cmd("INFO").arg("stats"), deadline).transpose()?;
+        let wins = batch.iter().zip(replies).filter_map(|(operation, reply)| {
+            let win = reply.as_ref().ok().filter(|reply| is_win(reply))?;
+            let quorum = operation.strict?.with_counted(win.counted).quorum();
+            (1..=count).contains(&quorum).then_some((operation.group.term(), win.data_set.as_ref()?))
+        });
+        let (keys, data_sets): (Vec<_>, Vec<_>) = wins.unzip();
+        let Some(data_set) = data_sets.first() else { return Ok(()) };
+        let confirm = cmd("EVAL").arg(script!("confirm_wins.lua")).arg(keys.len()).arg(&keys).take();
+        let stats = self.connection.ask_again(keys[0], &confirm, deadline).transpose()?;
         let cause = match stats.and_then(|stats| redis::from_redis_value::<String>(stats).ok()) {
             Some(stats) if !data_set.is_outdated_by(&stats) => return Ok(()),
             Some(_) => "a replica began a full sync meanwhile",
@@ -111,6 +117,10 @@ impl StrictMode {
             );
         }
     }
+}
+
+fn is_win(reply: &ScriptReply) -> bool {
+    matches!(reply.answer, Answer::Won { .. })
 }
 
 fn wait_command(wait: ReplicaWait) -> Cmd {

@@ -52,7 +52,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (strict(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", ""]),
         (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
         (in_data_set(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", "abc"]),
-        (strict(Action::Withdraw { token: 42 }), script!("release.lua"), &["me", "42", "0", "unused"]),
+        (strict(Action::Withdraw { token: 42 }), script!("withdraw.lua"), &["me", "42"]),
         (in_data_set(Action::ConfirmParked), script!("confirm_parked.lua"), &["me", "abc", "7000", "3"]),
     ] {
         let packed = command(&operation, false).get_packed_command();
@@ -263,7 +263,7 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 
 #[test]
 fn whole_commands_stay_small() {
-    for (action, limit) in [(ACQUIRES, 10_200), (RENEWS, 1400), (RELEASES, 4600), (Action::Look, 900)] {
+    for (action, limit) in [(ACQUIRES, 10_200), (RENEWS, 1400), (RELEASES, 4600), (Action::Look, 1100)] {
         let bytes = command(&operation(action), true).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }

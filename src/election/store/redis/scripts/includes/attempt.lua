@@ -97,6 +97,7 @@ local function acquire(lease, term_key, caller, park)
     'token', digits(token), 'holder', id, 'since', digits(now_us), 'ttl', ttl, 'attempt', caller.attempt)
   if park then
     redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', caller.longest)
+    if caller.replicas ~= '0' then redis.call('HSET', term_key, 'unconfirmed', digits(token)) end
   elseif term[4] or term[5] or term[6] or term[7] then
     -- This instance is not strict, so the next one that is strict must park the lease first.
     redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
