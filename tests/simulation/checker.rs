@@ -24,6 +24,9 @@ pub(super) struct Checker {
     /// When the last lease ended, if nobody has won since.
     pub(super) vacant_since: Option<Nanos>,
     pub(super) expiries_in_a_row: usize,
+    /// How many terms in a row have expired or were short, and when the last one began.
+    pub(super) unstable_terms: usize,
+    pub(super) won_at: Nanos,
     /// When there was last more than one primary.
     pub(super) forked_at: Nanos,
 }
@@ -92,6 +95,8 @@ impl Checker {
             ended: HashMap::new(),
             vacant_since: None,
             expiries_in_a_row: 0,
+            unstable_terms: 0,
+            won_at: 0,
             forked_at: 0,
         }
     }
@@ -112,6 +117,7 @@ impl Checker {
     /// A lease was won. Promise 4: its token is larger than that of every earlier term.
     pub(super) fn won(&mut self, now: Nanos, token: u64) {
         self.figures.leases += 1;
+        self.won_at = now;
         let last = self.last_token;
         let excused = self.term_lost && self.clock_back;
         // Two primaries can give the same token in one microsecond. Who leads shows that only one of them counts.

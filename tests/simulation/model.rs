@@ -309,7 +309,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     if dice.below(16) == 0 {
                         (ttl, strict, replicas) = (SHORT, true, 1);
                     }
-                    Action::Acquire { attempt, floor, wait: TTL, rank: Rank::DEFAULT }
+                    Action::Acquire { attempt, floor, wait: TTL, rank: Rank::DEFAULT, after_outage: false }
                 }
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.
@@ -376,7 +376,7 @@ fn the_model_counts_replicas_as_the_scripts_do() {
     let mut attempt: u64 = 0;
     let mut acquire = || {
         attempt += 1;
-        Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }
+        Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }
     };
     pair.act(manner(2), acquire()).expect("it parks the lease");
     pair.check_keys();

@@ -45,7 +45,7 @@ impl LeaseOperation {
     }
 
     /// The name of the reason, and the error.
-    pub(crate) fn end_reason(&self) -> (&str, &str) {
+    pub(crate) fn end_reason(&self) -> (&'static str, &str) {
         self.reason.as_ref().map_or((UNUSED, ""), |reason| (reason.name, &reason.error))
     }
 }
@@ -63,6 +63,8 @@ pub(crate) enum Action {
         /// The longest time until this instance's next attempt, without the jitter.
         wait: Duration,
         rank: Rank,
+        /// Whether this instance's calls were failing a moment ago, so that better instances may not be back yet.
+        after_outage: bool,
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },

@@ -605,6 +605,7 @@ impl Machine {
                         floor,
                         wait,
                         rank: self.ranking.rank(now.at),
+                        after_outage: self.ranking.outage.is_recent(now.at),
                     };
                     self.send(now, action, now.at + self.timing.call_limit, out);
                 } else if self.is_shard {
@@ -788,6 +789,10 @@ impl Machine {
     ) {
         if let Ok(Answer::Held(holding)) = &result {
             self.highest_token = self.highest_token.max(holding.token.unwrap_or(0));
+        }
+        match result {
+            Ok(_) => self.ranking.outage.call_succeeded(now.at),
+            Err(_) => self.ranking.outage.call_failed(in_flight.sent_at, &self.timing),
         }
         self.needs_intervention = match &result {
             Ok(Answer::Held(holding)) => holding.remaining.is_none(),

@@ -6,13 +6,20 @@
 //! - An attempt on a free lease gives way to a better standby, and wakes it. After [`RESERVATION`] it gives way only to
 //!   those that have answered, and after twice that time to nobody.
 //!
+//! Instances return from an [`Outage`] at random times. So one that has just returned gives those with a higher priority
+//! [`OUTAGE_RESERVATION`] instead. That includes standbys whose entries have expired, and a leader that was cut off.
+//!
 //! An instance lowers its own rank when its job fails, but a restart forgets that. So the store also ignores all ranks while the
-//! last [`UNSTABLE_TERMS`] terms have crashed or failed within [`UNSTABLE_PERIOD`], and chance decides.
+//! group is *unstable*, and chance decides: each of the last [`UNSTABLE_TERMS`] terms, within [`UNSTABLE_PERIOD`], has crashed,
+//! failed or ended within [`SHORT_TERM`]. Short terms that have not failed can be harmless, so they do not count if:
+//!
+//! - The group records runs, which say whether they have succeeded.
+//! - A rolling deploy explains them: they are no more than the group's instances, or the last leader outranks those before it.
 
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::election::model::Rank;
+use crate::election::model::{Rank, Timing};
 
 /// How long after the reply to a release the other followers are notified. Woken together, they would slow the successor.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
@@ -20,9 +27,12 @@ pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
 pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
 /// When an instance that has given way tries again. `attempt.lua` has the same number.
 pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
-/// `successors.lua` has the same two numbers.
+/// The longest pause of a listener that reconnects, after which its instance tries at once. `standbys.lua` has the same number.
+pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_secs(5);
+/// `terms.lua` has the same three numbers.
 pub(crate) const UNSTABLE_TERMS: usize = 5;
 pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_secs(60 * 60);
+pub(crate) const SHORT_TERM: Duration = Duration::from_secs(60);
 /// Long enough for a nightly job to get past several broken machines.
 const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a single failure lowers an instance's rank.
@@ -32,6 +42,7 @@ const SHORTEST_PENALTY: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct Ranking {
     pub(crate) priority: i64,
+    pub(crate) outage: Outage,
     failures: Option<FailureStreak>,
 }
 
@@ -55,6 +66,27 @@ impl Ranking {
             now + LONGEST_PENALTY.min(SHORTEST_PENALTY + now.saturating_duration_since(since));
         self.failures =
             has_failed.then_some(FailureStreak { count: count.saturating_add(1), since, penalty_until });
+    }
+}
+
+/// Whether an instance's calls to the store were failing a moment ago.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    recent_until: Option<Instant>,
+}
+
+impl Outage {
+    pub(crate) fn is_recent(&self, now: Instant) -> bool {
+        self.recent_until.is_some_and(|until| now < until)
+    }
+
+    /// Somebody must lead within ttl plus `wait` of the store's recovery, which came after this call.
+    pub(crate) fn call_failed(&mut self, sent_at: Instant, timing: &Timing) {
+        self.recent_until = Some(sent_at + timing.ttl + timing.wait);
+    }
+
+    pub(crate) fn call_succeeded(&mut self, now: Instant) {
+        self.recent_until = self.recent_until.map(|until| until.min(now + OUTAGE_RESERVATION + RESERVATION));
     }
 }
 

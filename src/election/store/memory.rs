@@ -3,6 +3,7 @@
 mod keys;
 mod record;
 mod standbys;
+mod terms;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

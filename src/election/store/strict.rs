@@ -236,8 +236,13 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);
-    const ACQUIRE: Action =
-        Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO, rank: Rank::DEFAULT };
+    const ACQUIRE: Action = Action::Acquire {
+        attempt: 1,
+        floor: 0,
+        wait: Duration::ZERO,
+        rank: Rank::DEFAULT,
+        after_outage: false,
+    };
     const RENEW: Action = Action::Renew { token: 7 };
 
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {

@@ -3,6 +3,7 @@
 mod bugs;
 mod regressions;
 mod strict;
+mod succession;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
@@ -80,7 +81,13 @@ impl TestInstance {
 
     fn acquire_above(&mut self, floor: u64) -> Result {
         self.attempt += 1;
-        self.act(Action::Acquire { attempt: self.attempt, floor, wait: TTL, rank: Rank::DEFAULT })
+        self.act(Action::Acquire {
+            attempt: self.attempt,
+            floor,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+        })
     }
 
     #[track_caller]
@@ -268,28 +275,34 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     for attempt in [9, 10] {
         // Attempts are compared as numbers. As text, 9 is larger than 10.
         expect_answer(
-            a.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+            a.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
             Answer::Outdated,
         );
     }
     assert_eq!(expect_held(a.look()).token, Some(token));
     expect_answer(a.release(token), Answer::Released);
     expect_answer(
-        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
         Answer::Outdated,
     );
     expect_answer(a.look(), Answer::Vacant);
     // The number counts only for the instance that won last.
     let token = b.win();
     assert_eq!(
-        expect_held(a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }))
-            .holder
-            .as_str(),
+        expect_held(a.act(Action::Acquire {
+            attempt: 10,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false
+        }))
+        .holder
+        .as_str(),
         "b"
     );
     expect_answer(b.release(token), Answer::Released);
     assert!(matches!(
-        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
         Ok(Answer::Won { .. })
     ));
 }
@@ -356,7 +369,13 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
         b.operation(Action::Renew { token: mine }),
         b.operation(Action::Release { token: other }),
         b.operation(Action::Look),
-        a.operation(Action::Acquire { attempt: a.attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT }),
+        a.operation(Action::Acquire {
+            attempt: a.attempt,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+        }),
         a.operation(Action::Release { token: mine }),
     ];
     let results = execute(&mut *a.session, &batch);
@@ -520,7 +539,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
         Action::Renew { token },
         Action::Release { token },
         Action::Look,
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
     ] {
         let error = a.act(action).expect_err("the connection is cut");
         assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Transient), "{error}");
@@ -708,7 +727,8 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
     let server = Server::start();
     let (mut a, bad) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
     server.command(&["SET", bad.group.term(), "no hash"]);
-    let acquire = Action::Acquire { attempt: 1, floor: 0, wait: TTL, rank: Rank::DEFAULT };
+    let acquire =
+        Action::Acquire { attempt: 1, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false };
     let batch =
         [bad.operation(acquire), a.operation(acquire), bad.operation(acquire), a.operation(Action::Look)];
     let results = execute(&mut *a.session, &batch);
@@ -757,7 +777,7 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
     for action in [
         Action::Renew { token },
         Action::Release { token },
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT },
+        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
     ] {
         let error = a.act(action).expect_err("a replica does not answer");
         assert_eq!(error.class(), ErrorClass::WrongNode, "{action:?}: {error}");
@@ -775,7 +795,7 @@ fn the_scripts_refuse_to_run_on_a_replica() {
     for action in [
         Action::Renew { token: 1 },
         Action::Release { token: 1 },
-        Action::Acquire { attempt: 5, floor: 0, wait: TTL, rank: Rank::DEFAULT },
+        Action::Acquire { attempt: 5, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
     ] {
         let mut a = instance(&server.url(), "a");
         a.win();

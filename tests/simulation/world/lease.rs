@@ -6,7 +6,7 @@ use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
 use crate::election::model::Reason;
-use crate::election::rules::succession::{RESERVATION, UNSTABLE_TERMS};
+use crate::election::rules::succession::{RESERVATION, SHORT_TERM, UNSTABLE_TERMS};
 
 impl<C: Chance> World<'_, C> {
     /// Changes a server's data, checks what that did to the lease, and replicates the change.
@@ -42,6 +42,8 @@ impl<C: Chance> World<'_, C> {
             self.checker.vacant_since = Some(now);
             let expiries = &mut self.checker.expiries_in_a_row;
             *expiries = if cause == Cause::Expired { *expiries + 1 } else { 0 };
+            let is_unstable = cause == Cause::Expired || now <= self.checker.won_at + nanos(SHORT_TERM);
+            self.checker.unstable_terms = if is_unstable { self.checker.unstable_terms + 1 } else { 0 };
         }
         // In failovers there can be several leases, so only the leaders are checked.
         let Some(token) = token.filter(|_| self.plan.conditions != Conditions::Failover) else { return };
@@ -104,7 +106,7 @@ impl<C: Chance> World<'_, C> {
                 winner.is_none()
                     || winner >= best
                     || !is_prompt
-                    || self.checker.expiries_in_a_row >= UNSTABLE_TERMS,
+                    || self.checker.unstable_terms >= UNSTABLE_TERMS,
                 || format!("{holder} wins beside a standby with priority {best:?}"),
             );
             // Only an instance that another one outranks, dead or alive, may have to wait.

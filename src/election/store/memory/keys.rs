@@ -82,12 +82,12 @@ impl GroupKeys {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         let names_this_data_set = operation.data_set.as_ref() == Some(server.data_set);
         match operation.action {
-            Action::Acquire { attempt, floor, wait, rank } => {
+            Action::Acquire { attempt, floor, wait, rank, after_outage } => {
                 let mut caller = StoredStandby { id: id.clone(), rank, seen: time, lifetime: ttl };
-                let reply = self.acquire(&caller, ttl, attempt, floor, strict, server)?;
+                let reply = self.acquire(operation, &caller, attempt, floor, after_outage, server)?;
                 if let (Answer::Held(lease), Some(_)) = (&reply.answer, server.wake) {
                     caller.lifetime += lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
-                    self.standbys.register(caller);
+                    self.standbys.register(caller, after_outage);
                 }
                 return Ok(reply);
             }
@@ -120,8 +120,9 @@ impl GroupKeys {
                     term.until = term.until.and(Some(Duration::ZERO));
                     if matches!(operation.action, Action::Withdraw { .. }) {
                         term.holder = parked_by(id);
+                        self.standbys.terms.withdraw();
                     } else if is_held {
-                        self.standbys.term_released();
+                        self.standbys.terms.end(operation.end_reason().0, Some(time));
                     }
                 }
                 if is_held {
@@ -159,13 +160,16 @@ impl GroupKeys {
                 if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
                     (self.resign, self.standbys.requested) =
                         (Some(*token), Some(id.clone()).filter(|id| !id.as_str().is_empty()));
+                    self.standbys.is_ranked |= self.standbys.requested.is_some();
                 }
                 return Ok(answer.into());
             }
             Action::RecordFailure { token } => {
                 let is_latest =
                     self.term.as_ref().is_some_and(|term| term.token == token && term.holder == *id);
-                self.standbys.has_failed |= is_latest;
+                if is_latest {
+                    self.standbys.terms.end(operation.end_reason().0, None);
+                }
                 return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
             }
             Action::Renew { .. } | Action::ConfirmParked | Action::Look => {}
@@ -175,14 +179,14 @@ impl GroupKeys {
 
     fn acquire(
         &mut self,
+        operation: &LeaseOperation,
         caller: &StoredStandby,
-        ttl: Duration,
         attempt: u64,
         floor: u64,
-        strict: Option<Strictness>,
+        after_outage: bool,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        let id = &caller.id;
+        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         self.shorten(server.now);
         let is_parked_by_us = strict.is_some() && self.is_parked_by(id);
         if !is_parked_by_us && self.lease.as_ref().is_some_and(|lease| lease.holder != *id) {
@@ -238,12 +242,14 @@ impl GroupKeys {
             }
         }
         if self.lease.is_none()
-            && server.wake.is_some_and(|wake| self.standbys.is_reserved(caller, last, wake))
+            && server.wake.is_some_and(|wake| self.standbys.is_reserved(caller, after_outage, last, wake))
         {
             let (holder, remaining) = (PARKED_PREFIX.into(), Some(RESERVED_RETRY));
             return Ok(Answer::Held(HeldLease { holder, token: None, remaining, strict: None }).into());
         }
-        self.standbys.term_began(caller);
+        if server.wake.is_some() {
+            self.standbys.term_began(caller);
+        }
         let expires = Some(server.now.saturating_add(ttl));
         self.lease = Some(Lease { holder: id.clone(), expires });
         self.term = Some(StoredTerm {

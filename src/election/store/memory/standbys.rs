@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use super::terms::PastTerms;
 use crate::election::model::{InstanceId, Rank};
-use crate::election::rules::succession::{RESERVATION, UNSTABLE_PERIOD, UNSTABLE_TERMS};
+use crate::election::rules::succession::{OUTAGE_RESERVATION, RESERVATION};
 use crate::election::store::standbys::{SLOTS, slot_fields};
 
 /// Tells a standby that it should succeed the term with this token. Returns whether it is listening.
@@ -18,10 +19,9 @@ pub(crate) struct StoredStandbys {
     pub(super) requested: Option<InstanceId>,
     /// When an attempt first gave way after the latest term.
     reserved_at: Option<Duration>,
-    /// When the latest terms began, the newest first, back to the last one that ended well.
-    unsuccessful_terms: Vec<Duration>,
-    /// Whether the latest term has failed.
-    pub(super) has_failed: bool,
+    pub(crate) terms: PastTerms,
+    /// Whether any instance has had a rank other than the default, or was asked for.
+    pub(super) is_ranked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,10 +33,14 @@ pub(crate) struct StoredStandby {
 }
 
 impl StoredStandbys {
-    pub(super) fn register(&mut self, standby: StoredStandby) {
-        self.entries.retain(|it| it.id != standby.id);
-        self.sort(standby.seen);
-        if self.entries.len() == SLOTS && !self.is_unstable(standby.seen) {
+    pub(super) fn register(&mut self, standby: StoredStandby, after_outage: bool) {
+        self.is_ranked |= standby.rank != Rank::DEFAULT;
+        let keeps_expired = after_outage && self.is_ranked;
+        self.entries.retain(|it| it.id != standby.id && (keeps_expired || it.is_alive(standby.seen)));
+        if self.entries.len() == SLOTS
+            && let Some(ranked) = self.ranked(standby.seen, keeps_expired)
+        {
+            self.entries = ranked;
             self.entries.pop_if(|last| last.rank < standby.rank);
         }
         if self.entries.len() < SLOTS {
@@ -45,43 +49,54 @@ impl StoredStandbys {
     }
 
     pub(super) fn term_began(&mut self, leader: &StoredStandby) {
-        self.entries.retain(|it| it.id != leader.id);
-        (self.requested, self.reserved_at, self.has_failed) = (None, None, false);
-        self.unsuccessful_terms.insert(0, leader.seen);
-        self.unsuccessful_terms.truncate(UNSTABLE_TERMS);
+        self.is_ranked |= leader.rank != Rank::DEFAULT;
+        self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
+        (self.requested, self.reserved_at) = (None, None);
+        self.terms.begin(leader.id.clone(), leader.rank, leader.seen);
     }
 
-    pub(super) fn term_released(&mut self) {
-        if !self.has_failed {
-            self.unsuccessful_terms.clear();
-        }
+    pub(super) fn wake_successor(&self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {
+        self.ranked(now, false).iter().flatten().any(|standby| wake(&standby.id, token))
     }
 
-    pub(super) fn wake_successor(&mut self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {
-        self.sort(now);
-        !self.is_unstable(now) && self.entries.iter().any(|standby| wake(&standby.id, token))
-    }
-
-    /// Whether the free lease is reserved for a better standby than the caller.
-    pub(super) fn is_reserved(&mut self, caller: &StoredStandby, token: u64, wake: WakeFunction<'_>) -> bool {
-        self.sort(caller.seen);
+    /// Whether the free lease is reserved for a better instance than the caller.
+    pub(super) fn is_reserved(
+        &mut self,
+        caller: &StoredStandby,
+        after_outage: bool,
+        token: u64,
+        wake: WakeFunction<'_>,
+    ) -> bool {
+        let Some(standbys) = self.ranked(caller.seen, after_outage).filter(|_| !self.is_requested(caller))
+        else {
+            return false;
+        };
         let since = self.reserved_at.unwrap_or(caller.seen);
-        let age = caller.seen.abs_diff(since);
-        let order = |it: &StoredStandby| (self.requested.as_ref() == Some(&it.id), it.rank);
-        let is_awaited = |it: &StoredStandby| age < RESERVATION || age < 2 * RESERVATION && it.seen >= since;
-        let better = self
-            .entries
+        let is_awaited = |rank: Option<Rank>, has_answered: bool| {
+            let may_be_cut_off =
+                after_outage && rank.is_some_and(|rank| rank.priority > caller.rank.priority);
+            let limit = if may_be_cut_off { OUTAGE_RESERVATION } else { RESERVATION };
+            rank.is_none_or(|rank| rank > caller.rank)
+                && caller.seen.abs_diff(since) < limit + RESERVATION * has_answered.into()
+        };
+        // The standby that was asked for has no rank, and comes before all.
+        let standbys = standbys
             .iter()
-            .filter(|it| it.id != caller.id && order(it) > order(caller) && is_awaited(it));
-        let has_better = better.clone().next().is_some() && !self.is_unstable(caller.seen);
-        if has_better && self.reserved_at.replace(since).is_none() {
-            better.for_each(|standby| _ = wake(&standby.id, token));
+            .filter(|it| is_awaited((!self.is_requested(it)).then_some(it.rank), it.seen >= since));
+        let leader = self.terms.cut_off().filter(|term| after_outage && is_awaited(Some(term.rank), false));
+        let better: Vec<_> = standbys
+            .map(|it| &it.id)
+            .chain(leader.map(|term| &term.leader))
+            .filter(|id| **id != caller.id)
+            .collect();
+        if !better.is_empty() && self.reserved_at.replace(since).is_none() {
+            better.iter().for_each(|id| _ = wake(id, token));
         }
-        has_better
+        !better.is_empty()
     }
 
     /// The fields that a server would have.
-    pub(super) fn fields(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (String, String)> {
         slot_fields().zip(&self.entries).flat_map(|(names, StoredStandby { id, rank, seen, lifetime })| {
             let (seen, lifetime) = (seen.as_millis(), lifetime.as_millis());
             let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
@@ -91,17 +106,23 @@ impl StoredStandbys {
         })
     }
 
-    fn is_unstable(&self, now: Duration) -> bool {
-        let oldest = self.unsuccessful_terms.get(UNSTABLE_TERMS - 1);
-        self.requested.is_none() && oldest.is_some_and(|since| now < *since + UNSTABLE_PERIOD)
+    fn is_requested(&self, standby: &StoredStandby) -> bool {
+        self.requested.as_ref() == Some(&standby.id)
     }
 
-    /// Drops the expired entries, and puts the best first.
-    fn sort(&mut self, now: Duration) {
-        self.entries.retain(|it| now.abs_diff(it.seen) < it.lifetime);
+    /// The standbys, the best first. `None` if the group is unstable, unless a successor was asked for.
+    fn ranked(&self, now: Duration, with_expired: bool) -> Option<Vec<StoredStandby>> {
+        let mut ranked = self.entries.clone();
+        ranked.retain(|it| with_expired || it.is_alive(now));
         let chance =
             |id: &InstanceId| BuildHasherDefault::<DefaultHasher>::new().hash_one((id.as_str(), now));
-        self.entries
-            .sort_by_key(|it| Reverse((self.requested.as_ref() == Some(&it.id), it.rank, chance(&it.id))));
+        ranked.sort_by_key(|it| Reverse((self.is_requested(it), it.rank, chance(&it.id))));
+        (self.requested.is_some() || !self.terms.is_unstable(ranked.len(), now)).then_some(ranked)
+    }
+}
+
+impl StoredStandby {
+    fn is_alive(&self, now: Duration) -> bool {
+        now.abs_diff(self.seen) < self.lifetime
     }
 }

@@ -203,7 +203,13 @@ fn whatever_operation_fails_and_however_the_election_goes_on_to_lead_and_to_rene
                 assert!(matches!(stage.machine.phase, Phase::Leading(_)), "{fault:?} of request {number}");
             }
             for action in [
-                Action::Acquire { attempt: 1, floor: 0, wait: timing.wait, rank: Rank::DEFAULT },
+                Action::Acquire {
+                    attempt: 1,
+                    floor: 0,
+                    wait: timing.wait,
+                    rank: Rank::DEFAULT,
+                    after_outage: false,
+                },
                 Action::Renew { token: 1 },
                 Action::Release { token: 1 },
                 Action::Look,

@@ -111,7 +111,13 @@ const FLOOR: u64 = 41;
 fn action() -> impl Strategy<Value = Action> {
     select(
         &[
-            Action::Acquire { attempt: 7, floor: FLOOR, wait: Duration::ZERO, rank: Rank::DEFAULT },
+            Action::Acquire {
+                attempt: 7,
+                floor: FLOOR,
+                wait: Duration::ZERO,
+                rank: Rank::DEFAULT,
+                after_outage: false,
+            },
             Action::Renew { token: 42 },
             Action::Release { token: 42 },
             Action::Look,

@@ -16,8 +16,13 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let server = Server::start();
     let mut admin = server.admin();
     let operation = |action| LeaseOperation { ttl: Duration::from_secs(3600), ..operation(action) };
-    let acquire =
-        operation(Action::Acquire { attempt: 1, floor: 0, wait: Duration::ZERO, rank: Rank::DEFAULT });
+    let acquire = operation(Action::Acquire {
+        attempt: 1,
+        floor: 0,
+        wait: Duration::ZERO,
+        rank: Rank::DEFAULT,
+        after_outage: false,
+    });
     let bytes = command(&acquire, false).get_packed_command();
     let send = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).expect("the server listens");

@@ -5,6 +5,7 @@
 --   wait (ms)            the longest time until its next attempt
 --   metadata             its metadata after a '=', or an empty string
 --   name, kind           the group's
+--   after_outage         whether its calls were failing a moment ago
 -- In strict mode it also has the longest ttl (ms) and the number of replicas.
 --#include "../../../../../lua/time.lua"
 --#include "check_write.lua"
@@ -90,8 +91,9 @@ local function acquire(lease, term_key, caller, park)
 
   clear_lease(lease, ttl)
   -- A damaged record must not stop the election.
+  local _, standbys = pcall(update_standbys, term_key, caller)
+  if standbys then pcall(record_instability, term_key, standbys, digits(now_us)) end
   pcall(record_term, term_key, caller, digits(token), digits(now_us))
-  pcall(update_standbys, term_key, caller)
   -- The term is written first, so that a missing right never leaves a lease without a term.
   redis.call('HSET', term_key,
     'token', digits(token), 'holder', id, 'since', digits(now_us), 'ttl', ttl, 'attempt', caller.attempt)

@@ -1,42 +1,32 @@
 -- Reads and ranks the standbys. store/standbys.rs has the format, and succession.rs the rules.
+--#include "terms.lua"
 
-local DEFAULT_RANK = '6553509223372036854775808'
-
--- Returns all 32 slots. A slot has an id only if its standby is alive, and an entry unless it is empty.
-local function read_slots(term_key, now)
+-- Returns all 32 slots. A slot has an id only if its standby is alive, and an entry unless it is empty. After an
+-- outage, an expired entry is no sign that its standby has gone.
+local function read_slots(term_key, now, after_outage)
   local slots = {}
   for at = 1, 32 do slots[at] = 'standby:' .. at - 1 end
   for at, entry in ipairs(redis.call('HMGET', term_key, unpack(slots))) do
     local seen, lifetime, id = (entry or ''):match('^(%d+) (%d+) ([^\n]+)')
-    local is_alive = seen and math.abs(now - seen) < tonumber(lifetime)
+    local is_alive = seen and (after_outage or math.abs(now - seen) < tonumber(lifetime))
     slots[at] = {field = slots[at], entry = entry, seen = seen, id = is_alive and id}
   end
   return slots
 end
 
--- Whether the last five terms have all crashed or failed, within an hour.
-local function is_unstable(term_key, terms, now)
-  for number = terms, terms - 4, -1 do
-    local since, ending = (redis.call('HMGET', term_key, 'term:' .. number % 50)[1] or ''):match(' (%d+) %S+ (%S+)')
-    local has_failed = ending == 'open' or ending == 'lead_ended' or ending == 'silent'
-    if not has_failed or now - since / 1000 >= 3600000 then return false end
-  end
-  return true
-end
-
 -- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
--- orders equals. An unstable group has no successors, unless one was asked for.
+-- orders equals. Returns nothing for an unstable group, unless a successor was asked for.
 local function ranked(term_key, slots, now)
-  local standbys, fields = {}, {'token', 'successor', 'terms'}
+  local standbys, fields = {}, {'token', 'successor'}
   for _, slot in ipairs(slots) do
     if slot.id then standbys[#standbys + 1], fields[#fields + 1] = slot, slot.field .. ':rank' end
   end
   local found = redis.call('HMGET', term_key, unpack(fields))
   local token, requested = (found[2] or ''):match('^(%d+) (.+)')
   requested = token == found[1] and requested
-  if not requested and is_unstable(term_key, tonumber(found[3]) or 0, now) then return {} end
+  if not requested and unstable_terms(term_key, #standbys, now * 1000) then return end
   for at, it in ipairs(standbys) do
-    local rank, seen, id = (found[at + 3] or ''):match('^(%d+) (%d+) (.+)')
+    local rank, seen, id = (found[at + 2] or ''):match('^(%d+) (%d+) (.+)')
     -- '9' sorts above every rank.
     it.rank = it.id == requested and '9' or seen == it.seen and id == it.id and rank or DEFAULT_RANK
     it.order = it.rank .. redis.sha1hex(it.id .. now)

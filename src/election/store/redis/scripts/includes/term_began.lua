@@ -1,6 +1,15 @@
 -- Records that a term begins. store/record.rs has the format.
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
+--#include "terms.lua"
+
+-- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
+local function record_instability(term_key, standbys, now)
+  local count, since = unstable_terms(term_key, standbys, now)
+  if not count then return redis.call('HDEL', term_key, 'unstable') end
+  local first = (redis.call('HMGET', term_key, 'unstable')[1] or ''):match(' (%d+)') or since
+  redis.call('HSET', term_key, 'unstable', table.concat({count, first, now, digits((now - since) / count)}, ' '))
+end
 
 local function record_term(term_key, caller, token, since)
   if caller.kind == 'shards' then return end
@@ -17,4 +26,7 @@ local function record_term(term_key, caller, token, since)
     append(last[2], last[3], '- unknown', last[4])
   end
   append(token, since, '- open', caller.id)
+  if caller.rank ~= DEFAULT_RANK then
+    redis.call('HSET', term_key, 'ranked', 1, 'rank:' .. count % 50, token .. ' ' .. caller.rank)
+  end
 end

@@ -1,0 +1,67 @@
+//! What `terms.lua` does, for the embedded store and the simulation. Times are Unix times.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::election::model::{InstanceId, Rank};
+use crate::election::rules::succession::{SHORT_TERM, UNSTABLE_PERIOD, UNSTABLE_TERMS};
+use crate::election::store::record::KEPT;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PastTerms {
+    /// The newest first. Shared, because the simulation copies a group's keys at every step.
+    terms: Arc<Vec<PastTerm>>,
+    pub(crate) has_runs: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct PastTerm {
+    pub(super) leader: InstanceId,
+    pub(super) rank: Rank,
+    since: Duration,
+    released_at: Option<Duration>,
+    ending: &'static str,
+}
+
+impl PastTerms {
+    pub(super) fn begin(&mut self, leader: InstanceId, rank: Rank, since: Duration) {
+        let terms = Arc::make_mut(&mut self.terms);
+        terms.insert(0, PastTerm { leader, rank, since, released_at: None, ending: "open" });
+        terms.truncate(KEPT as usize);
+    }
+
+    /// Records why the latest term has ended, unless it was released already.
+    pub(super) fn end(&mut self, ending: &'static str, released_at: Option<Duration>) {
+        if let Some(term) = Arc::make_mut(&mut self.terms).first_mut().filter(|it| it.released_at.is_none()) {
+            (term.ending, term.released_at) = (ending, released_at);
+        }
+    }
+
+    pub(super) fn withdraw(&mut self) {
+        self.terms = Arc::new(self.terms.iter().skip(1).cloned().collect());
+    }
+
+    /// The latest term, if an outage may have ended it.
+    pub(super) fn cut_off(&self) -> Option<&PastTerm> {
+        self.terms.first().filter(|term| matches!(term.ending, "open" | "expired" | "lost" | "renew_error"))
+    }
+
+    pub(super) fn is_unstable(&self, standbys: usize, now: Duration) -> bool {
+        let last = |count| {
+            self.terms
+                .get(..count)
+                .filter(|terms: &&[PastTerm]| now < terms[count - 1].since + UNSTABLE_PERIOD)
+        };
+        let has_failed = |term: &PastTerm| matches!(term.ending, "open" | "lead_ended" | "silent");
+        let is_short = |term: &PastTerm| {
+            !self.has_runs && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
+        };
+        // A deploy stops each instance once: the standbys, the leader, and one that is restarting.
+        let more_than_a_deploy = UNSTABLE_TERMS.max(standbys + 3);
+        last(UNSTABLE_TERMS).is_some_and(|terms| terms.iter().all(has_failed))
+            || last(more_than_a_deploy).is_some_and(|terms| {
+                terms.iter().all(|term| has_failed(term) || is_short(term))
+                    && terms[1..].iter().any(|term| term.rank >= terms[0].rank)
+            })
+    }
+}

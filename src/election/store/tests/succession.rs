@@ -1,0 +1,93 @@
+//! When a free lease is reserved for a better instance: in an unstable group, and after an outage.
+
+use super::*;
+use crate::election::model::EndReason;
+
+struct Fleet {
+    server: Server,
+    caller: TestInstance,
+}
+
+impl Fleet {
+    fn new() -> Self {
+        let server = Server::start();
+        Self { caller: instance(&server.url(), ""), server }
+    }
+
+    /// Returns the token if the attempt wins.
+    fn attempt(&mut self, id: &str, priority: i64, after_outage: bool) -> Option<u64> {
+        self.caller.id = id.into();
+        self.caller.attempt += 1;
+        let (attempt, rank) = (self.caller.attempt, Rank::new(0, priority));
+        match self.caller.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank, after_outage }) {
+            Ok(Answer::Won { token, .. }) => Some(token),
+            Ok(Answer::Held(_)) => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// A short term that ends for this reason, with this many standbys of the same priority.
+    fn term(&mut self, priority: i64, standbys: usize, name: &'static str) {
+        let token = self.attempt("leader", priority, false).expect("nobody is better");
+        let reason = Some(EndReason { name, error: String::new() });
+        let release = LeaseOperation { reason, ..self.caller.operation(Action::Release { token }) };
+        (0..standbys).for_each(|standby| _ = self.attempt(&standby.to_string(), priority, false));
+        expect_answer(execute(&mut *self.caller.session, &[release]).remove(0), Answer::Released);
+    }
+
+    /// Moves the first time in this field, which is in ms, into the past.
+    fn backdate(&self, field: &str, millis: u64) {
+        let value = self.server.command(&["HGET", self.caller.group.term(), field]);
+        let time = value.text().split(' ').find(|word| word.len() == 13).expect("a time");
+        let earlier = (time.parse::<u64>().expect("a number") - millis).to_string();
+        let words =
+            Vec::from_iter(value.text().split(' ').map(|word| if word == time { &earlier } else { word }));
+        self.server.command(&["HSET", self.caller.group.term(), field, &words.join(" ")]);
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn priorities_yield_to_short_terms_unless_a_deploy_or_runs_explain_them() {
+    for (case, priorities, standbys, has_runs, yields) in [
+        ("a restart loop", &[1; 5][..], 1, false, true),
+        ("too few terms", &[1; 4], 1, false, false),
+        ("short commands", &[1; 9], 1, true, false),
+        ("five quick deploys", &[1, 2, 3, 4, 5], 1, false, false),
+        ("the worst deploy of nine instances", &[1; 9], 7, false, false),
+        ("a restart loop of nine instances", &[1; 10], 7, false, true),
+    ] {
+        let mut fleet = Fleet::new();
+        if has_runs {
+            fleet.server.command(&["HSET", fleet.caller.group.term(), "runs", "1"]);
+        }
+        priorities.iter().for_each(|priority| fleet.term(*priority, standbys, "stopped"));
+        assert_eq!(fleet.attempt("healthy", 0, false).is_some(), yields, "{case}");
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn after_an_outage_an_instance_waits_five_seconds_for_a_higher_priority() {
+    for (case, priority, standbys, ending, after_outage, waits) in [
+        ("a standby whose entry has expired", 1, 1, "stopped", true, true),
+        ("a leader that was cut off", 1, 0, "renew_error", true, true),
+        ("a leader that was stopped", 1, 0, "stopped", true, false),
+        ("no priorities", 0, 1, "renew_error", true, false),
+        ("no outage", 1, 1, "renew_error", false, false),
+    ] {
+        let mut fleet = Fleet::new();
+        fleet.term(priority, standbys, ending);
+        if standbys > 0 && priority > 0 {
+            ["standby:0", "standby:0:rank"].iter().for_each(|field| fleet.backdate(field, 3_600_000));
+        }
+        let from = Instant::now();
+        assert_eq!(fleet.attempt("other", 0, after_outage).is_none(), waits, "{case}");
+        if waits {
+            fleet.backdate("reserved", 1000);
+            assert!(fleet.attempt("other", 0, true).is_none() || from.elapsed().as_secs() >= 3, "{case}");
+            fleet.backdate("reserved", 4000);
+            assert!(fleet.attempt("other", 0, true).is_some(), "{case}");
+        }
+    }
+}
