@@ -53,6 +53,10 @@ pub(super) enum Bug {
     NotificationsIgnored,
     /// An attempt does not carry its instance's priority.
     PriorityForgotten,
+    /// An attempt does not say that it follows an outage.
+    OutageForgotten,
+    /// Only terms that crash or fail make a group unstable.
+    ShortTermsIgnored,
     /// A leader does not verify its lease after a reconnect.
     ReconnectIgnored,
 
@@ -101,6 +105,8 @@ pub(super) enum Bug {
     OnlyAttachedReplicasCount,
     /// A missing replica is forgotten although too few of the others have acknowledged that.
     ReplicaForgottenWithoutQuorum,
+    /// A data set keeps its id although a replica has needed a full sync.
+    FullSyncIgnored,
 }
 
 impl Bug {
@@ -153,6 +159,10 @@ impl Bug {
                 (Self::PriorityForgotten, Effect::Send { action: Action::Acquire { rank, .. }, .. }) => {
                     rank.priority = 0;
                 }
+                (
+                    Self::OutageForgotten,
+                    Effect::Send { action: Action::Acquire { after_outage, .. }, .. },
+                ) => *after_outage = false,
                 (Self::SeenTokensForgotten, Effect::Send { action: Action::Acquire { floor, .. }, .. }) => {
                     *floor = 0;
                 }
@@ -268,6 +278,7 @@ impl Bug {
         match (self, &mut call.action) {
             (Self::AcquireTakesAnyLease, Action::Acquire { .. })
             | (Self::ReleaseIgnoresHolder, Action::Release { .. }) => *lease = None,
+            (Self::ShortTermsIgnored, _) => server.keys.standbys.terms.has_runs = true,
             (Self::RenewalCreatesLease, Action::Renew { .. }) => {
                 lease.get_or_insert_with(|| Lease { holder: id.clone(), expires });
             }

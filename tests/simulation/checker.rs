@@ -24,7 +24,7 @@ pub(super) struct Checker {
     /// When the last lease ended, if nobody has won since.
     pub(super) vacant_since: Option<Nanos>,
     pub(super) expiries_in_a_row: usize,
-    /// How many terms in a row have expired or were short, and when the last one began.
+    /// How many terms in a row have expired, failed or were short, and when the last one began.
     pub(super) unstable_terms: usize,
     pub(super) won_at: Nanos,
     /// When there was last more than one primary.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::clock::Instant;
-use crate::election::model::{Action, Group, InstanceId, LeaseOperation, Reason};
+use crate::election::model::{Action, EndReason, Group, InstanceId, LeaseOperation, Reason};
 use crate::election::rules::machine::Machine;
 use crate::election::store::strict::{Evaluation, StrictState};
 
@@ -184,7 +184,9 @@ impl Instance {
             ttl: timing.ttl,
             action,
             strict: timing.strict,
-            reason: None,
+            reason: self
+                .last_demotion
+                .map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() }),
             data_set: None,
         }
     }

@@ -25,6 +25,7 @@ mod replicas;
 mod server;
 mod shards;
 mod stories;
+mod succession;
 mod switchover;
 mod world;
 

@@ -84,6 +84,8 @@ pub(super) enum FaultKind {
     Crash(usize),
     /// It is stopped cleanly. A new one starts at the end.
     Stop(usize),
+    /// Soon after each promotion it stops or is killed, and a supervisor restarts it.
+    CrashLoop { who: usize, stops: bool },
     /// It steps down, and does not contend until the end.
     StepDown(usize),
     /// Its leader work returns before the term ends.
@@ -132,6 +134,8 @@ pub(super) enum FaultKind {
     Empty(usize),
     /// A replica is added, and takes this long to sync. At the end one of the replicas is removed.
     Replace { syncs_in: Nanos, removes: usize },
+    /// A replica goes back to a primary that was replaced and does not know it, with a full sync.
+    Return(usize),
     /// The primary is emptied.
     Flush,
     /// The primary is gone, and comes back with its data from this number of changes ago.
@@ -237,8 +241,21 @@ impl Plan {
             Self { seed, conditions, instances, go, replicas, quiet_at: 0, faults, bug: None };
         if is_strict && replicas > 0 && dice.below(2) == 0 {
             plan.add_maintenance(dice, span);
+        } else if is_strict {
+            plan.add_returns(dice);
         }
         plan.settled()
+    }
+
+    /// Sends a replica back to the old primary during some failovers.
+    fn add_returns(&mut self, dice: &mut Seed) {
+        for Fault { at, lasts, kind } in self.faults.clone() {
+            if matches!(kind, FaultKind::Failover { .. }) && dice.below(3) == 0 {
+                let kind = FaultKind::Return(dice.below(self.replicas as u64 + 1) as usize);
+                self.faults.push(Fault { at: at + dice.below(lasts + 1), lasts: 0, kind });
+            }
+        }
+        self.faults.sort_by_key(|fault| fault.at);
     }
 
     /// Replaces replicas during the other faults, and gives instances the differing settings of a rolling deploy.

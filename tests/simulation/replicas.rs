@@ -39,6 +39,8 @@ pub(super) struct Node {
     pub(super) lag: Nanos,
     /// It was emptied and does not copy the primary's data yet.
     pub(super) is_idle: bool,
+    /// It has gone back to an old primary, so the present one must send it everything again.
+    pub(super) has_diverged: bool,
     /// It is shut down, or has not been added yet.
     pub(super) is_absent: bool,
     /// The number of its changes as a primary.
@@ -60,6 +62,7 @@ impl Servers {
             busy_until: 0,
             lag: 0,
             is_idle: false,
+            has_diverged: false,
             is_absent: number > replicas,
             offset: 0,
             acknowledged: vec![0; replicas + spares + 1],
@@ -110,6 +113,22 @@ impl Servers {
         it.server.is_replica = true;
         it.link += 1;
         self.nodes[primary].acknowledged[node] = 0;
+        true
+    }
+
+    /// Makes a replica of the primary follow an old primary that it can reach. Returns whether there is one.
+    pub(super) fn send_back(&mut self, node: usize) -> bool {
+        let is_old = |old: &usize| {
+            let it = &self.nodes[*old];
+            *old != self.primary && it.follows.is_none() && it.server.outages == 0 && !self.is_cut(node, *old)
+        };
+        let old = self.present().find(is_old).filter(|_| self.nodes[node].follows == Some(self.primary));
+        let Some(old) = old else { return false };
+        self.nodes[old].acknowledged[node] = 0;
+        let epoch = self.nodes[old].epoch;
+        let it = &mut self.nodes[node];
+        (it.follows, it.epoch, it.has_diverged) = (Some(old), epoch, true);
+        it.link += 1;
         true
     }
 

@@ -166,3 +166,19 @@ fn neither_half_of_four_servers_has_a_leader() {
         two_lead_only_with(bug, faults, vec![(1, PROMOTION, 100), (1, 3, 10), (1, INSTANCES + 1, 20)], 1);
     }
 }
+
+/// The replica that acknowledges the new leader's renewals goes back to the old primary, where the lease is free.
+#[test]
+fn a_replica_that_returns_to_an_old_primary_confirms_no_win_there() {
+    let faults = vec![
+        fault(1600, 6000, FaultKind::Failover { to: 0, old: OldPrimary::Alive, cut: None }),
+        fault(5100, 0, FaultKind::Return(2)),
+        fault(5110, 10, FaultKind::Deaf(2)),
+    ];
+    two_lead_only_with(
+        Bug::FullSyncIgnored,
+        faults,
+        vec![(0, PROMOTION, 100), (0, 2, 10), (0, INSTANCES + 1, 20)],
+        1,
+    );
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::chance::Chance;
 use super::super::checker::Cause;
-use super::super::plan::{FaultKind, Nanos, PacketFaults, Sides, millis};
+use super::super::plan::{FaultKind, MS, Nanos, PacketFaults, Sides, millis};
 use super::{Event, SOON, World};
 use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
@@ -27,6 +27,8 @@ impl<C: Chance> World<'_, C> {
                 it.stopping = None;
             }
             FaultKind::Crash(who) => self.killed(who),
+            FaultKind::CrashLoop { .. } => {}
+            FaultKind::Return(node) => self.return_replica(node),
             FaultKind::Stop(who) => {
                 let it = &mut self.instances[who];
                 let able = it.machine.is_some() && now >= it.awake_at.max(it.driver_at);
@@ -177,6 +179,27 @@ impl<C: Chance> World<'_, C> {
             FaultKind::GoCrash | FaultKind::GoStop => self.go_comes(),
             _ => {}
         }
+    }
+
+    /// Plans the exit of an instance that was just promoted, if it is in a crash loop.
+    pub(super) fn plan_exit(&mut self, promoted: usize) {
+        for fault in &self.plan.faults {
+            if let FaultKind::CrashLoop { who, stops } = fault.kind
+                && who == promoted
+                && (fault.at..fault.at + fault.lasts).contains(&self.now)
+            {
+                self.push(1500 * MS, Event::Exit { who, stops });
+            }
+        }
+    }
+
+    pub(super) fn exit(&mut self, who: usize, stops: bool) {
+        if stops {
+            self.tell(who, Input::Stop)
+        } else {
+            self.killed(who)
+        }
+        self.push(100 * MS, Event::Restart { who });
     }
 
     /// Gives an instance an input from outside.

@@ -42,7 +42,10 @@ impl<C: Chance> World<'_, C> {
             self.checker.vacant_since = Some(now);
             let expiries = &mut self.checker.expiries_in_a_row;
             *expiries = if cause == Cause::Expired { *expiries + 1 } else { 0 };
-            let is_unstable = cause == Cause::Expired || now <= self.checker.won_at + nanos(SHORT_TERM);
+            let leader = self.instances.iter().find(|it| it.id == holder);
+            let has_failed = leader.and_then(|it| it.last_demotion).is_some_and(|(_, why)| why.is_failure());
+            let is_unstable =
+                cause == Cause::Expired || has_failed || now <= self.checker.won_at + nanos(SHORT_TERM);
             self.checker.unstable_terms = if is_unstable { self.checker.unstable_terms + 1 } else { 0 };
         }
         // In failovers there can be several leases, so only the leaders are checked.

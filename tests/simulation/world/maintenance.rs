@@ -18,7 +18,9 @@ impl<C: Chance> World<'_, C> {
     }
 
     pub(super) fn synced(&mut self, node: usize) {
-        self.servers.nodes[node].is_idle = false;
+        if std::mem::take(&mut self.servers.nodes[node].is_idle) {
+            self.begin_full_sync(node);
+        }
         self.replicate(node);
     }
 

@@ -125,6 +125,15 @@ enum Event {
     GoTurn {
         life: u64,
     },
+    /// An instance in a crash loop ends.
+    Exit {
+        who: usize,
+        stops: bool,
+    },
+    /// Its supervisor starts it again.
+    Restart {
+        who: usize,
+    },
     Begin(usize),
     End(usize),
     /// A new process replaces one that an extra fault has killed.
@@ -200,6 +209,8 @@ pub(super) struct World<'a, C> {
 pub(super) struct RunResult {
     pub(super) broken: Option<String>,
     pub(super) figures: Figures,
+    /// The instance that leads in the end.
+    pub(super) leader: Option<usize>,
     pub(super) trace: Vec<String>,
 }
 
@@ -234,6 +245,7 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         end += plan.patience();
     }
     RunResult {
+        leader: world.instances.iter().position(|it| it.is_leader(world.now)),
         broken: world.checker.broken,
         figures: world.checker.figures,
         trace: world.trace.unwrap_or_default(),
@@ -374,6 +386,8 @@ impl<C: Chance> World<'_, C> {
                 self.serve(node, Cause::Expired, |server, now| server.expire(now));
             }
             Event::GoTurn { life } => self.go_turn(life),
+            Event::Exit { who, stops } => self.exit(who, stops),
+            Event::Restart { who } => self.start_process(who),
             Event::Begin(fault) => self.fault_begins(fault),
             Event::End(fault) => self.fault_ends(fault),
             Event::Start { who, life } => {

@@ -1,9 +1,10 @@
 //! Replication between the servers, and failovers.
 
+use super::super::bugs::Bug;
 use super::super::chance::Chance;
 use super::super::plan::{FaultKind, MS, Nanos, OldPrimary};
 use super::{Event, Packet, World};
-use crate::election::model::ScriptReply;
+use crate::election::model::{Answer, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
 use crate::election::store::strict::ReplicaWait;
@@ -118,7 +119,12 @@ impl<C: Chance> World<'_, C> {
         let node = &self.servers.nodes[packet.node];
         if node.server.boot == boot {
             // A primary that has become a replica ends the wait.
-            let count = if node.link == link { node.count(offset, packet.node) } else { 0 };
+            // A session refuses a win if a full sync has begun meanwhile.
+            let is_outdated = result.as_ref().is_ok_and(|reply| {
+                matches!(reply.answer, Answer::Won { .. })
+                    && reply.data_set.as_ref() != Some(&node.server.lineage)
+            });
+            let count = if node.link == link && !is_outdated { node.count(offset, packet.node) } else { 0 };
             self.note(|| format!("server {}: {count} replicas have what {} asked", packet.node, packet.who));
             self.send_reply(packet, result, count);
         }
@@ -228,11 +234,31 @@ impl<C: Chance> World<'_, C> {
         if self.servers.attach(node) {
             let primary = self.servers.primary;
             self.note(|| format!("server {node} follows {primary}"));
+            if std::mem::take(&mut self.servers.nodes[node].has_diverged) {
+                self.begin_full_sync(node);
+            }
             // Sentinels end the connections of a server that becomes a replica; the server itself does not.
             if !self.chance.survives(SERVERS + node, self.servers.nodes[node].link) {
                 self.disconnect(node);
             }
             self.replicate(node);
+        }
+    }
+
+    pub(super) fn return_replica(&mut self, node: usize) {
+        if self.servers.send_back(node) {
+            self.begin_full_sync(node);
+            self.replicate(node);
+        }
+    }
+
+    /// The number of a primary's full syncs is part of its data set's id.
+    pub(super) fn begin_full_sync(&mut self, replica: usize) {
+        if let Some(primary) = self.servers.nodes[replica].follows
+            && self.plan.bug != Some(Bug::FullSyncIgnored)
+        {
+            self.note(|| format!("server {replica} begins a full sync from {primary}"));
+            self.servers.renew_lineage(primary);
         }
     }
 

@@ -164,7 +164,10 @@ impl<C: Chance> World<'_, C> {
             match output {
                 Effect::Send { op, action, until } => self.send(who, moment.at, op, action, until),
                 Effect::Shorten { op, until } => self.shorten(who, op, until),
-                Effect::Promoted { token, deadline, .. } => follow_up = self.promoted(who, token, deadline),
+                Effect::Promoted { token, deadline, .. } => {
+                    follow_up = self.promoted(who, token, deadline);
+                    self.plan_exit(who);
+                }
                 Effect::Renewed { deadline, .. } => {
                     let slip = match now < self.plan.quiet_at {
                         true => self.chance.slip(who, self.instances[who].turns),
