@@ -21,6 +21,8 @@ pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
 #[cfg(feature = "tls")]
 pub use redis::Tls;
+#[cfg(test)]
+pub(crate) use redis::codec::PLANTED_BUG;
 pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
 

@@ -1,18 +1,22 @@
 //! Compares the model of the scripts with the real ones: the same random commands must have the same answers.
 
-use std::time::{Duration, Instant as Timer, SystemTime, UNIX_EPOCH};
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant as Timer};
 
 use super::chance::Seed;
-use super::plan::Nanos;
+use super::plan::{Nanos, nanos};
 use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::clock::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, Group, InstanceId, LeaseOperation, Rank, Strictness,
+    Action, Answer, CountedReplicas, DataSetId, EndReason, Group, InstanceId, LeaseOperation, Rank,
+    Strictness, look,
 };
+use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
+use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::election::store::strict::StrictState;
-use crate::election::store::{GroupKeys, Lease, RedisStore, Session, StoredTerm};
+use crate::election::store::{GroupKeys, Lease, PLANTED_BUG, RedisStore, Session, StoredTerm};
 use crate::redis::{CallError, Deadline, ErrorClass};
 use crate::server::wait::wait_until;
 use crate::server::{Admin, Reply, Server};
@@ -21,6 +25,8 @@ use crate::server::{Admin, Reply, Server};
 const SET_BACK: Duration = Duration::from_secs(7200);
 /// Far longer than a sequence of commands, so that no lease expires by chance.
 const TTL: Duration = Duration::from_secs(3600);
+/// Shorter than any lease, so that a standby's lifetime does not depend on the real clock.
+const WAIT: Duration = Duration::from_millis(10);
 /// Some time passes between a real command and the modelled one.
 const TOLERANCE: Duration = Duration::from_secs(20);
 /// Longer than any operation on a busy machine.
@@ -35,6 +41,8 @@ struct Manner<'a> {
     id: &'a InstanceId,
     ttl: Duration,
     strict: Option<Strictness>,
+    /// The reason for a release or a failure.
+    ending: &'static str,
 }
 
 /// One group on a real server, and its model.
@@ -45,10 +53,18 @@ struct Pair<'a> {
     model: Model,
     /// The strict-mode state of the model's session.
     strict_state: StrictState,
-    begun: Timer,
-    /// When the last term was won, as the server recorded it.
-    since: String,
+    /// The time of both clocks, which only the test moves.
+    now: Nanos,
 }
+
+/// Makes the scripts read the time from a key, so that succession is the same on both sides.
+const TEST_CLOCK: &str = "local real = redis
+    local function call(name, ...)
+      if name == 'TIME' then return {0, real.call('HGET', 'clock', 'micros')} end
+      return real.call(name, ...)
+    end
+    local redis = {call = call, pcall = real.pcall, error_reply = real.error_reply, sha1hex = real.sha1hex}
+    ";
 
 impl<'a> Pair<'a> {
     fn new(server: &Server, admin: &'a mut Admin, name: &str) -> Self {
@@ -64,48 +80,37 @@ impl<'a> Pair<'a> {
             group: Group::new(name).expect("a good name"),
             model,
             strict_state: StrictState::default(),
-            begun: Timer::now(),
-            since: String::new(),
+            now: 0,
         };
-        pair.set_clock();
+        pair.advance(Duration::ZERO);
         pair
     }
 
-    fn now(&self) -> Nanos {
-        u64::try_from(self.begun.elapsed().as_nanos()).expect("no sequence lasts for centuries")
-    }
-
-    /// Sets the model's clock to the server's time: to the start of the last term, if that is new. Returns the moment at
-    /// which the model's clock shows that time.
-    fn set_clock(&mut self) -> Nanos {
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
-        let mut time_us = u64::try_from(unix.as_micros()).expect("this century");
-        if let Reply::Text(since) = self.admin.command(&["HGET", self.group.term(), "since"])
-            && since != self.since
-        {
-            time_us = since.parse().expect("a time");
-            self.since = since;
+    /// Moves both clocks. The real lease expires by the real clock, so it is shortened.
+    fn advance(&mut self, by: Duration) {
+        self.now += nanos(by);
+        self.model.expire(self.now);
+        self.admin.command(&["HSET", "clock", "micros", &self.model.time(self.now).as_micros().to_string()]);
+        let left = self.admin.command(&["PTTL", self.group.lease()]).int();
+        if left >= 0 {
+            self.admin.command(&["PEXPIRE", self.group.lease(), &(left - by.as_millis() as i64).to_string()]);
         }
-        let now = self.now();
-        self.model.set_time(now, time_us);
-        now
     }
 
     /// Executes an operation on both. The answers must be the same.
-    fn act(&mut self, Manner { id, ttl, strict }: Manner<'_>, action: Action) -> Result<Answer, CallError> {
-        let id = if action == Action::Resign { &InstanceId::default() } else { id };
-        let operation = LeaseOperation {
-            group: self.group.clone(),
-            id: id.clone(),
-            ttl,
-            action,
-            strict,
-            reason: None,
-            data_set: None,
-        };
+    fn act(
+        &mut self,
+        Manner { id, ttl, strict, ending }: Manner<'_>,
+        action: Action,
+    ) -> Result<Answer, CallError> {
+        let reason = Some(EndReason { name: ending, error: String::new() });
+        let operation = LeaseOperation { id: id.clone(), ttl, action, strict, reason, ..look(&self.group) };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
-        let real = self.session.execute(std::slice::from_ref(&operation), &budget).remove(0);
-        let (now, time) = (self.set_clock(), Instant::now());
+        let bug = PLANTED_BUG.take();
+        PLANTED_BUG.set(format!("{bug}{TEST_CLOCK}"));
+        let real = self.session.execute_one(operation.clone(), &budget);
+        PLANTED_BUG.set(bug);
+        let (now, time) = (self.now, Instant::now());
         let acknowledged: u32 = self.model.replicas;
         let call =
             |operation: &LeaseOperation| self.model.execute(now, id, ttl, &Ask::Ours(operation.clone()));
@@ -139,7 +144,7 @@ impl<'a> Pair<'a> {
             GoAsk::Renew => is_own && self.admin.command(&["PEXPIRE", lease, &ttl]).int() == 1,
             GoAsk::Release => is_own && self.admin.command(&["DEL", lease]).int() == 1,
         };
-        let model = self.model.execute(self.now(), &id.into(), TTL, &Ask::Go(ask)).expect("it never refuses");
+        let model = self.model.execute(self.now, &id.into(), TTL, &Ask::Go(ask)).expect("it never refuses");
         assert_eq!(done, model.answer == Answer::Released, "{ask:?} of {id}");
     }
 
@@ -183,13 +188,24 @@ impl<'a> Pair<'a> {
             counted: number(9)
                 .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
-        // Succession depends on time. `tests/server/succession.rs` runs the same cases on both stores.
-        GroupKeys { lease, term, run: None, resign: number(8), standbys: self.model.keys.standbys.clone() }
+        GroupKeys { lease, term, resign: number(8), ..GroupKeys::default() }
+    }
+
+    /// The fields of the term key on the server.
+    fn real_fields(&mut self) -> HashMap<String, String> {
+        let fields = self.admin.command(&["HGETALL", self.group.term()]);
+        fields.list().chunks(2).map(|pair| (pair[0].text().to_owned(), pair[1].text().to_owned())).collect()
     }
 
     fn check_keys(&mut self) {
         let (real, mut model) = (self.real_keys(), self.model.keys.clone());
-        let now = self.model.time(self.now());
+        let modelled = std::mem::take(&mut model.standbys).fields().collect();
+        assert_eq!(
+            standbys(&self.real_fields()),
+            standbys(&modelled),
+            "the server's standbys, and the model's"
+        );
+        let now = self.model.time(self.now);
         let left = |lease: &Lease| lease.expires.map(|end| end.saturating_sub(now));
         assert!(near(real.lease.as_ref().and_then(|it| it.expires), model.lease.as_ref().and_then(left)));
         if let (Some(model), Some(real)) = (&mut model.lease, &real.lease) {
@@ -219,7 +235,7 @@ impl<'a> Pair<'a> {
             }
             1 => {
                 self.admin.command(&["DEL", term]);
-                (self.model.keys.term, self.model.keys.resign) = (None, None);
+                self.model.keys = GroupKeys { lease: self.model.keys.lease.take(), ..GroupKeys::default() };
             }
             2 => {
                 // The lease expires.
@@ -263,15 +279,40 @@ impl<'a> Pair<'a> {
                     self.admin.command(&["HINCRBY", term, "until", &SET_BACK.as_millis().to_string()]);
                 }
             }
+            8 => {
+                self.admin.command(&["HSET", term, "runs", "1"]);
+                self.model.keys.standbys.terms.has_runs = true;
+            }
             _ => {
                 // Almost the largest token.
                 if let Some(term) = &mut self.model.keys.term {
                     term.token = (1 << 53) - 4;
                     self.admin.command(&["HSET", self.group.term(), "token", &term.token.to_string()]);
+                    // The record belongs to other tokens.
+                    self.model.keys.standbys = Default::default();
+                    for field in self.real_fields().keys() {
+                        if field.contains(':')
+                            || ["terms", "since", "ranked", "runs", "reserved", "successor"]
+                                .contains(&&**field)
+                        {
+                            self.admin.command(&["HDEL", self.group.term(), field]);
+                        }
+                    }
                 }
             }
         }
     }
+}
+
+/// Each standby's entry and rank, whatever its slot and even if it has expired.
+fn standbys(fields: &HashMap<String, String>) -> BTreeSet<(&str, Rank)> {
+    let read = |[entry, rank]: [String; 2]| {
+        let entry = fields.get(&entry)?.as_str();
+        let seen = entry.split(' ').next().and_then(|seen| seen.parse().ok()).expect("a time");
+        let standby = StandbyEntry::parse_live(entry, seen).expect("a valid entry");
+        Some((entry, standby.rank(fields.get(&rank).map(String::as_str))))
+    };
+    slot_fields().filter_map(read).collect()
 }
 
 fn near(real: Option<Duration>, model: Option<Duration>) -> bool {
@@ -290,26 +331,36 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     let mut admin = server.admin();
     // How often the server checks the time limit of WAIT.
     admin.command(&["CONFIG", "SET", "hz", "500"]);
-    let (mut dice, mut answers) = (Seed::new(seed("the model of the scripts")), [0; 8]);
+    let (mut dice, mut answers) = (Seed::new(seed("the model of the scripts")), [0; 11]);
     for sequence in 0..sequences {
         let mut pair = Pair::new(&server, &mut admin, &format!("model-{sequence}"));
         let ids = ["a", "b", "c"].map(InstanceId::from);
         let (mut attempts, mut tokens, mut winner) = ([0; 3], vec![0], 0);
+        // Succession shows best over many terms in a row, so every other sequence leaves the keys alone.
+        let is_orderly = sequence % 2 == 1;
         for _ in 0..200 {
+            pair.advance(match dice.below(100) {
+                0 => 10 * TTL,
+                1..4 => SHORT_TERM,
+                _ => Duration::from_millis(*dice.pick(&[1, 1, 1, 50, 125, 250, 2500])),
+            });
+            let mut ending = *dice.pick(&["stopped", "stopped", "renew_error", "lead_ended"]);
             let who = *dice.pick(&[winner, winner, 0, 1, 2]);
             let token = tokens[tokens.len() - 1 - dice.below(3.min(tokens.len() as u64)) as usize / 2];
-            let (mut ttl, mut strict) = (TTL, dice.below(3) > 0);
+            let (mut ttl, mut strict) = (TTL, !is_orderly && dice.below(3) > 0);
             let (mut replicas, mut longest) = (0, TTL);
-            let action = match dice.below(16) {
+            let action = match dice.below(17) {
                 0..5 => {
                     // Sometimes a later attempt has overtaken this one, or no replica acknowledges it.
                     let attempt = (attempts[who] + 2 - dice.below(3)).max(1);
                     attempts[who] = attempts[who].max(attempt);
                     let floor = *dice.pick(&[0, token, token + 1_000_000, token + (1 << 40)]);
-                    if dice.below(16) == 0 {
+                    if !is_orderly && dice.below(8) == 0 {
                         (ttl, strict, replicas) = (SHORT, true, 1);
                     }
-                    Action::Acquire { attempt, floor, wait: TTL, rank: Rank::DEFAULT, after_outage: false }
+                    let rank =
+                        Rank::new(u16::from(dice.below(8) == 0), *dice.pick(&[0, 0, who as i64 - 1, 2]));
+                    Action::Acquire { attempt, floor, wait: WAIT, rank, after_outage: dice.below(3) == 0 }
                 }
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.
@@ -318,6 +369,14 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
                 9..12 => Action::Release { token },
                 12 => *dice.pick(&[Action::Look, Action::Resign]),
+                16 => {
+                    ending = "silent";
+                    Action::RecordFailure { token }
+                }
+                _ if is_orderly => {
+                    pair.meddle(if dice.below(50) == 0 { 8 } else { 2 });
+                    continue;
+                }
                 13 => {
                     pair.go("go", *dice.pick(&[GoAsk::Acquire, GoAsk::Renew, GoAsk::Release]));
                     continue;
@@ -328,18 +387,22 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
             };
             let strict = strict.then_some(Strictness { replicas, longest });
-            let kind = match pair.act(Manner { id: &ids[who], ttl, strict }, action) {
+            let names_nobody = action == Action::Resign && dice.below(2) == 0;
+            let id = if names_nobody { &InstanceId::default() } else { &ids[who] };
+            let kind = match pair.act(Manner { id, ttl, strict, ending }, action) {
                 Ok(Answer::Won { token, .. }) => {
                     tokens.push(token);
                     winner = who;
-                    0
+                    if pair.real_fields().contains_key("unstable") { 10 } else { 0 }
                 }
                 Ok(Answer::Renewed { .. }) => 1,
                 Ok(Answer::Released) => 2,
+                Ok(Answer::Held(holding)) if holding.holder.as_str() == "hold/" => 8,
                 Ok(Answer::Held(holding)) if holding.is_parked() => 3,
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
-                Ok(Answer::Recorded | Answer::HandedOver) => {
+                Ok(Answer::Recorded) => 9,
+                Ok(Answer::HandedOver) => {
                     unreachable!("no case asks for it")
                 }
                 Err(error) if error.class() == ErrorClass::Transient => 6,
@@ -352,7 +415,19 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
             }
         }
     }
-    let kinds = ["won", "renewed", "released", "parked", "no", "ghosts", "taken back", "refused"];
+    let kinds = [
+        "won",
+        "renewed",
+        "released",
+        "parked",
+        "no",
+        "ghosts",
+        "taken back",
+        "refused",
+        "reserved",
+        "failed",
+        "unstable",
+    ];
     println!("{:?}", kinds.iter().zip(answers).collect::<Vec<_>>());
     assert!(answers.iter().all(|count| *count > 0), "some answer has never come");
 }
@@ -371,18 +446,22 @@ fn the_model_counts_replicas_as_the_scripts_do() {
     let mut pair: Pair<'_> = Pair::new(&server, &mut admin, "counted");
     pair.model.replicas = 3;
     let id: InstanceId = InstanceId::from("a");
-    let manner =
-        |replicas: u32| Manner { id: &id, ttl: TTL, strict: Some(Strictness { replicas, longest: TTL }) };
+    let manner = |replicas: u32| Manner {
+        id: &id,
+        ttl: TTL,
+        ending: "stopped",
+        strict: Some(Strictness { replicas, longest: TTL }),
+    };
     let mut attempt: u64 = 0;
     let mut acquire = || {
         attempt += 1;
-        Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }
+        Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false }
     };
     pair.act(manner(2), acquire()).expect("it parks the lease");
     pair.check_keys();
     pair.meddle(2);
 
-    let now: Duration = pair.model.time(pair.now());
+    let now: Duration = pair.model.time(pair.now);
     for (configured, replicas) in [(2, 2), (2, 3), (2, 4), (3, 4), (4, 4), (1, 2), (0, 2)] {
         for since in [now.saturating_sub(2 * TTL), now.saturating_sub(TTL / 2), now + TTL] {
             for renews in [false, true] {

@@ -75,11 +75,6 @@ impl Server {
         Duration::from_millis((self.wall + now) / MS)
     }
 
-    /// Sets the wall clock to a time in microseconds.
-    pub(super) fn set_time(&mut self, now: Nanos, time_us: u64) {
-        self.wall = time_us * 1000 - now;
-    }
-
     /// Sets the wall clock forward or back.
     pub(super) fn jump(&mut self, by: i64) {
         self.wall = self.wall.saturating_add_signed(by);
