@@ -19,9 +19,7 @@ const LONGEST_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct GroupKeys {
     pub(crate) lease: Option<Lease>,
     pub(crate) term: Option<StoredTerm>,
-    /// When the last run was requested, and who did it. On a server these are fields of the term key.
-    pub(crate) run: Option<(u64, String)>,
-    /// The token whose leader was asked to step down, also a field of the term key.
+    /// The token whose leader was asked to step down, a field of the term key.
     pub(crate) resign: Option<u64>,
     pub(crate) standbys: StoredStandbys,
 }
