@@ -11,7 +11,9 @@ use crate::logins::{rights, set_user};
 use crate::support::candidates::wait_until_following;
 use crate::support::command_line::{refused, taskrunner};
 use crate::support::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};
-use crate::support::{CAP, Campaign, Process, Reply, Server, eventually, run, unique_group, wait_until};
+use crate::support::{
+    CAP, Campaign, Process, Proxy, Reply, Server, eventually, run, unique_group, wait_until,
+};
 
 const RESERVATION: Duration = Duration::from_millis(250);
 
@@ -148,6 +150,42 @@ fn a_preferred_instance_that_fails_after_each_restart_does_not_keep_the_job_from
         true
     }
     on_both_stores!(case);
+}
+
+#[test]
+fn a_preferred_instance_that_exits_after_each_promotion_does_not_keep_the_job_from_the_others() {
+    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
+        let (mut broken, healthy) = (fleet.add(1), fleet.add(0));
+        wait_until(|| {
+            broken = fleet.add(1);
+            wait_until(|| broken.is_leader() || healthy.is_leader());
+            healthy.is_leader()
+        });
+        true
+    }
+    on_both_stores!(case);
+}
+
+#[test]
+fn a_preferred_instance_leads_although_it_returns_from_an_outage_last() {
+    let server = Server::start();
+    let (key, proxies) = (key_of("job"), [(); 2].map(|()| Proxy::to(&server)));
+    server.command(&["SET", &key, "a Go instance", "PX", "120000"]);
+    let [other, preferred] = [0, 1].map(|at| {
+        joined(Elector::builder(proxies[at].url(), "job").ttl(LONG).wait(20 * MS).priority(at as i64))
+    });
+    for proxy in &proxies {
+        proxy.refuse(true);
+        proxy.reset_all();
+    }
+    wait_until(|| [&other, &preferred].iter().all(|it| it.status().counters.errors > 3));
+    server.command(&["DEL", &key]);
+    let from = Instant::now();
+    proxies[0].refuse(false);
+    std::thread::sleep(3 * RESERVATION);
+    proxies[1].refuse(false);
+    wait_until(|| other.is_leader() || preferred.is_leader());
+    assert!(preferred.is_leader() || from.elapsed() >= 4999 * MS);
 }
 
 #[test]

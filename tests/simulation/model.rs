@@ -332,7 +332,11 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     // How often the server checks the time limit of WAIT.
     admin.command(&["CONFIG", "SET", "hz", "500"]);
     let (mut dice, mut answers) = (Seed::new(seed("the model of the scripts")), [0; 11]);
-    for sequence in 0..sequences {
+    for sequence in 0..10 * sequences {
+        // Go on for longer if a rare answer has not come yet.
+        if sequence >= sequences && !answers.contains(&0) {
+            break;
+        }
         let mut pair = Pair::new(&server, &mut admin, &format!("model-{sequence}"));
         let ids = ["a", "b", "c"].map(InstanceId::from);
         let (mut attempts, mut tokens, mut winner) = ([0; 3], vec![0], 0);
