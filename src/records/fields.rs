@@ -33,6 +33,8 @@ fields! { of_group:
     METADATA_BY: String = "metadata_by",
     FAILURE: TermFailure = "failure",
     STREAK: FailedTerms = "streak",
+    /// The terms that made the group unstable: `last` is when the latest term began, and `lasted` is their average.
+    UNSTABLE: FailedTerms = "unstable",
     TERMS: u64 = "terms",
 
     // Only the latest term may write these.

@@ -34,6 +34,7 @@ pub struct GroupStatus {
     /// The latest term whose job failed or hung. It stays after another instance has taken over.
     pub last_failure: Option<TermFailure>,
     pub(crate) failed_terms: Option<FailedTerms>,
+    pub(crate) unstable_terms: Option<FailedTerms>,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -134,6 +135,7 @@ impl RawRecord {
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
+            unstable_terms: self.get(fields::UNSTABLE),
             last_failure: self.get(fields::FAILURE),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.

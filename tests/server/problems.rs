@@ -6,6 +6,7 @@ mod groups;
 mod older;
 mod outputs;
 mod queues;
+mod restarts;
 
 use std::convert::Infallible;
 use std::process::Command;

@@ -231,6 +231,7 @@ impl MemoryState {
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();
         keys.expire(|end| end <= now);
+        keys.standbys.terms.has_runs = self.records.has_runs(lease);
         let wake = |id: &InstanceId, token| {
             self.listeners.iter().for_each(|listener| listener.push(lease, token, Some(id)));
             // If that standby has gone, the announcement follows at once.

@@ -25,7 +25,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| failing.is_none()));
     let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
     [
-        jobs::failed(group, check).or(failing),
+        jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),
         unattended.filter(|_| !is_handover),
         jobs::overrunning(group),
         jobs::leftovers(group),
@@ -42,6 +42,23 @@ fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let summary = format!("The leader work of group {} keeps failing", group.name());
     let problem = check.problem(ProblemKind::Failing, summary, &check.failing_terms(terms)?, "term");
     let advice = "Fix the cause. A term that lasts clears this. See where it failed:";
+    Some(problem.advice(advice).command(jobs::command("history", group)))
+}
+
+/// The election's scripts decide what is unstable, so this is reported when priorities yield. A job is judged by its runs.
+fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let terms = group.status.unstable_terms.as_ref().filter(|_| group.status.kind != Some(GroupKind::Job))?;
+    if check.age(terms.last) > check.stuck_after.max(2 * terms.lasted) {
+        return None;
+    }
+    let summary = format!("Group {} keeps changing its leader", group.name());
+    let cause = format!(
+        "At least {} terms in a row crashed, failed or lasted less than a minute, so any priorities are ignored.",
+        terms.count
+    );
+    let advice =
+        "Look for instances that exit and are restarted. A term that lasts clears this. See who has led:";
+    let problem = Problem::warning(ProblemKind::Failing, summary).since(terms.first).cause(cause);
     Some(problem.advice(advice).command(jobs::command("history", group)))
 }
 

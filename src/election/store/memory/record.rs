@@ -12,6 +12,10 @@ use crate::redis::CallError;
 pub(super) struct MemoryRecords(HashMap<String, HashMap<String, String>>);
 
 impl MemoryRecords {
+    pub(super) fn has_runs(&self, lease: &str) -> bool {
+        self.0.get(lease).is_some_and(|fields| fields.contains_key("runs"))
+    }
+
     /// Does what `term_began.lua`, `term_ended.lua` and `record_failure.lua` do, except for shards.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
         let is_attempt = matches!(operation.action, Action::Acquire { .. });

@@ -1,0 +1,39 @@
+//! Groups whose terms are short.
+
+use std::time::Duration;
+
+use taskrunner::election::{Elector, once_per};
+
+use super::Shop;
+use crate::support::electors::{LONG, leads};
+use crate::support::wait_until;
+
+fn start(shop: &Shop) -> Elector {
+    let elector = Elector::builder(shop.server.url(), "billing").ttl(LONG).start().expect("good options");
+    wait_until(|| elector.status().leader.is_some());
+    elector
+}
+
+#[test]
+fn a_restart_loop_is_reported_until_a_term_lasts() {
+    let shop = Shop::new();
+    (0..5).for_each(|_| _ = leads(&start(&shop)));
+    let _lasting = start(&shop);
+    let problem = shop.problems("").pop().expect("a problem");
+    assert_eq!(problem["summary"], "Group billing keeps changing its leader");
+    shop.follow(&problem, "");
+    shop.has_no_problem();
+}
+
+#[test]
+fn a_deploy_that_always_stops_the_leader_and_short_runs_raise_no_alarm() {
+    let shop = Shop::new();
+    let mut instances = [(); 8].map(|()| start(&shop));
+    for _ in 0..instances.len() {
+        let leader = instances.iter_mut().find(|it| it.is_leader()).expect("a leader");
+        *leader = start(&shop);
+        wait_until(|| instances.iter().any(Elector::is_leader));
+        once_per(&shop.server.url(), "report", Duration::ZERO, |_| Ok(())).expect("it runs");
+    }
+    assert_eq!(shop.problems("").first(), None);
+}
