@@ -41,6 +41,7 @@ pub(super) fn is_parked(holder: &InstanceId) -> bool {
 
 /// A request.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "nearly all requests are ours")]
 pub(super) enum Ask {
     Ours(LeaseOperation),
     Go(GoAsk),

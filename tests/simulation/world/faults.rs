@@ -195,9 +195,9 @@ impl<C: Chance> World<'_, C> {
 
     pub(super) fn exit(&mut self, who: usize, stops: bool) {
         if stops {
-            self.tell(who, Input::Stop)
+            self.tell(who, Input::Stop);
         } else {
-            self.killed(who)
+            self.killed(who);
         }
         self.push(100 * MS, Event::Restart { who });
     }
