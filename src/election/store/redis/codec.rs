@@ -59,9 +59,9 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
         Action::Acquire { attempt, floor, wait, rank, after_outage } => {
             // The mark tells empty metadata from none.
             let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
-            command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(longest).arg(replicas);
-            command.arg(rank.to_string()).arg(millis(wait)).arg(metadata);
-            command.arg(group.name()).arg(group.kind().as_str()).arg(after_outage)
+            let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
+            command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(rank).arg(millis(wait)).arg(metadata);
+            command.arg(group.name()).arg(group.kind().as_str()).arg(longest).arg(replicas)
         }
         Action::Renew { token } => command.arg(id).arg(token).arg(ttl).arg(replicas).arg(data_set),
         Action::Release { token } => {

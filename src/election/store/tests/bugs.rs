@@ -85,7 +85,7 @@ const BUGS: [Bug; 13] = [
     },
     Bug {
         does: "write the lease before all checks",
-        before: "if arg[1] == 'HMGET' and #ARGV == 10 then call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end",
+        before: "if arg[1] == 'HMGET' and #ARGV == 9 then call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end",
         after: "",
         noticed_by: an_invalid_token_is_an_error_that_names_the_term_key_and_nothing_is_written,
     },
@@ -99,7 +99,7 @@ const BUGS: [Bug; 13] = [
     Bug {
         does: "forget the last token",
         before: "",
-        after: "fields.token = fields.token and #ARGV == 10 and '0' or fields.token",
+        after: "fields.token = fields.token and #ARGV == 9 and '0' or fields.token",
         noticed_by: || on_redis(tokens_grow_up_to_the_largest_one),
     },
     Bug {

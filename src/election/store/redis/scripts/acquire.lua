@@ -4,8 +4,6 @@
 --#include "includes/attempt.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, ttl, floor, attempt, rank, wait, metadata, name, kind, after_outage = unpack(ARGV)
+local caller = new_caller(unpack(ARGV))
 
-local caller = {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank, wait = wait, metadata = metadata,
-  name = name, kind = kind, after_outage = after_outage == '1'}
 return acquire(lease, term_key, caller)

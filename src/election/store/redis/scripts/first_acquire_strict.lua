@@ -6,8 +6,6 @@
 --#include "includes/eviction.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, ttl, floor, attempt, longest, replicas, rank, wait, metadata, name, kind, after_outage = unpack(ARGV)
+local caller = new_caller(unpack(ARGV))
 
-local caller = {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank, wait = wait, metadata = metadata,
-  name = name, kind = kind, after_outage = after_outage == '1', longest = longest, replicas = replicas}
 return with_eviction_policy(acquire(lease, term_key, caller, park))

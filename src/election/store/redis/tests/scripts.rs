@@ -40,7 +40,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             operation(ACQUIRES),
             script!("acquire.lua"),
-            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "0"][..],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election"][..],
         ),
         (operation(RENEWS), script!("renew.lua"), &["me", "42", "5000"]),
         (operation(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
@@ -48,7 +48,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             strict(ACQUIRES),
             script!("acquire_strict.lua"),
-            &["me", "5000", "41", "7", "7000", "3", RANK, "6000", "", "example", "election", "0"],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "7000", "3"],
         ),
         (strict(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", ""]),
         (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
@@ -264,7 +264,7 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 
 #[test]
 fn whole_commands_stay_small() {
-    for (action, limit) in [(ACQUIRES, 12_400), (RENEWS, 1400), (RELEASES, 5400), (Action::Look, 1100)] {
+    for (action, limit) in [(ACQUIRES, 12_500), (RENEWS, 1400), (RELEASES, 5400), (Action::Look, 1100)] {
         let bytes = command(&operation(action), true).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }

@@ -5,13 +5,19 @@
 --   wait (ms)            the longest time until its next attempt
 --   metadata             its metadata after a '=', or an empty string
 --   name, kind           the group's
---   after_outage         whether its calls were failing a moment ago
+--   after_outage         whether its calls were failing a moment ago, sent as a '!' after the rank
 -- In strict mode it also has the longest ttl (ms) and the number of replicas.
 --#include "../../../../../lua/time.lua"
 --#include "check_write.lua"
 --#include "held.lua"
 --#include "term_began.lua"
 --#include "standbys.lua"
+
+local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, longest, replicas)
+  return {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = rank:match('%d*'), wait = wait,
+    after_outage = rank:sub(-1) == '!', metadata = metadata, name = name, kind = kind, longest = longest,
+    replicas = replicas}
+end
 
 -- Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked. By then its
 -- holder's own deadline has passed. More time is left only if the server's clock was set back or somebody removed the
