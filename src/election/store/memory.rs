@@ -190,6 +190,10 @@ impl MemoryConnection {
         self.is_cut.load(Ordering::Relaxed)
     }
 
+    fn check(&self) -> Result<(), CallError> {
+        if self.is_cut() { Err(Self::error()) } else { Ok(()) }
+    }
+
     fn cuts(&self) -> u64 {
         self.cuts.load(Ordering::Relaxed)
     }
@@ -263,8 +267,9 @@ impl Session for MemorySession {
         let now = Instant::now();
         let execute = |operation: &LeaseOperation| {
             deadline.remaining().ok_or_else(|| CallError::not_sent("there was no time left to begin"))?;
-            if self.store.connection.is_cut() {
-                return Err(MemoryConnection::error());
+            self.store.connection.check()?;
+            if operation.strict.is_none() {
+                return Ok(state.execute(operation)?.answer);
             }
             // There are no replicas here, so no acknowledgement can be missing.
             self.strict_state.execute(operation, u32::MAX, now, |operation| state.execute(operation))
@@ -288,9 +293,7 @@ impl MembershipSession for MemoryMembership {
         _until: Instant,
     ) -> Result<MembershipReply, CallError> {
         let mut state = self.0.lock();
-        if self.0.connection.is_cut() {
-            return Err(MemoryConnection::error());
-        }
+        self.0.connection.check()?;
         let now = state.now();
         let (reply, has_changed) =
             state.memberships.entry(group.name().to_owned()).or_default().exchange(request, now);

@@ -99,6 +99,7 @@ impl StrictState {
     /// The operation to send. A renewal names its data set once that has acknowledged the term for the longest ttl.
     pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
         // When the first of these renewals reached the data set, another instance may have held a lease in an earlier one.
+        // That lease has expired after the longest ttl. Only then may the data set be recorded.
         let is_proof = |it: &&AcknowledgedRenewals| {
             operation.action == Action::Renew { token: it.token }
                 && operation.strict.is_some_and(|strict| now >= it.since + strict.longest)
@@ -132,8 +133,9 @@ impl StrictState {
         now: Instant,
     ) -> Evaluation {
         let done = |result| Evaluation { result, follow_up: None };
-        // A look does not end the sequence of renewals.
-        let Some(strict) = operation.strict.filter(|_| operation.action != Action::Look) else {
+        // A successful look does not end the sequence of renewals.
+        let Some(strict) = operation.strict.filter(|_| operation.action != Action::Look || reply.is_err())
+        else {
             return done(reply.map(|reply| reply.answer));
         };
         let renewals = self.renewals.remove(operation.group.lease());

@@ -291,10 +291,13 @@ fn explain(error: &CallError) -> Finding {
     }
 }
 
+fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
 /// The conditions in INFO under which a server refuses writes.
 fn write_problems(info: &str) -> Vec<Finding> {
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let bytes = |name| field(name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
+    let bytes = |name| field(info, name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
     let used = bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"));
     let mut problems = Vec::new();
     if let Some(percent @ 95..) = used.saturating_mul(100).checked_div(bytes("maxmemory")) {
@@ -306,7 +309,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
     for (status, file) in
         [("aof_last_write_status", "append-only file"), ("rdb_last_bgsave_status", "snapshot")]
     {
-        if field(status) == Some("err") {
+        if field(info, status) == Some("err") {
             let text = format!("Redis could not write its {file}, and may refuse writes until it can");
             problems.push(Finding::problem("writes", text, "check the server's disk and log"));
         }
@@ -316,7 +319,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
 
 /// The finding if strict mode lets nobody lead with the replicas in INFO.
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
-    let attached: u32 = info.lines().find_map(|line| line.strip_prefix("connected_slaves:"))?.parse().ok()?;
+    let attached: u32 = field(info, "connected_slaves")?.parse().ok()?;
     let name: &str = group.name();
     let most: u32 = most_replicas(configured);
     if attached > most {
@@ -340,9 +343,9 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
 
 /// What the text of INFO means for a lease.
 fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
-    let field = |name| info.lines().filter_map(|line| line.split_once(':')).find(|(key, _)| *key == name);
-    let fields = ["maxmemory", "maxmemory_policy", "aof_enabled", "connected_slaves"].map(field);
-    let [Some((_, limit)), Some((_, policy)), Some((_, append_only)), Some((_, replicas))] = fields else {
+    let fields =
+        ["maxmemory", "maxmemory_policy", "aof_enabled", "connected_slaves"].map(|name| field(info, name));
+    let [Some(limit), Some(policy), Some(append_only), Some(replicas)] = fields else {
         let text = "this user cannot see eviction, persistence and replicas";
         return vec![Finding::problem("info", text, "give it +info, or run this as another user")];
     };

@@ -29,6 +29,7 @@ impl Session for RedisSession {
         } else {
             self.exchange_with_quorum(batch, deadline)
         };
+        // A batch has at most one handover, because shards name no successor.
         for (operation, result) in batch.iter().zip(&mut results) {
             if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
                 self.announce(&operation.followed_by(Action::Announce { token }), deadline);

@@ -94,7 +94,7 @@ impl RedisSession {
         // Over a new connection they could reach another server, where they would be wrong.
         let Some(replies) = self.connection.call_again(&request, deadline) else { return };
         for (result, reply) in results.into_iter().zip(self.read_replies(&batch, replies)) {
-            // Without them others only wait for longer.
+            // An unsent follow-up only delays other instances.
             if !reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent) {
                 *result = after_follow_up(result.clone(), reply);
             }
