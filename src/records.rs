@@ -2,14 +2,13 @@
 //!
 //! This folder reaches a store only through its record session, and takes no part in an election.
 
-// Only the command line uses all of a crontab's entries and fields.
-#[cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub))]
+// Only `cli` exports these types.
+#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 pub(crate) mod crontab;
 mod entries;
-#[cfg_attr(not(feature = "runner"), allow(dead_code))]
 pub(crate) mod fields;
 pub(crate) mod groups;
-mod job_state;
+pub(crate) mod job_state;
 #[cfg(feature = "runner")]
 mod monitoring;
 mod roster;

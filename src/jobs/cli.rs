@@ -8,17 +8,18 @@ use std::time::SystemTime;
 
 pub use super::crontab::{CrontabRecord, JobMismatch};
 pub use super::run_log::EndedRun;
-use super::run_log::{RunLog, announce, new_run};
+use super::run_log::{RunLog, new_run, next_due_updates};
 use crate::election::store::record::{KEPT, RawRecord};
 use crate::election::{Error, Group, Operation};
 pub use crate::records::crontab::{
     CatalogEntry, CrontabMachine, Edition, Listed, MachineFailure, MachineState,
 };
 use crate::records::fields::*;
+pub use crate::records::job_state::JobState;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};
 
-/// What makes a job run. A renamed job takes it away from its old name.
+/// The due times and the open request. Clearing them leaves a job nothing to catch up on.
 fn progress() -> [Cow<'static, str>; 4] {
     [LAST_DUE.name, NEXT_DUE.name, ANNOUNCED.name, RUN_REQUEST.name]
 }
@@ -92,7 +93,7 @@ impl RunLog {
             }
             updates.extend(change.is_hung.then(|| HUNG.set(record.last_start())));
             updates.extend(change.last_due.map(|due| LAST_DUE.set(due)));
-            updates.extend(change.next_due.into_iter().flat_map(announce));
+            updates.extend(change.next_due.into_iter().flat_map(next_due_updates));
             Ok(())
         })
     }
@@ -129,9 +130,9 @@ impl RunLog {
                     LAST_RUN.name,
                     LAST_OUTPUT.name,
                     LAST_SUCCESS.name,
-                    RUN.name,
-                    RUN_BY.name,
-                    RUN_SEEN.name,
+                    PERIODIC_RUN.name,
+                    PERIODIC_RUN_BY.name,
+                    PERIODIC_RUN_SEEN.name,
                 ])
                 .chain([SCHEDULE.name, PAUSED.name, RESUMED.name])
                 .chain(progress());

@@ -1,7 +1,7 @@
 //! What the machines of a crontab share, besides its jobs' records.
 
-// A monitor reads only a part of it.
-#![cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub))]
+// Only `cli` exports these types.
+#![cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -20,6 +20,7 @@ const DEPLOY: Duration = Duration::from_secs(60);
 /// For the command line: the record of a crontab.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "a monitor reads only some fields"))]
 pub struct CrontabRecord {
     pub now: SystemTime,
     /// When one of its jobs last got a request.

@@ -6,7 +6,7 @@ use std::{fmt, thread};
 use super::run_log::RunLog;
 use crate::clock::Instant;
 use crate::election::store::record::RawRecord;
-use crate::election::{Elector, Error, ErrorKind, IntoLeaseStore, Leadership, RenewErrorPolicy, WorkResult};
+use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
 use crate::log;
 use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;
@@ -158,8 +158,10 @@ impl PeriodicRun {
         let is_recent =
             |at: SystemTime| at.checked_add(self.period / 2).is_none_or(|end| end > self.requested);
         // A run in the future was recorded before the store's clock was set back.
-        let requested = record.get(fields::RUN).filter(|at| *at <= record.now() && is_recent(*at));
-        Ok(requested.zip(record.get(fields::RUN_BY)).map(|(requested_at, by)| PastRun { by, requested_at }))
+        let requested = record.get(fields::PERIODIC_RUN).filter(|at| *at <= record.now() && is_recent(*at));
+        Ok(requested
+            .zip(record.get(fields::PERIODIC_RUN_BY))
+            .map(|(requested_at, by)| PastRun { by, requested_at }))
     }
 
     /// Records that this run has succeeded, so that others skip theirs. Tries until the leadership ends.
@@ -168,14 +170,15 @@ impl PeriodicRun {
     ///
     /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the leadership ended before, or why the store refused.
     pub fn record(&self, leadership: &Leadership) -> Result<(), Error> {
+        let (lease, token, run) =
+            (self.log.group.lease(), leadership.token(), fields::PERIODIC_RUN.set(self.requested));
         loop {
-            let written = self.log.update(leadership.token(), |record, updates| {
-                record.current_token().ok_or_else(|| Error::not_leading(leadership.token()))?;
-                updates.extend([fields::RUN.set(self.requested), fields::RUN_BY.set(record.holder.clone())]);
-                Ok(())
-            });
-            match written.as_ref().map_err(Error::kind) {
-                Ok(()) | Err(ErrorKind::NotLeading | ErrorKind::Permanent) => return written,
+            match self.log.call(|it| it.write_as_holder(lease, token, &run, &fields::PERIODIC_RUN_BY.name)) {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(Error::not_leading(token)),
+                Err(error) if error.class() == ErrorClass::Permanent => {
+                    return Err(self.log.write_error(error));
+                }
                 Err(_) => leadership.sleep(RETRY_PAUSE)?,
             }
         }
@@ -188,6 +191,14 @@ impl PeriodicRun {
             match self.log.call(|it| it.read_one(group.lease(), &fields::of_group(), true)) {
                 Err(error) if error.class() != ErrorClass::Permanent && Instant::now() < until => {
                     thread::sleep(RETRY_PAUSE);
+                }
+                // The machines' own clocks may differ by more than half a period.
+                Ok(record) if record.time.is_none() => {
+                    let message = format!(
+                        "could not read the last run of group {:?}: the Redis user needs +time",
+                        group.name()
+                    );
+                    return Err(Error::misconfigured(Operation::Look, message));
                 }
                 read => return read.map_err(|it| Error::reading("read the last run of", group.name(), it)),
             }

@@ -90,7 +90,7 @@ impl RunLog {
     ) -> Result<(), Error> {
         self.update(self.token_of(leadership)?, |_, updates| {
             updates.extend(last_due.map(|due| fields::LAST_DUE.set(due)));
-            updates.extend(announce(next_due));
+            updates.extend(next_due_updates(next_due));
             Ok(())
         })
     }
@@ -118,7 +118,8 @@ impl RunLog {
                 fields::LAST_RUN.set(run.clone()),
                 fields::run(number).set(run.clone()),
                 fields::LAST_SUCCESS.set(record.last_success()),
-                fields::RUN_SEEN.set(record.text(fields::RUN).unwrap_or_default().to_owned()),
+                fields::PERIODIC_RUN_SEEN
+                    .set(record.text(fields::PERIODIC_RUN).unwrap_or_default().to_owned()),
             ]);
             if due.is_none() {
                 updates.push(fields::ANNOUNCED.set(record.job_state().announced));
@@ -275,8 +276,11 @@ impl EndedRun<'_> {
             updates.push(fields::LAST_SUCCESS.set(ended_at));
             // So that `once_per` on another machine does not repeat it.
             if run.due.is_some() {
-                updates.extend([fields::RUN.set(run.started_at), fields::RUN_BY.set(run.instance.clone())]);
-                updates.push(fields::RUN_SEEN.set(run.started_at.encode()));
+                updates.extend([
+                    fields::PERIODIC_RUN.set(run.started_at),
+                    fields::PERIODIC_RUN_BY.set(run.instance.clone()),
+                ]);
+                updates.push(fields::PERIODIC_RUN_SEEN.set(run.started_at.encode()));
             }
         }
     }
@@ -303,6 +307,6 @@ pub(super) fn new_run(record: &RawRecord, number: u64, due: Option<SystemTime>) 
     }
 }
 
-pub(super) fn announce(next_due: Option<SystemTime>) -> [Update; 2] {
+pub(super) fn next_due_updates(next_due: Option<SystemTime>) -> [Update; 2] {
     [fields::NEXT_DUE.set(next_due), fields::ANNOUNCED.set(next_due)]
 }

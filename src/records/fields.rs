@@ -1,4 +1,4 @@
-//! Every field of a record, with its type. To add a field, declare it here: that also makes every read fetch it.
+//! The fields of a record that Rust code reads, with their types. A field that is declared here is fetched with its list.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -41,10 +41,10 @@ fields! { of_group:
     /// Counts the writes, so that one that arrives late is refused. A crontab's record has it too.
     REVISION: u64 = "revision",
     /// When the last completed run of `once_per` was requested.
-    RUN: SystemTime = "run",
-    RUN_BY: String = "run_by",
+    PERIODIC_RUN: SystemTime = "run",
+    PERIODIC_RUN_BY: String = "run_by",
     /// The text of `run` that `last_success` takes into account.
-    RUN_SEEN: String = "run_seen",
+    PERIODIC_RUN_SEEN: String = "run_seen",
     RUNS: u64 = "runs",
     LAST_RUN: RunRecord = "last_run",
     LAST_OUTPUT: Output = "last_output",
@@ -83,7 +83,7 @@ fields! { of_catalog:
 
 /// It begins with the number of its run, since older versions overwrite only the run.
 pub(super) type Output = (u64, String);
-/// Names the last run, so the field counts only until the next one starts.
+/// The start time of the run that the field refers to. The field is ignored once a later run has started.
 type RunStart = SystemTime;
 
 pub(crate) fn term(number: u64) -> Field<TermRecord> {

@@ -214,7 +214,11 @@ fn read_job(
     if !has_job(&own)
         && let Some(names) = names_of_job(session, crontab, name)
     {
-        let leases: Vec<String> = names.iter().map(|entry| lease(&entry.line.name)).collect();
+        let leases: Vec<String> = names
+            .iter()
+            .filter(|entry| entry.line.name != name)
+            .map(|entry| lease(&entry.line.name))
+            .collect();
         for (record, lease) in session.read(&leases, fields, false).into_iter().zip(leases) {
             if let Some(record) = record.ok().filter(has_job) {
                 return Some((lease, record));

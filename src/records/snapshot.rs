@@ -118,8 +118,11 @@ impl RawRecord {
         let holder = self.holder.as_deref().filter(|holder| !holder.starts_with(PARKED_PREFIX));
         let metadata = self.get(fields::METADATA).filter(|_| self.text(fields::METADATA_BY) == holder);
         let leader = holder.map(|id| Leader { id: shortened(id).to_string(), token, metadata });
-        let is_job =
-            self.text(fields::RUNS).or(self.text(fields::NEXT_DUE)).or(self.text(fields::RUN)).is_some();
+        let is_job = self
+            .text(fields::RUNS)
+            .or(self.text(fields::NEXT_DUE))
+            .or(self.text(fields::PERIODIC_RUN))
+            .is_some();
         let kind = match self.text(fields::KIND).and_then(GroupKind::parse) {
             Some(GroupKind::Election) | None if is_job => Some(GroupKind::Job),
             kind => kind,
@@ -215,9 +218,9 @@ impl RawRecord {
     /// success unless the run is in the log, which knows whether it failed and was merely marked as done. The start
     /// of the next run stores this result, and notes in `run_seen` that it has.
     pub(crate) fn last_success(&self) -> Option<SystemTime> {
-        let is_logged = self.text(fields::RUN) == self.text(fields::RUN_SEEN)
-            || self.last_run().is_some_and(|run| Some(&*run.instance) == self.text(fields::RUN_BY));
-        self.get(fields::LAST_SUCCESS).max(self.get(fields::RUN).filter(|_| !is_logged))
+        let is_logged = self.text(fields::PERIODIC_RUN) == self.text(fields::PERIODIC_RUN_SEEN)
+            || self.last_run().is_some_and(|run| Some(&*run.instance) == self.text(fields::PERIODIC_RUN_BY));
+        self.get(fields::LAST_SUCCESS).max(self.get(fields::PERIODIC_RUN).filter(|_| !is_logged))
     }
 
     fn latest_term(&self) -> Option<TermRecord> {

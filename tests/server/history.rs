@@ -307,3 +307,27 @@ fn periodic_work_that_ends_in_a_short_outage_is_recorded_as_a_success() {
     });
     assert_eq!(outcomes(&open(&server.url())), [RunOutcome::Succeeded]);
 }
+
+#[test]
+fn a_periodic_run_is_recorded_even_while_replies_are_lost() {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    let [run, other] =
+        [proxy.url(), server.url()].map(|url| PeriodicRun::request(&url, "job", LONG).expect("an answer"));
+    let elector = Elector::builder(server.url(), "job").ttl(LONG).start().expect("it starts");
+    let leadership = elector.wait_for_leadership(CAP).expect("it is alone");
+    proxy.hold_replies();
+    let recording = std::thread::spawn(move || run.record(&leadership));
+    let past = eventually(CAP, || other.past_run().expect("an answer").ok_or("no run"));
+    assert_eq!(past.by, elector.id());
+    elector.stop().expect("it stops");
+    assert_eq!(recording.join().expect("no panic").expect_err("no reply").kind(), ErrorKind::NotLeading);
+}
+
+#[test]
+fn a_periodic_run_needs_the_clock_of_the_server() {
+    let server = Server::start();
+    let store = as_user(&server, &["~*", "+@all", "-time"]);
+    let error = PeriodicRun::request(&store, "job", LONG).expect_err("it has no time");
+    assert!(error.kind() == ErrorKind::Permanent && error.to_string().contains("+time"), "{error}");
+}

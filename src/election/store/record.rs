@@ -49,6 +49,16 @@ pub trait RecordSession: Send {
         fields: &[(String, String)],
     ) -> Result<bool, CallError>;
 
+    /// Sets a field, and another to the holder's id, if this token's term has the lease. Returns whether it did. It needs no
+    /// read, so it takes effect even while replies are lost.
+    fn write_as_holder(
+        &mut self,
+        lease: &str,
+        token: u64,
+        field: &(String, String),
+        holder_field: &str,
+    ) -> Result<bool, CallError>;
+
     /// Sets fields, whoever leads.
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError>;
 
@@ -56,6 +66,7 @@ pub trait RecordSession: Send {
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
 
     /// Deletes a record except for its token, unless it is in use. Returns whether it did, which only a server does.
+    #[cfg(feature = "runner")]
     fn forget(&mut self, _lease: &str) -> Result<bool, CallError> {
         Ok(false)
     }

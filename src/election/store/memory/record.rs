@@ -1,6 +1,7 @@
 //! Records in the embedded store, in the same format as on a server.
 
 use std::collections::HashMap;
+use std::time::UNIX_EPOCH;
 
 use super::{MemoryConnection, MemoryState, MemoryStore};
 use crate::election::model::{Action, Answer, Group, LeaseOperation};
@@ -64,8 +65,12 @@ impl MemoryRecordSession {
 }
 
 impl RecordSession for MemoryRecordSession {
-    fn read(&mut self, leases: &[String], _: &[String], _: bool) -> Vec<Result<RawRecord, CallError>> {
-        leases.iter().map(|lease| self.with_state(|state| read(state, lease))).collect()
+    fn read(&mut self, leases: &[String], names: &[String], _: bool) -> Vec<Result<RawRecord, CallError>> {
+        let only_named = |mut record: RawRecord| {
+            record.fields.retain(|name, _| names.contains(name));
+            record
+        };
+        leases.iter().map(|lease| self.with_state(|state| read(state, lease)).map(only_named)).collect()
     }
 
     fn write(
@@ -84,6 +89,23 @@ impl RecordSession for MemoryRecordSession {
                 stored.extend(fields.iter().cloned());
             }
             is_current
+        })
+    }
+
+    fn write_as_holder(
+        &mut self,
+        lease: &str,
+        token: u64,
+        field: &(String, String),
+        holder_field: &str,
+    ) -> Result<bool, CallError> {
+        self.with_state(|state| {
+            let record = read(state, lease);
+            let is_latest = record.fields.get("token") == Some(&token.to_string());
+            let holder = record.holder.filter(|it| is_latest && record.fields.get("holder") == Some(it));
+            let Some((holder, stored)) = holder.zip(state.records.0.get_mut(lease)) else { return false };
+            stored.extend([field.clone(), (holder_field.to_owned(), holder)]);
+            true
         })
     }
 
@@ -121,5 +143,6 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
         fields.extend([("token".into(), term.token.to_string()), ("holder".into(), term.holder.to_string())]);
     }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
-    RawRecord { time: None, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
+    let time = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).ok();
+    RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

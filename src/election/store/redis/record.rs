@@ -14,6 +14,8 @@ use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Re
 
 const READ: &str = script!("read_record.lua");
 const WRITE: &str = script!("write_record.lua");
+const WRITE_AS_HOLDER: &str = script!("write_as_holder.lua");
+#[cfg(feature = "runner")]
 const FORGET: &str = script!("forget.lua");
 
 const LEASE_PREFIX: &str = "taskrunner:leader:";
@@ -93,6 +95,16 @@ impl RecordSession for RedisRecords {
         self.call(lease, script(WRITE, lease).arg(token).arg(revision).arg(fields))
     }
 
+    fn write_as_holder(
+        &mut self,
+        lease: &str,
+        token: u64,
+        field: &(String, String),
+        holder_field: &str,
+    ) -> Result<bool, CallError> {
+        self.call(lease, script(WRITE_AS_HOLDER, lease).arg(token).arg(field).arg(holder_field))
+    }
+
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
         self.call(lease, cmd("HSET").arg(term_key(lease)).arg(fields))
     }
@@ -102,6 +114,7 @@ impl RecordSession for RedisRecords {
         Ok(rows.find_map(|row| row.first()?.clone().filter(|_| row.last() != Some(&Some("1".to_owned())))))
     }
 
+    #[cfg(feature = "runner")]
     fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
         let mut keys = vec![lease.to_owned(), term_key(lease)];
         keys.extend(shard_records(lease).into_iter().filter(|_| !lease.starts_with('{')));

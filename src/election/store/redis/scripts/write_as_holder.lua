@@ -1,0 +1,17 @@
+-- Sets a field of the term key, and another to the holder's id, if the term with this token still has the lease.
+-- KEYS: lease, term.
+-- ARGV: token, the field and its value, the field for the holder.
+-- Returns 1, or 0 if that term has ended.
+--#include "includes/check_write.lua"
+
+local lease, term_key = unpack(KEYS)
+local token, field, value, holder_field = unpack(ARGV)
+
+local refused = check_write(term_key)
+if refused then return refused end
+
+local holder = redis.call('GET', lease)
+local term = redis.call('HMGET', term_key, 'token', 'holder')
+if not holder or term[1] ~= token or term[2] ~= holder then return 0 end
+redis.call('HSET', term_key, field, value, holder_field, holder)
+return 1
