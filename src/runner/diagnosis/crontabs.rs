@@ -78,12 +78,12 @@ fn missing_jobs(
                 "The machines with the newest crontab are gone, and the others lack {}.",
                 names(missing)
             ))
-            .advice("Copy that file to the others, and reload. To remove those jobs instead, only reload."),
+            .advice("Copy that file to the others, and reload. To remove those jobs instead, reload without copying."),
     )
 }
 
 fn names(jobs: &[&CatalogEntry]) -> String {
-    excerpt(&Vec::from_iter(jobs.iter().map(|job| &*job.line.name)).join(", "), 100)
+    excerpt(&Vec::from_iter(jobs.iter().map(|job| format!("{:?}", job.line.name))).join(", "), 100)
 }
 
 fn failing_machine(group: &GroupSnapshot, crontab: &CrontabRecord, id: &str) -> Problem {

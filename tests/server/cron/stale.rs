@@ -45,13 +45,34 @@ fn a_start_with_a_restored_file_is_a_rollback() {
 }
 
 #[test]
-fn replacing_all_machines_with_older_ones_is_a_rollback() {
-    let (fleet, new) = edited();
-    let _old = start(&fleet, "old");
-    wait_for_critical(&fleet, &[STALE]);
+fn it_takes_a_start_after_the_newest_file_has_stopped_to_roll_back_to_an_untouched_one() {
+    let (fleet, mut new) = edited();
+    let mut old = start(&fleet, "old");
     new.signal(Signal::TERM);
+    new.wait();
+    // The run shows that it has read the record since.
+    fleet.exits(&["job", "run", "--group", "shop/old"], 0);
+    old.prints("old: runs old");
+    wait_for_critical(&fleet, &[STALE, MISSING]);
+    old.signal(Signal::TERM);
+    old.wait();
+    let _old = start(&fleet, "old");
     wait_for_critical(&fleet, &[]);
-    fleet.wait_for_leader("shop/old", "old");
+}
+
+#[test]
+fn a_stale_machine_leaves_an_edited_job_to_the_others() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    job.fleet.write("old", &job.fleet.read("crontab").replace("job.sh", "old.sh"));
+    let file = fs::File::open(job.fleet.dir.path().join("old")).expect("a file");
+    file.set_modified(SystemTime::now() - Duration::from_secs(3600)).expect("it is ours");
+    job.lead(&["--ttl", "2s"]).kill();
+    let _old = Process::capture(
+        &mut job.fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", "old", "old"]),
+    );
+    job.fleet.wait_for_leader(job.group, "old");
+    let _second = job.start("second", &[]);
+    job.fleet.wait_for_leader(job.group, "second");
 }
 
 /// The machine `old` has stopped, and `new` has started with another file.

@@ -52,16 +52,16 @@ pub(crate) fn run(options: &CronOptions, out: &mut impl Write) -> Result<ExitCod
 
 /// Returns the signal that has stopped it.
 fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i32, CliError> {
+    // A handler undoes `nohup`, under which no reload would arrive. It also keeps an early reload from ending this process.
+    signal_hook::flag::register(SIGHUP, Arc::default())
+        .map_err(|error| io_error("cannot listen for signals", &error))?;
     let mut file = CrontabFile::new(options, Arc::clone(&keepers));
     let crontab = file.load()?;
     if options.lease.http.is_some() {
         return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
     }
     let (store, failed) = (options.server.store()?, |error| election_error(&error));
-    // A handler undoes `nohup`, under which no reload would arrive.
-    let signals = signal_hook::flag::register(SIGHUP, Arc::default())
-        .and_then(|_| Signals::listen())
-        .map_err(|error| io_error("cannot listen for signals", &error))?;
+    let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let (sender, events) = unbounded();
     let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
     // The callback only notifies: a run holds its lease with a guard.

@@ -1,5 +1,6 @@
 //! Loading the crontab while jobs may be running, and noticing an edit that nobody has loaded.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::run::children::Keepers;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const CHECK_EVERY: Duration = Duration::from_secs(3);
+const YEAR_2000: i64 = 946_684_800;
 
 pub(super) struct CrontabFile<'a> {
     options: &'a CronOptions,
@@ -54,17 +56,22 @@ impl<'a> CrontabFile<'a> {
     }
 }
 
-/// When the file was put in its place. A rollback may keep its modification time, or only switch a link on its path.
+/// When the file was modified, or a link on its path was switched.
 fn changed_at(path: &Path) -> Option<SystemTime> {
     let links = path.ancestors().filter_map(|it| it.symlink_metadata().ok()).filter(|it| it.is_symlink());
-    let (seconds, nanos) = links.chain(path.metadata()).map(|it| (it.ctime(), it.ctime_nsec())).max()?;
+    let time = |it: Metadata| match it.mtime() < YEAR_2000 {
+        // A reproducible build gives every version the same early date.
+        true => (it.ctime(), it.ctime_nsec()),
+        false => (it.mtime(), it.mtime_nsec()),
+    };
+    let (seconds, nanos) = links.chain(path.metadata()).map(time).max()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
 }
 
-/// It takes two looks in a row, so that a deploy has time to reload.
+/// It takes two checks in a row, so that a deploy has time to reload.
 fn report_edit(path: &Path, loaded: &[u8], replaced: &Receiver<()>) {
     let mut was_edited = false;
-    while replaced.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+    while replaced.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
         // A pipe can be read only once.
         let is_edited = path.is_file() && read_file(path).is_ok_and(|bytes| bytes != loaded);
         if is_edited && was_edited {

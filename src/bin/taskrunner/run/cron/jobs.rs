@@ -54,8 +54,8 @@ pub(super) struct Jobs<'a> {
     pending: Option<Crontab>,
     /// Once this machine is stopping, when all runs must have ended.
     finish_by: Option<Duration>,
-    /// Whether jobs fail only here. This machine then takes only those that no other does.
-    is_failing: bool,
+    /// Whether this machine is failing or stale, and so takes only the jobs that no other does.
+    is_last_resort: bool,
     failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
@@ -107,7 +107,7 @@ impl<'a> Jobs<'a> {
             register,
             pending,
             finish_by: None,
-            is_failing: false,
+            is_last_resort: false,
             failed_polls,
             max_running,
             poll_at,
@@ -284,13 +284,14 @@ impl<'a> Jobs<'a> {
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
         let since = failing_since(self.slots.values().filter_map(|slot| slot.evidence));
-        let was_failing = std::mem::replace(&mut self.is_failing, since.is_some());
-        let state = match self.is_failing {
+        let state = match since.is_some() {
             _ if self.is_stopping() => MachineState::Stopping,
             true => MachineState::Failing,
             false => MachineState::Running,
         };
         let record = self.register.poll(state, since.and_then(|since| self.failure_at(since)));
+        let was_last_resort = self.is_last_resort;
+        self.is_last_resort = since.is_some() || self.register.is_stale;
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
             Ok(record) => self.follow_catalog(record.now),
@@ -307,7 +308,7 @@ impl<'a> Jobs<'a> {
             .polled
             .zip(polled)
             .is_some_and(|(old, new)| (old.0 - new.0).abs() < CLOCK_TOLERANCE && old.1 == new.1);
-        if !is_same || self.is_failing != was_failing {
+        if !is_same || self.is_last_resort != was_last_resort {
             // A standby has to know of a pause too, in case Redis loses it. The leaders go first.
             for slot in self.slots.values_mut() {
                 let delay = if slot.leadership.is_some() { Duration::ZERO } else { ROUND };
@@ -351,7 +352,7 @@ impl<'a> Jobs<'a> {
         if std::mem::take(&mut slot.is_changed) {
             scheduler.planner.redefine(self.line(job, &slot.listing));
         }
-        let is_last_resort = self.is_stopping() || self.is_failing || scheduler.planner.avoids_job();
+        let is_last_resort = self.is_stopping() || self.is_last_resort || scheduler.planner.avoids_job();
         if slot.is_last_resort.replace(is_last_resort) != Some(is_last_resort) {
             taskrunner::cli::set_last_resort(self.shards, name, is_last_resort);
         }

@@ -34,7 +34,9 @@ fn check_text(job: &CronJob, warn: impl Fn(&str)) {
     let (code, comment) = split_comment(&job.command);
     // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
     let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
-    let is_cut = word.starts_with('+') || word.contains(['=', ':']) || job.input.contains(['>', '|']);
+    let is_cut = word.starts_with('+')
+        || word.contains(['=', ':'])
+        || word.ends_with(|it: char| it.is_ascii_digit() || "-_./".contains(it));
     if is_cut && !job.input.is_empty() && comment.is_empty() {
         warn("as in cron, % ends the command; write \\% for a percent sign");
     }
@@ -69,6 +71,13 @@ fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&st
             "this shell reads &> as & and >, so a failure counts as a success; write >FILE 2>&1, or {USE_BASH}"
         ));
     }
+    if job.not_found.is_none()
+        && let Some(word) = program_after_setup(&code)
+        && !is_program(word.as_ref(), job.env.get("PATH").map(AsRef::as_ref))
+        && (word.contains('/') || !probe.has_builtin(shell, word)?)
+    {
+        warn("the command's program is not an executable file on this machine, so its runs will fail");
+    }
     let is_keyword =
         |word: &&str| ["!", "{", "do", "elif", "else", "if", "then", "until", "while"].contains(word);
     for command in code.split([';', '&', '|', '(']) {
@@ -80,6 +89,17 @@ fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&st
         }
     }
     Ok(())
+}
+
+/// The first word after `cd` and assignments, unless its meaning depends on those or on an expansion.
+fn program_after_setup(code: &str) -> Option<&str> {
+    let commands =
+        code.split("&&").flat_map(|it| it.split(';')).filter(|it| !it.trim_start().starts_with("cd "));
+    let word =
+        commands.flat_map(str::split_whitespace).find(|it| !it.contains('=') || it.contains(['(', '{']))?;
+    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
+    let is_fixed = word.starts_with('/') || !word.contains('/') && !code.contains("PATH=");
+    (is_plain && is_fixed && !BASH_WORDS.contains(&word)).then_some(word)
 }
 
 /// The command and its comment, with quoted text masked.

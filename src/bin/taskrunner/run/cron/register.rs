@@ -27,13 +27,15 @@ pub(super) struct Register<'a> {
     is_catalog_new: bool,
     to_retire: VecDeque<(String, SystemTime)>,
     disagrees: bool,
+    /// Whether this machine has started with a file that the group has replaced.
+    pub(super) is_stale: bool,
 }
 
 impl<'a> Register<'a> {
     pub(super) fn new(log: RunLog, shards: &'a Shards) -> Self {
         let (lines, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
-        let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: Load::Start };
-        Self { log, shards, file, loaded_at, catalog, is_catalog_new, to_retire, disagrees }
+        let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: None };
+        Self { log, shards, file, loaded_at, catalog, is_catalog_new, to_retire, disagrees, is_stale: false }
     }
 
     /// The next successful poll records the file. Comments and the order of the jobs do not count.
@@ -49,7 +51,7 @@ impl<'a> Register<'a> {
             lines: crontab.jobs.iter().map(listed).collect(),
             digest: short_digest(digests.concat().as_bytes()),
             changed_at: crontab.changed_at.unwrap_or_else(SystemTime::now),
-            load,
+            load: Some(load),
         };
         (self.loaded_at, self.is_catalog_new) = (None, true);
     }
@@ -76,8 +78,10 @@ impl<'a> Register<'a> {
             }
         }
         let is_heartbeat_due = self.renew_entry(&mut record, state);
-        record.failures.retain(|it| it.machine != self.shards.id());
-        record.failures.extend(failure);
+        if let Some(failure) = failure {
+            record.failures.retain(|it| it.machine != failure.machine);
+            record.failures.push(failure);
+        }
         let all_agree = record.machines.iter().all(|machine| machine.file == self.file.digest);
         if state == MachineState::Stopping && self.loaded_at.is_some() {
             self.record_stop(&mut record, is_heartbeat_due)?;
@@ -118,16 +122,18 @@ impl<'a> Register<'a> {
             (record.edition, record.catalog) = (Some(edition), Some(catalog.0.clone()));
             self.log.write_crontab(record)?;
             self.note(record, catalog);
-        } else if file.load == Load::Start && self.loaded_at.is_none() {
+        }
+        self.is_stale = !record.is_newest(&file.digest) && (self.is_stale || self.loaded_at.is_none());
+        if self.is_stale && self.loaded_at.is_none() {
             report(
-                "this crontab is stale, because the group has loaded a newer one; unless this is a rollback, copy that here and reload",
+                "this crontab is stale: copy the group's newer file here and reload; to roll back, reload this one",
             );
         }
         self.file = file;
         Ok(is_changed)
     }
 
-    /// The last machine with the newest file lets an older one replace it, as in a rollback to an earlier image.
+    /// The last machine with the newest file lets the next start replace it, as in a rollback by restarts.
     fn record_stop(&self, record: &mut CrontabRecord, is_heartbeat_due: bool) -> Result<(), Error> {
         let mut staying = record.machines.iter().filter(|it| it.state != MachineState::Stopping);
         let is_last = record.is_newest(&self.file.digest) && staying.all(|it| it.file != self.file.digest);

@@ -16,18 +16,20 @@ pub(super) fn mask_quoted(command: &str) -> String {
     command.chars().map(mask).collect()
 }
 
-/// Drops a final `&` that puts the whole line in the background, so that the command's own exit status counts.
+/// Drops a final `&` that puts all of the work in the background, so that the command's own exit status counts.
 pub(super) fn in_foreground(command: &str) -> &str {
     let Some(rest) = command.trim_end().strip_suffix('&').filter(|rest| !rest.ends_with(['&', '\\'])) else {
         return command;
     };
-    let plain =
-        ["&&", ">&", "<&", "&>", "|&"].iter().fold(mask_quoted(rest), |text, it| text.replace(it, " "));
-    let mut depth = 0;
-    for char in plain.chars() {
+    let plain = [">&", "<&", "&>", "|&"]
+        .iter()
+        .fold(mask_quoted(rest).replace("&&", "\n"), |text, it| text.replace(it, " "));
+    let (mut depth, mut start) = (0, 0);
+    for (at, char) in plain.char_indices() {
         match char {
             '(' | '{' => depth += 1,
             ')' | '}' => depth -= 1,
+            ';' if depth == 0 && plain[start..at].split('\n').all(is_setup) => start = at + 1,
             ';' | '&' if depth == 0 => return command,
             _ => {}
         }
@@ -35,16 +37,27 @@ pub(super) fn in_foreground(command: &str) -> &str {
     rest
 }
 
+/// Whether a command only prepares for the next one.
+fn is_setup(command: &str) -> bool {
+    let program = command.split_whitespace().find(|word| !word.contains('='));
+    program.is_none_or(|it| [".", "cd", "export", "set", "sleep", "source", "ulimit", "umask"].contains(&it))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_final_ampersand_is_dropped_only_if_it_applies_to_the_whole_line() {
-        for line in ["cd /srv && job >log 2>&1", "(a; b)", r#"psql -c "a; \"b;" ';' \;"#] {
+    fn a_final_ampersand_is_dropped_only_if_it_applies_to_all_of_the_work() {
+        for line in [
+            "cd /srv && job >log 2>&1",
+            "(a; b)",
+            "cd /srv; A=1; . ./env; job",
+            r#"psql -c "a; \"b;" ';' \;"#,
+        ] {
             assert_eq!(in_foreground(&format!("{line}& ")), line);
         }
-        for line in ["work; sleep 60 &", "a & b &", "a '(' ; b &", r"echo \&"] {
+        for line in ["work; sleep 60 &", "a & b &", "cd / && a; b &", "a '(' ; b &", r"echo \&"] {
             assert_eq!(in_foreground(line), line);
         }
     }

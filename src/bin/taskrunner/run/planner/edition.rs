@@ -13,16 +13,14 @@ pub(crate) struct LoadedFile {
     pub(crate) digest: String,
     /// By the clock of Redis.
     pub(crate) changed_at: SystemTime,
-    pub(crate) load: Load,
+    /// Why it was loaded, until it has been compared with the group's file.
+    pub(crate) load: Option<Load>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// It stays in this state for as long as the group has a newer file.
     Start,
     Reload,
-    /// It is or was the newest.
-    Recorded,
 }
 
 impl LoadedFile {
@@ -39,18 +37,15 @@ impl LoadedFile {
         // A stored time is less precise than ours.
         let is_newer = theirs.is_none_or(|at| self.changed_at >= at + Duration::from_micros(1));
         let is_same = edition.is_some_and(|it| it.file == self.digest);
-        let replaces = match self.load {
+        let replaces = match self.load.take() {
             // Once the machines with the newest file have stopped, it still takes a load to remove their jobs.
-            Load::Recorded => is_newer && (is_same || theirs.is_some() || edition.is_none()),
+            None => is_newer && (is_same || theirs.is_some() || edition.is_none()),
             // With `--commands-differ`, an edited command leaves the digest as it was.
             _ if is_same && catalog.is_some_and(|it| it.has_file(&self.lines)) => is_newer,
             // A name must be in the catalog before it runs, since it may be another name of a running job.
-            Load::Start if !is_same && !is_newer && catalog.is_some_and(|it| it.has_names(&self.lines)) => {
-                return None;
-            }
-            Load::Start | Load::Reload => true,
+            Some(Load::Start) => is_same || is_newer || !catalog.is_some_and(|it| it.has_names(&self.lines)),
+            Some(Load::Reload) => true,
         };
-        self.load = Load::Recorded;
         if !replaces {
             return None;
         }

@@ -58,6 +58,7 @@ pub(super) struct World {
     /// The file that was deployed last, of those that a machine has loaded, and when.
     newest: (File, SystemTime),
     deployed_at: [SystemTime; MACHINES],
+    loaded: [Option<LoadedFile>; MACHINES],
     loaded_at: [SystemTime; MACHINES],
     files: [File; MACHINES],
     is_alive: [bool; MACHINES],
@@ -112,6 +113,7 @@ impl World {
             edition: Some(Edition { file: format!("{file:?}"), recorded_at: now, changed_at: Some(now) }),
             newest: (file, now),
             deployed_at: [now; MACHINES],
+            loaded: Default::default(),
             loaded_at: [now; MACHINES],
             files: [file; MACHINES],
             is_alive: [true; MACHINES],
@@ -142,6 +144,7 @@ impl World {
                     }
                 }
                 Event::Visit(machine) => {
+                    self.poll(machine);
                     self.name_on(machine).into_iter().for_each(|name| self.visit((machine, name)));
                 }
                 Event::Minutes(minutes) => self.pass(Duration::from_secs(60 * minutes)),
@@ -186,12 +189,19 @@ impl World {
             // The group has never seen this file, so it has not replaced it.
             self.newest = (file, self.now);
         }
-        let mut loaded = LoadedFile { lines: file.listed(), digest: format!("{file:?}"), changed_at, load };
-        if let Some((edition, catalog)) = loaded.compare(self.edition.as_ref(), Some(&self.catalog), self.now)
+        let (lines, digest) = (file.listed(), format!("{file:?}"));
+        self.loaded[machine] = Some(LoadedFile { lines, digest, changed_at, load: Some(load) });
+        self.loaded_at[machine] = self.now;
+        self.poll(machine);
+    }
+
+    fn poll(&mut self, machine: usize) {
+        if let Some(file) = self.loaded[machine].as_mut().filter(|_| self.is_alive[machine])
+            && let Some((edition, catalog)) =
+                file.compare(self.edition.as_ref(), Some(&self.catalog), self.now)
         {
             (self.edition, self.catalog) = (Some(edition), catalog);
         }
-        self.loaded_at[machine] = self.now;
     }
 
     /// A job in the newest file is on a machine or reported, and a job outside it is on none or reported.
