@@ -326,7 +326,10 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
         let text: String = format!(
             "nobody can lead group {name}: --strict {configured} allows at most {most} replicas, and finds {attached}"
         );
-        let advice: String = format!("detach {}, or use --strict {attached}", attached - most);
+        let advice: String = format!(
+            "detach {}, or use --strict {attached} (a replica that has reconnected can count twice until repl-timeout)",
+            attached - most
+        );
         return Some(Finding::problem("quorum", text, advice));
     }
     let replicas: u32 = configured.max(counted.unwrap_or(0));

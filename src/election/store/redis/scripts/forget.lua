@@ -1,5 +1,5 @@
 -- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token,
--- and the longest ttl of strict mode.
+-- and the longest ttl and the counted replicas of strict mode.
 -- KEYS: lease, term; for a group, also its membership record and its roster.
 -- Returns 1, or 0 if it is in use.
 --#include "includes/check_write.lua"
@@ -10,10 +10,11 @@ local refused = check_write(term_key)
 if refused then return refused end
 if redis.call('GET', lease) or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
 
-local token, longest = unpack(redis.call('HMGET', term_key, 'token', 'longest'))
+local token, longest, counted = unpack(redis.call('HMGET', term_key, 'token', 'longest', 'counted'))
 local function keep()
   if token then redis.call('HSET', term_key, 'token', token) end
   if longest then redis.call('HSET', term_key, 'longest', longest) end
+  if counted then redis.call('HSET', term_key, 'counted', counted) end
 end
 -- A user who may not write them back has to fail before the deletion.
 keep()

@@ -6,5 +6,7 @@
 local lease, term_key = unpack(KEYS)
 
 local holder = redis.call('GET', lease)
-if not holder or unconfirmed_token(term_key, holder) then return {'vacant'} end
+if not holder then return {'vacant'} end
+-- It reads as a lease that is parked for a moment, so that the caller soon looks again.
+if unconfirmed_token(term_key, holder) then return {'held', 'hold/', 50, ''} end
 return held(lease, term_key, holder)

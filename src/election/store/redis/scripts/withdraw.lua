@@ -16,10 +16,11 @@ if holder and (holder ~= id or term[1] ~= token) then return held(lease, term_ke
 
 redis.call('DEL', lease)
 if term[1] == token and term[2] == id then
-  -- Every release knows that a holder with this prefix had no term.
+  -- All versions treat a holder with this prefix as one without a term.
   redis.call('HSET', term_key, 'holder', 'hold/' .. id, 'until', '0')
-  if tonumber(term[3]) then
-    redis.call('HDEL', term_key, 'term:' .. term[3] % 50)
+  local field = 'term:' .. (tonumber(term[3]) or 0) % 50
+  if (redis.call('HMGET', term_key, field)[1] or ''):match('^%d+') == token then
+    redis.call('HDEL', term_key, field)
     redis.call('HSET', term_key, 'terms', term[3] - 1)
   end
 end

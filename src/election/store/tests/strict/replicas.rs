@@ -31,6 +31,16 @@ fn a_backup_costs_neither_the_term_nor_the_quorum() {
         replicas.iter().take(1).for_each(Server::freeze);
         a.keeps_term(token);
         assert_eq!(problems(&store(&server.url()), &a.group), [""; 0]);
+
+        // The backup gets its snapshot.
+        server.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+        wait_until(|| !server.command(&["INFO", "replication"]).text().contains("wait_bgsave"));
+        drop(backup);
+        wait_until(|| lists_replicas(&server, REPLICAS));
+        a.keeps_term(token);
+        // A handover right after it parks the lease once.
+        expect_answer(a.release(token), Answer::Released);
+        a.win_at_once(&server);
     }
     case::<0>();
     case::<2>();
@@ -54,6 +64,12 @@ fn replicas_that_share_an_address_count_separately() {
     drop((promoted, moved));
     let error = a.renew(token).expect_err("the other two servers could have a leader");
     assert!(error.to_string().contains("2 of the 3 replicas"), "{error}");
+
+    // `problems` may advise forgetting a group without a leader.
+    a.end(&server);
+    let forget = crate::lua::lua!("election/store/redis/scripts/forget.lua");
+    assert_eq!(server.command(&["EVAL", forget, "2", a.group.lease(), a.group.term()]).int(), 1);
+    assert!(expect_refused(a.acquire_above(0), ErrorClass::Transient).contains("2 of the 3 replicas"));
 }
 
 #[test]
@@ -88,7 +104,8 @@ fn each_kind_of_connection_in_info_counts_as_it_should() {
     let server = Server::start();
     for (case, lines, count) in [
         ("a slot migration of Redis 8", &[][..], 0),
-        ("the end of a backup of Redis 6.2", &["ip=::1,port=0,state=online,offset=0,lag=0"], 0),
+        ("a backup", &["ip=::1,port=0,state=send_bulk,offset=0,lag=0"], 0),
+        ("a replica without REPLCONF", &["ip=::1,port=0,state=online,offset=0,lag=0"], 1),
         ("a replica without a port", &["ip=::1,port=0,state=online,offset=37,lag=0"], 1),
         ("a hosted server's replica", &["ip=0.0.0.0,port=0,state=online,offset=0,lag=0"], 1),
         ("the start of a sync", &[RDB], 1),

@@ -18,7 +18,7 @@ local function read_data_set(replicas)
       .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number'
     if addresses > most then return redis.error_reply('INVALID ' .. problem) end
     -- This error is transient, because the server drops a dead connection after its repl-timeout.
-    return redis.error_reply('ERR ' .. problem .. ' (some share an address, so one may only have reconnected)')
+    return redis.error_reply('ERR ' .. problem .. ' (some share an address or have none, so this may pass)')
   end
   local syncs = replicas ~= '0' and string.match(redis.call('INFO', 'stats'), '\nsync_full(:[1-9]%d*)')
   return id .. (syncs or ''), count

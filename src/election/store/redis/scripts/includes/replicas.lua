@@ -7,10 +7,12 @@ local function list_replicas(info)
   local replicas, main_channels, rdb_channels = 0, 0, 0
   local is_listed, addresses = {}, 0
   for line in string.gmatch(info, '\nslave%d+:([^\r\n]*)') do
-    -- A client without a port cannot be promoted, and one without an offset has confirmed no write. A hosted server
-    -- may list a real replica that way, but then with a blank address.
-    local is_backup = line:find(',port=0,') and line:find(',offset=0,') and not line:find('ip=0.0.0.0,', 1, true)
-    if not is_backup and not line:find('state=rdb_transmitted') then
+    -- A backup has no port and confirms no write.
+    if line:find(',port=0,') and line:find(',offset=0,') then
+      -- It leaves once it has the snapshot. A client that stays may be a replica without the right to REPLCONF, or that
+      -- of a hosted server.
+      if line:find('state=online') then replicas = replicas + 1 end
+    elseif not line:find('state=rdb_transmitted') then
       if line:find('type=rdb%-channel') then
         rdb_channels = rdb_channels + 1
       elseif line:find('type=main%-channel') then
