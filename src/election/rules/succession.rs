@@ -27,7 +27,8 @@ pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
 pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
 /// When an instance that has given way tries again. `attempt.lua` has the same number.
 pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
-/// The longest pause of a listener that reconnects, after which its instance tries at once. `standbys.lua` has the same number.
+/// How long higher priorities get to return after an outage: the longest pause of a listener that reconnects.
+/// `standbys.lua` has the same number.
 pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_secs(5);
 /// `terms.lua` has the same three numbers.
 pub(crate) const UNSTABLE_TERMS: usize = 5;

@@ -53,11 +53,11 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     }
     let summary = format!("Group {} keeps changing its leader", group.name());
     let cause = format!(
-        "At least {} terms in a row crashed, failed or lasted less than a minute, so any priorities are ignored.",
+        "At least {} terms in a row crashed, failed or lasted less than a minute. If the group has priorities, they are ignored meanwhile.",
         terms.count
     );
-    let advice =
-        "Look for instances that exit and are restarted. A term that lasts clears this. See who has led:";
+    let advice = "Look for instances that exit and are restarted; a program that is meant to be short should use once_per. \
+         A term that lasts clears this. See who has led:";
     let problem = Problem::warning(ProblemKind::Failing, summary).since(terms.first).cause(cause);
     Some(problem.advice(advice).command(jobs::command("history", group)))
 }

@@ -52,7 +52,7 @@ impl StoredStandbys {
         self.is_ranked |= leader.rank != Rank::DEFAULT;
         self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
         (self.requested, self.reserved_at) = (None, None);
-        self.terms.begin(leader.id.clone(), leader.rank, leader.seen);
+        self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
     }
 
     pub(super) fn wake_successor(&self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {
@@ -117,7 +117,7 @@ impl StoredStandbys {
         let chance =
             |id: &InstanceId| BuildHasherDefault::<DefaultHasher>::new().hash_one((id.as_str(), now));
         ranked.sort_by_key(|it| Reverse((self.is_requested(it), it.rank, chance(&it.id))));
-        (self.requested.is_some() || !self.terms.is_unstable(ranked.len(), now)).then_some(ranked)
+        (self.requested.is_some() || !self.terms.is_unstable(now)).then_some(ranked)
     }
 }
 

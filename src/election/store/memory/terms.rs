@@ -19,14 +19,16 @@ pub(super) struct PastTerm {
     pub(super) leader: InstanceId,
     pub(super) rank: Rank,
     since: Duration,
+    /// How many there were when it began.
+    standbys: usize,
     released_at: Option<Duration>,
     ending: &'static str,
 }
 
 impl PastTerms {
-    pub(super) fn begin(&mut self, leader: InstanceId, rank: Rank, since: Duration) {
+    pub(super) fn begin(&mut self, leader: InstanceId, rank: Rank, since: Duration, standbys: usize) {
         let terms = Arc::make_mut(&mut self.terms);
-        terms.insert(0, PastTerm { leader, rank, since, released_at: None, ending: "open" });
+        terms.insert(0, PastTerm { leader, rank, since, standbys, released_at: None, ending: "open" });
         terms.truncate(KEPT as usize);
     }
 
@@ -46,22 +48,21 @@ impl PastTerms {
         self.terms.first().filter(|term| matches!(term.ending, "open" | "expired" | "lost" | "renew_error"))
     }
 
-    pub(super) fn is_unstable(&self, standbys: usize, now: Duration) -> bool {
-        let last = |count| {
-            self.terms
-                .get(..count)
-                .filter(|terms: &&[PastTerm]| now < terms[count - 1].since + UNSTABLE_PERIOD)
-        };
+    pub(super) fn is_unstable(&self, now: Duration) -> bool {
         let has_failed = |term: &PastTerm| matches!(term.ending, "open" | "lead_ended" | "silent");
         let is_short = |term: &PastTerm| {
             !self.has_runs && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
         };
-        // A deploy stops each instance once: the standbys, the leader, and one that is restarting.
-        let more_than_a_deploy = UNSTABLE_TERMS.max(standbys + 3);
-        last(UNSTABLE_TERMS).is_some_and(|terms| terms.iter().all(has_failed))
-            || last(more_than_a_deploy).is_some_and(|terms| {
-                terms.iter().all(|term| has_failed(term) || is_short(term))
-                    && terms[1..].iter().any(|term| term.rank >= terms[0].rank)
-            })
+        let counts =
+            |term: &&PastTerm| now < term.since + UNSTABLE_PERIOD && (has_failed(term) || is_short(term));
+        let in_a_row = self.terms.iter().take_while(counts).count();
+        let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
+        latest.any(|terms| terms.iter().all(has_failed) || !may_be_deploy(terms))
     }
+}
+
+/// A deploy may raise the priority. It stops each instance once: the standbys, the leader, and one that is restarting.
+fn may_be_deploy(terms: &[PastTerm]) -> bool {
+    terms[1..].iter().all(|term| term.rank < terms[0].rank)
+        || terms.iter().any(|term| terms.len() <= term.standbys + 2)
 }

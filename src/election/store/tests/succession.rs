@@ -91,3 +91,15 @@ fn after_an_outage_an_instance_waits_five_seconds_for_a_higher_priority() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_group_that_shrinks_leader_by_leader_is_not_unstable() {
+    let mut fleet = Fleet::new();
+    fleet.term(0, 8, "stopped");
+    for standby in 0..8 {
+        let token = fleet.attempt(&standby.to_string(), 0, false).expect("the lease is free");
+        assert_eq!(fleet.server.command(&["HGET", fleet.caller.group.term(), "unstable"]), Reply::Nil);
+        expect_answer(fleet.caller.release(token), Answer::Released);
+    }
+}

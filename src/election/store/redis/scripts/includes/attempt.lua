@@ -97,9 +97,8 @@ local function acquire(lease, term_key, caller, park)
 
   clear_lease(lease, ttl)
   -- A damaged record must not stop the election.
-  local _, standbys = pcall(update_standbys, term_key, caller)
-  if standbys then pcall(record_instability, term_key, standbys, digits(now_us)) end
-  pcall(record_term, term_key, caller, digits(token), digits(now_us))
+  local is_counted, standbys = pcall(update_standbys, term_key, caller)
+  pcall(record_term, term_key, caller, digits(token), digits(now_us), is_counted and standbys or 0)
   -- The term is written first, so that a missing right never leaves a lease without a term.
   redis.call('HSET', term_key,
     'token', digits(token), 'holder', id, 'since', digits(now_us), 'ttl', ttl, 'attempt', caller.attempt)

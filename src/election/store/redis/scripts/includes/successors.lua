@@ -24,7 +24,7 @@ local function ranked(term_key, slots, now)
   local found = redis.call('HMGET', term_key, unpack(fields))
   local token, requested = (found[2] or ''):match('^(%d+) (.+)')
   requested = token == found[1] and requested
-  if not requested and unstable_terms(term_key, #standbys, now * 1000) then return end
+  if not requested and unstable_terms(term_key, now * 1000) then return end
   for at, it in ipairs(standbys) do
     local rank, seen, id = (found[at + 2] or ''):match('^(%d+) (%d+) (.+)')
     -- '9' sorts above every rank.

@@ -4,15 +4,16 @@
 --#include "terms.lua"
 
 -- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
-local function record_instability(term_key, standbys, now)
-  local count, since = unstable_terms(term_key, standbys, now)
+local function record_instability(term_key, now)
+  local count, since = unstable_terms(term_key, now)
   if not count then return redis.call('HDEL', term_key, 'unstable') end
   local first = (redis.call('HMGET', term_key, 'unstable')[1] or ''):match(' (%d+)') or since
   redis.call('HSET', term_key, 'unstable', table.concat({count, first, now, digits((now - since) / count)}, ' '))
 end
 
-local function record_term(term_key, caller, token, since)
+local function record_term(term_key, caller, token, since, standbys)
   if caller.kind == 'shards' then return end
+  pcall(record_instability, term_key, since)
   redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
   local last = redis.call('HMGET', term_key, 'terms', 'token', 'since', 'holder')
   local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
@@ -26,7 +27,9 @@ local function record_term(term_key, caller, token, since)
     append(last[2], last[3], '- unknown', last[4])
   end
   append(token, since, '- open', caller.id)
-  if caller.rank ~= DEFAULT_RANK then
-    redis.call('HSET', term_key, 'ranked', 1, 'rank:' .. count % 50, token .. ' ' .. caller.rank)
+  if caller.rank ~= DEFAULT_RANK then redis.call('HSET', term_key, 'ranked', 1) end
+  -- Up to two standbys make no difference to what is unstable.
+  if caller.rank ~= DEFAULT_RANK or standbys > 2 then
+    redis.call('HSET', term_key, 'rank:' .. count % 50, token .. ' ' .. caller.rank .. ' ' .. standbys)
   end
 end
