@@ -4,6 +4,7 @@
 //! all other tasks make progress while the long ones run.
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::process::Stdio;
 use std::time::Duration;
 use std::{env, io};
@@ -46,7 +47,7 @@ fn task() -> Task<Work> {
 fn serve(url: String, host: String) -> TaskResult {
     let (input_open, input_closed) = bounded::<()>(0);
     let run = move |context: &Context, work: Work| -> TaskResult {
-        println!("started {}", context.id());
+        writeln!(io::stdout(), "started {}", context.id())?;
         match work {
             Work::Short => {}
             Work::Long => _ = input_closed.recv(),
@@ -55,7 +56,7 @@ fn serve(url: String, host: String) -> TaskResult {
                 kill_process(getpid(), Signal::KILL)?;
             }
         }
-        println!("finished {}", context.id());
+        writeln!(io::stdout(), "finished {}", context.id())?;
         Ok(())
     };
     let builder = TaskRunner::builder(url, "shop").queue(queue("queue")).host(host).call_limit(CAP);
