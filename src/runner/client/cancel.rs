@@ -10,9 +10,6 @@ use crate::runner::error::ErrorKind;
 use crate::runner::model::{Cancellation, DelayedMessage, Task, TaskLookup, TaskState};
 use crate::runner::store::is_denied;
 
-/// How long each queue is scanned for another task with the same id.
-const LOOKUP_LIMIT: Duration = Duration::from_millis(100);
-
 impl Client {
     /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
     /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
@@ -51,20 +48,22 @@ impl Client {
                 "task {id} was not cancelled: each of the queues {queues:?} has a task with this id; choose one with for_queue()"
             )));
         }
+        let mut outcome = Ok(Cancellation::NotFound);
         for client in holders.into_iter().chain(rest) {
             match client.cancel_in_own_queue(id) {
                 Ok(Cancellation::NotFound) => {}
                 // A producer's ACL may cover only its own queue.
                 Err(error) if is_denied(&error) && client.queue_name() != self.queue_name() => {}
-                outcome => return outcome,
+                Err(error) => outcome = outcome.and(Err(error)),
+                found => return found,
             }
         }
-        Ok(Cancellation::NotFound)
+        outcome
     }
 
-    /// A lookup needs more permissions than a cancellation, so its failure is no error.
+    /// Looks without a scan. A lookup needs more permissions than a cancellation, so its failure is no error.
     fn is_seen_to_hold(&self, id: &str) -> bool {
-        let lookup = self.inspector().task_within(self.queue_name(), id, LOOKUP_LIMIT);
+        let lookup = self.inspector().task_within(self.queue_name(), id, Duration::ZERO);
         matches!(lookup, Ok(TaskLookup::Found(task)) if task.state != TaskState::Dead)
     }
 

@@ -115,12 +115,12 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
     }));
     names.extend((all.len() > NAMED_SUSPECTS).then(|| format!("and {} more", all.len() - NAMED_SUSPECTS)));
     let summary = format!("{} has {} after repeated crashes", queue.subject, counted(all.len(), "suspect"));
-    Problem::critical(ProblemKind::Crashing, summary)
-.since(all.iter().filter_map(|(task, _)| task.since).min())
-.cause(format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", ")))
-.advice(
-            "Any suspect may be healthy, so cancel one only if the end of those instances' logs points to it. A task \
-             that keeps crashing becomes a dead letter by itself.")
+    let cause =
+        format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", "));
+    let advice = "Any suspect may be healthy, so cancel one only if the end of those instances' logs points \
+                  to it. A task that keeps crashing becomes a dead letter by itself.";
+    let since = all.iter().filter_map(|(task, _)| task.since).min();
+    Problem::critical(ProblemKind::Crashing, summary).since(since).cause(cause).advice(advice)
 }
 
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.

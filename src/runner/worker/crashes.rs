@@ -13,7 +13,7 @@ use super::suspects::{Suspect, SuspectStart};
 use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Alibi, Entry, MIN_CRASHES, NextInstance, RetryLimits, suspect_gap};
+use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryLimits, suspect_gap};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Holding, Topic};
 
@@ -23,8 +23,8 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
     if counts.crashes < MIN_CRASHES || counts.attempts < limits.last_attempt() {
         return limits;
     }
-    let is_spared = match queue.store.read_alibi(&mut instance.worker_connection(queue), entry.task_id()) {
-        Ok(alibi) => alibi.spares(&counts),
+    let is_spared = match queue.store.read_crashes(&mut instance.worker_connection(queue), entry.task_id()) {
+        Ok(record) => record.spares(&counts),
         Err(error) => {
             let is_transient = error.kind() != ErrorKind::Permanent;
             instance.report_unless(&instance.exiting, error);
@@ -71,28 +71,33 @@ pub(super) fn take_turn(
     if counts.crashes < MIN_CRASHES || !will_run || instance.go_leader().is_some() {
         return true;
     }
-    let (alibi, gap) =
-        (Alibi::of_company(&counts, limits), suspect_gap(instance.pool.target(), extra_attempts));
-    match instance.suspects.try_start(Suspect::new(queue.index, fetched, alibi), gap) {
+    let (record, gap) =
+        (CrashRecord::of_company(&counts, limits), suspect_gap(instance.pool.target(), extra_attempts));
+    match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
+        SuspectStart::Alone
+            if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue, fetched) =>
+        {
+            save_crashes(instance, queue, fetched, CrashRecord { shared: counts.crashes, excused: 0 });
+        }
         SuspectStart::Alone => {}
         SuspectStart::InCompany => {
-            save_alibi(instance, queue, fetched, alibi);
+            save_crashes(instance, queue, fetched, record);
             instance.queues.iter().for_each(|queue| _ = excuse_suspects(instance, queue));
             // The thread that reclaims also excuses this one, after its gap.
             queue.wakeups.wake(Topic::EntriesReturned);
         }
         SuspectStart::Behind(other, wait) => {
             if let Some(running) = other.fetched() {
-                let alibi = Alibi::of_meeting(&running.entry().counts());
-                save_alibi(instance, &instance.queues[other.queue], &running, alibi);
+                let record = CrashRecord::of_meeting(&running.entry().counts());
+                save_crashes(instance, &instance.queues[other.queue], &running, record);
             }
-            save_alibi(instance, queue, fetched, Alibi::of_meeting(&counts));
+            save_crashes(instance, queue, fetched, CrashRecord::of_meeting(&counts));
             instance.reassign(queue, fetched.clone(), NextInstance::TakesSuspect(wait));
             return false;
         }
     }
     log::warn!(
-        "task {} in queue {:?} starts as a suspect after {} crashes; if this process dies within {gap:?}, it is the likely cause",
+        "task {} in queue {:?} starts as a suspect after {} crashes; the last one to start before the next crash is the likely cause",
         fetched.entry().task_id(),
         queue.store.name,
         counts.crashes,
@@ -100,14 +105,25 @@ pub(super) fn take_turn(
     true
 }
 
+/// Whether its queue has another suspect, which may have caused the crashes so far. One in its batch may have just ended.
+fn has_other_suspect(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
+    let is_other =
+        |index: usize| index != fetched.index && fetched.batch.entry(index).counts().crashes >= MIN_CRASHES;
+    (0..fetched.batch.len()).any(is_other)
+        || !queue
+            .store
+            .pending_suspects(&mut instance.worker_connection(queue))
+            .is_ok_and(|all| all.len() <= 1)
+}
+
 /// Records to which of a queue's suspects a crash would no longer point. Returns the time until the next one is due.
 pub(super) fn excuse_suspects(instance: &Instance, queue: &QueueState) -> Duration {
     let (now, mut next) = (Instant::now(), Instant::NEVER);
     for (due, suspect) in instance.suspects.unexcused(queue.index) {
-        let alibi = suspect.alibi.with_next_crash_excused();
+        let record = suspect.record.with_next_crash_excused();
         if due > now {
             next = next.min(due);
-        } else if suspect.fetched().is_none_or(|fetched| save_alibi(instance, queue, &fetched, alibi)) {
+        } else if suspect.fetched().is_none_or(|fetched| save_crashes(instance, queue, &fetched, record)) {
             instance.suspects.set_excused(&suspect);
         } else {
             break;
@@ -117,9 +133,14 @@ pub(super) fn excuse_suspects(instance: &Instance, queue: &QueueState) -> Durati
 }
 
 /// Returns whether it succeeded.
-fn save_alibi(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry, alibi: Alibi) -> bool {
+fn save_crashes(
+    instance: &Instance,
+    queue: &QueueState,
+    fetched: &FetchedEntry,
+    record: CrashRecord,
+) -> bool {
     let connection = &mut instance.worker_connection(queue);
-    let saved = queue.store.save_alibi(connection, fetched.entry(), &fetched.batch.consumer, alibi);
+    let saved = queue.store.save_crashes(connection, fetched.entry(), &fetched.batch.consumer, record);
     instance.note_records(queue);
     saved.map_err(|error| instance.report_unless(&instance.exiting, error)).is_ok()
 }

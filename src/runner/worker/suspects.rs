@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::runner::model::Alibi;
+use crate::runner::model::CrashRecord;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 
 #[derive(Debug, Default)]
@@ -15,8 +15,8 @@ pub(crate) struct RunningSuspects(Mutex<SuspectList>);
 pub(super) struct Suspect {
     /// The index of its queue.
     pub(super) queue: usize,
-    /// What it gets once it has company.
-    pub(super) alibi: Alibi,
+    /// Saved when another suspect runs beside it.
+    pub(super) record: CrashRecord,
     batch: Weak<EntryBatch>,
     index: usize,
     began: Instant,
@@ -40,9 +40,9 @@ struct SuspectList {
 }
 
 impl Suspect {
-    pub(super) fn new(queue: usize, fetched: &FetchedEntry, alibi: Alibi) -> Self {
+    pub(super) fn new(queue: usize, fetched: &FetchedEntry, record: CrashRecord) -> Self {
         let (batch, index) = (Arc::downgrade(&fetched.batch), fetched.index);
-        Self { queue, alibi, batch, index, began: Instant::now(), excused_at: Some(Instant::NEVER) }
+        Self { queue, record, batch, index, began: Instant::now(), excused_at: Some(Instant::NEVER) }
     }
 
     /// `None` once it is settled.

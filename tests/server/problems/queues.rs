@@ -326,6 +326,16 @@ fn none_of_several_suspects_is_blamed_even_if_it_is_the_last_one_left() {
 }
 
 #[test]
+fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
+    let shop = Shop::new();
+    let ids = orphans(&shop, 2, "3");
+    shop.client.cancel(&ids[0]).expect("a reply");
+    let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
+    shop.wait_until(|stats| stats.length == 1);
+    assert!(shop.reports("crashing", &[&ids[1]])["command"].is_null());
+}
+
+#[test]
 fn forget_names_the_commands_that_delete_what_a_killed_instance_has_left() {
     let shop = Shop::new();
     orphans(&shop, 2, "1");

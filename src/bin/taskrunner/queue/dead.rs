@@ -54,7 +54,8 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &mut Console<'_>) ->
         console.print([format!(
             "skipped {}, because a newer task with the same coalescing key has succeeded; the first is {first}; delete \
              such a letter, or requeue it by its id to run the old payload",
-counted(done.superseded.len(), "dead letter"))])?;
+            counted(done.superseded.len(), "dead letter")
+        )])?;
     }
     match done.duplicates.as_slice() {
         [] => check_all_found(options, done.tasks, &missing),

@@ -57,13 +57,13 @@ local function open_dead_keys(dead_keys)
   local self, successes, is_used, given_up = {}, {}, nil, nil
 
   function self.add(task, lane, order)
-    -- This also fails in time for a key of another type.
-    if is_used == nil then is_used = redis.call('ZRANGE', dead_keys, 0, 0)[1] ~= nil end
+    if is_used == nil then is_used = redis.pcall('ZRANGE', dead_keys, 0, 0)[1] ~= nil end
     if task.outcome == 'dead' then given_up = {order, lane} elseif is_used then successes[lane] = order end
   end
 
   function self.commit()
-    if given_up and self.letter then remember_letter(dead_keys, self.letter, unpack(given_up)) end
+    -- A key of another type holds up no task. The leader's sweep reports it.
+    if given_up and self.letter then pcall(remember_letter, dead_keys, self.letter, unpack(given_up)) end
     for lane, order in pairs(successes) do remember_success(dead_keys, lane, order) end
   end
   return self

@@ -1,5 +1,6 @@
 -- Moves an entry to the dead letters. The server copies it, so that a large entry does not have to be sent.
--- KEYS: those of `queue`; then dead letters, their index, the keys that have some, the lock if the task is known to be unique.
+-- KEYS: those of `queue`; then dead letters, their index, the coalescing keys that have dead letters,
+-- the lock if the task is known to be unique.
 -- ARGV: those of `queue`; then the entry's id, its number of deliveries and its consumer, which show that nobody else has
 -- it; its error; what to add to the attempts in its field `retry`; and its workflow tag, if that is known.
 -- Returns the id of the dead letter; 'deleted' if the entry is not in the stream; or nil if another instance has taken it

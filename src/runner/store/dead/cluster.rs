@@ -9,7 +9,7 @@ use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{LockRequest, UNLOCK};
 use crate::runner::store::reply::{list, lossy};
 use crate::runner::store::script::{fits_script, id_seed};
-use crate::runner::store::{BoundedConnection, QueueKeys, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const REQUEUE_COPY: Script = script!("dead/requeue_copy");
 
@@ -17,18 +17,18 @@ const REQUEUE_COPY: Script = script!("dead/requeue_copy");
 /// too many fields for a script. Skips it if another client is doing the same.
 pub(super) fn requeue_by_copy(
     connection: &mut BoundedConnection,
-    keys: &QueueKeys,
+    store: &QueueStore,
     filter: &DeadLetterFilter,
     entry: &Entry,
     done: &mut Requeued,
 ) -> Result<(), CallError> {
-    let (claim, value) = (keys.requeue_claim(&entry.id), rand::random::<u64>());
+    let (claim, value) = (store.keys.requeue_claim(&entry.id), rand::random::<u64>());
     // Long enough for this call and the five of the copy.
     let lasts = millis(6 * connection.call_limit());
     let copied =
         match connection.send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts)) {
             Ok(Value::Nil) => return Ok(()),
-            Ok(_) => copy_and_delete(connection, keys, filter, entry, done),
+            Ok(_) => copy_and_delete(connection, store, filter, entry, done),
             Err(error) => Err(error),
         };
     // If this fails, the claim expires.
@@ -40,11 +40,12 @@ pub(super) fn requeue_by_copy(
 /// task again.
 fn copy_and_delete(
     connection: &mut BoundedConnection,
-    keys: &QueueKeys,
+    store: &QueueStore,
     filter: &DeadLetterFilter,
     entry: &Entry,
     done: &mut Requeued,
 ) -> Result<(), CallError> {
+    let keys = &store.keys;
     // Once more, since it may have been cut, or requeued by another client.
     let reply = connection
         .send(&keys.dead_letters, cmd("XRANGE").arg(&keys.dead_letters).arg(&*entry.id).arg(&*entry.id))?;
@@ -86,21 +87,25 @@ fn copy_and_delete(
             return Ok(());
         }
     }
-    delete_letters(connection, keys, [entry])?;
+    delete_letters(connection, store, [entry])?;
     done.tasks += 1;
     Ok(())
 }
 
-/// Deletes dead letters and their index entries. The reply is the number of letters.
+/// Deletes dead letters, and then their index entries and coalescing keys. The reply is the number of letters.
 pub(super) fn delete_letters<'a>(
     connection: &mut BoundedConnection,
-    keys: &QueueKeys,
+    store: &QueueStore,
     entries: impl IntoIterator<Item = &'a Entry>,
 ) -> Result<Value, CallError> {
-    let (ids, members): (Vec<_>, Vec<_>) =
-        entries.into_iter().map(|entry| (&*entry.id, index_member(&task_id(entry), &entry.id))).unzip();
-    let deleted = connection.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(ids))?;
-    // If this fails, the leader sweeps them.
+    let keys = &store.keys;
+    let (ids, members): (Vec<_>, Vec<_>) = entries
+        .into_iter()
+        .map(|entry| (entry.id.to_string(), index_member(&task_id(entry), &entry.id)))
+        .unzip();
+    let deleted = connection.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(&ids))?;
+    // If these fail, the leader sweeps up.
     connection.send(&keys.dead_letters, cmd("ZREM").arg(keys.dead_index()).arg(members)).ok();
+    store.forget_letters(connection, &ids).ok();
     Ok(deleted)
 }

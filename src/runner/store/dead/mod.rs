@@ -105,16 +105,10 @@ impl QueueStore {
         let mut delete_all = || {
             while let Some(entries) = parts.next(connection)? {
                 if !entries.is_empty() {
-                    let reply = delete_letters(connection, keys, &entries);
+                    let reply = delete_letters(connection, self, &entries);
                     let reply = reply
                         .map_err(|error| Error::call(format!("delete dead letters in {key:?}"), error))?;
                     deleted += unsigned(&reply).unwrap_or(0);
-                    // If this fails, the leader sweeps them up.
-                    self.forget_letters(
-                        connection,
-                        &Vec::from_iter(entries.iter().map(|it| it.id.to_string())),
-                    )
-                    .ok();
                 }
             }
             Ok(())
@@ -143,7 +137,7 @@ impl QueueStore {
                     .and_then(|()| {
                         copied
                             .iter()
-                            .try_for_each(|entry| requeue_by_copy(connection, keys, filter, entry, &mut done))
+                            .try_for_each(|entry| requeue_by_copy(connection, self, filter, entry, &mut done))
                     })
                     .map_err(|error| {
                         Error::call(format!("requeue dead letters in {:?}", keys.dead_letters), error)

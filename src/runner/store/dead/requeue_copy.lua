@@ -15,6 +15,4 @@ if has_keys and skips_superseded and is_superseded_letter(dead_keys, letter) the
 local entry = try_append(queue, next_id(queue), unpack(fields))
 if entry.err then return entry end
 index_entries(index, queue.stream, {task_id, entry})
--- If this fails, the leader sweeps it up.
-if has_keys then pcall(forget_letter, dead_keys, letter) end
 return 1

@@ -174,7 +174,7 @@ impl QueueStore {
             details.suspects = found.collect();
             if let ([_], [(task, deliveries)]) = (&suspects[..], &details.suspects[..]) {
                 details.is_suspect_singled_out =
-                    deliveries - 1 > self.read_alibi(connection, &task.id)?.shared.into();
+                    deliveries - 1 > self.read_crashes(connection, &task.id)?.shared.into();
             }
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
@@ -197,7 +197,10 @@ impl QueueStore {
     }
 
     /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
-    fn pending_suspects(&self, connection: &mut BoundedConnection) -> Result<Vec<(String, u64)>, Error> {
+    pub(crate) fn pending_suspects(
+        &self,
+        connection: &mut BoundedConnection,
+    ) -> Result<Vec<(String, u64)>, Error> {
         let QueueKeys { stream, group, .. } = &self.keys;
         let mut pending: Vec<(String, String, u64, u64)> = connection
             .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(SEARCHED))

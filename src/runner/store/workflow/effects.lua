@@ -49,7 +49,7 @@ local function open_workflow(queue)
   -- The workflows' part of `endings.add`.
   function workflow.ended(task, has_records)
     local id, outcome, tag = task.id, task.outcome or 'cancelled', task.tag or ''
-    if has_records and id then push_pair(workflow.runs, 'run:' .. id, 'alibi:' .. id) end
+    if has_records and id then push_pair(workflow.runs, 'run:' .. id, 'crashes:' .. id) end
     if tag == '' and not task.name then return end
     local lasts, counts = workflow.parse(tag)
     if counts then counts[outcome] = (counts[outcome] or 0) + 1 end

@@ -21,7 +21,7 @@ pub(crate) enum RecordName<'a> {
     Batch(&'a str),
     /// A task's progress and checkpoint.
     Run(&'a str),
-    Alibi(&'a str),
+    Crashes(&'a str),
 }
 
 impl fmt::Display for RecordName<'_> {
@@ -30,7 +30,7 @@ impl fmt::Display for RecordName<'_> {
             Self::Result(id) => write!(f, "result:{id}"),
             Self::Batch(id) => write!(f, "batch:{id}"),
             Self::Run(id) => write!(f, "run:{id}"),
-            Self::Alibi(id) => write!(f, "alibi:{id}"),
+            Self::Crashes(id) => write!(f, "crashes:{id}"),
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The progress, the checkpoint and the alibi of a task that has not ended.
+//! The progress, the checkpoint and the crash record of a task that has not ended.
 
 use redis::{Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
-use crate::runner::model::{Alibi, Entry, Progress, SavedRun};
+use crate::runner::model::{CrashRecord, Entry, Progress, SavedRun};
 use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
-const SAVE_ALIBI: Script = script!("workflow/save_alibi");
+const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 pub(crate) enum RunUpdate {
@@ -42,28 +42,32 @@ impl QueueStore {
             == Value::Int(1))
     }
 
-    /// Adds to a suspect's alibi, if this consumer still holds its entry.
-    pub(crate) fn save_alibi(
+    /// Adds to a suspect's crash record, if this consumer still holds its entry.
+    pub(crate) fn save_crashes(
         &self,
         connection: &mut BoundedConnection,
         entry: &Entry,
         consumer: &str,
-        alibi: Alibi,
+        record: CrashRecord,
     ) -> Result<(), Error> {
-        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_ALIBI, Some(&self.keys.stream)));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(RecordName::Alibi(id).to_string());
-        let reply = connection.send(&self.keys.stream, eval.arg(alibi.shared).arg(alibi.excused));
+        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream)));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(RecordName::Crashes(id).to_string());
+        let reply = connection.send(&self.keys.stream, eval.arg(record.shared).arg(record.excused));
         reply
             .map(drop)
             .map_err(|error| Error::call(format!("record that task {id} is one of several suspects"), error))
     }
 
-    pub(crate) fn read_alibi(&self, connection: &mut BoundedConnection, id: &str) -> Result<Alibi, Error> {
+    pub(crate) fn read_crashes(
+        &self,
+        connection: &mut BoundedConnection,
+        id: &str,
+    ) -> Result<CrashRecord, Error> {
         let key = self.keys.records();
-        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Alibi(id).to_string()));
+        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Crashes(id).to_string()));
         let reply = reply.map_err(|error| Error::call(format!("read the crashes of task {id}"), error))?;
         let mut numbers = text(&reply).unwrap_or_default().split(' ').flat_map(str::parse);
-        Ok(Alibi { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
+        Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
     }
 
     /// Whether a run of this task has saved anything.

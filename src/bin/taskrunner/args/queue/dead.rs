@@ -16,6 +16,9 @@ pub(crate) enum DeadCommand {
     List(DeadListOptions),
 
     /// Requeue dead letters, starting again from the first attempt
+    ///
+    /// A coalescing task is skipped if a newer one with its key has succeeded, which is no error. Select it by an id to
+    /// run its old payload anyway.
     #[command(after_long_help = DEAD_NOTES)]
     Requeue(DeadChangeOptions),
 

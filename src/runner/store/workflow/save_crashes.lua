@@ -1,4 +1,4 @@
--- Raises the two numbers of a suspect's alibi, if its consumer still has its entry.
+-- Raises the two numbers of a suspect's crash record, if its consumer still has its entry.
 -- KEYS: records, expiries, stream.
 -- ARGV: group, the entry's id, its consumer, the record's name, the numbers.
 --#include "../includes/access.lua"
