@@ -90,11 +90,9 @@ fn expiring(queue: &QueueView<'_>, hour: &TaskHistory) -> Option<Problem> {
 }
 
 fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
-    let (task, deliveries) = queue.details.suspects.first()?;
-    let is_surviving = task.started.is_some_and(|at| queue.age(at) >= SURVIVED);
-    if !queue.details.is_suspect_singled_out || is_surviving {
-        return Some(suspects(queue));
-    }
+    let all = &queue.details.suspects;
+    let culprit = queue.details.culprit.map(|at| &all[at]).filter(|(task, _)| !is_surviving(queue, task));
+    let Some((task, deliveries)) = culprit else { return (!all.is_empty()).then(|| suspects(queue)) };
     let name = task_name(task.task.as_deref());
     let problem = Problem::critical(ProblemKind::Crashing, format!("{} has a task that never ends", queue.subject))
         .since(task.since)
@@ -107,6 +105,10 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
     Some(problem.command(queue.command("cancel", Some(&task.id))))
 }
 
+fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
+    task.started.is_some_and(|at| queue.age(at) >= SURVIVED)
+}
+
 /// Names all suspects, and blames none.
 fn suspects(queue: &QueueView<'_>) -> Problem {
     let all = &queue.details.suspects;
@@ -117,10 +119,14 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
     let summary = format!("{} has {} after repeated crashes", queue.subject, counted(all.len(), "suspect"));
     let cause =
         format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", "));
-    let advice = "Any suspect may be healthy, so cancel one only if the end of those instances' logs points \
-                  to it. A task that keeps crashing becomes a dead letter by itself.";
+    let advice = "Any suspect may be healthy, so cancel one only if those instances' logs show that it caused \
+                  a crash. A task that keeps crashing becomes a dead letter by itself.";
     let since = all.iter().filter_map(|(task, _)| task.since).min();
-    Problem::critical(ProblemKind::Crashing, summary).since(since).cause(cause).advice(advice)
+    Problem::warning(ProblemKind::Crashing, summary)
+        .critical_if(!all.iter().all(|(task, _)| is_surviving(queue, task)))
+        .since(since)
+        .cause(cause)
+        .advice(advice)
 }
 
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.

@@ -109,8 +109,8 @@ pub(crate) struct QueueDetails {
     pub(crate) failing: Vec<TaskInfo>,
     /// The pending tasks that have outlived several instances, with their deliveries, the most first.
     pub(crate) suspects: Vec<(TaskInfo, u64)>,
-    /// There is only one, and it has met no other since before its last crash.
-    pub(crate) is_suspect_singled_out: bool,
+    /// The position of the one that the crashes single out.
+    pub(crate) culprit: Option<usize>,
     /// The latest one.
     pub(crate) new_dead_letter: Option<DeadLetter>,
     pub(crate) first_new_dead_letter: Option<SystemTime>,

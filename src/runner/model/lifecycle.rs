@@ -136,6 +136,11 @@ impl RetryLimits {
         self.retries.saturating_add(1).saturating_add(MIN_CRASHES.max(self.callback_tries.saturating_sub(1)))
     }
 
+    /// How far this attempt is beyond the last.
+    pub(crate) fn extra_attempts(self, counts: &Counts) -> u32 {
+        counts.attempts.saturating_sub(self.last_attempt())
+    }
+
     /// The delivery at which an entry that never arrives is given up.
     pub(crate) fn last_delivery(self) -> u32 {
         self.last_attempt().saturating_add(self.callback_tries.saturating_sub(1))

@@ -13,7 +13,7 @@ use super::suspects::{Suspect, SuspectStart};
 use crate::clock::Instant;
 use crate::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryLimits, suspect_gap};
+use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryLimits};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Holding, Topic};
 
@@ -24,7 +24,7 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
         return limits;
     }
     let is_spared = match queue.store.read_crashes(&mut instance.worker_connection(queue), entry.task_id()) {
-        Ok(record) => record.spares(&counts),
+        Ok(record) => record.spares(&counts, limits),
         Err(error) => {
             let is_transient = error.kind() != ErrorKind::Permanent;
             instance.report_unless(&instance.exiting, error);
@@ -65,14 +65,16 @@ pub(super) fn take_turn(
     limits: RetryLimits,
 ) -> bool {
     let counts = fetched.entry().counts();
-    let extra_attempts = counts.attempts.saturating_sub(limits.last_attempt());
+    let extra_attempts = limits.extra_attempts(&counts);
     let will_run = fetched.cancelled_at().is_none() && (extra_attempts == 0 || limits.is_spared);
     // Under a Go leader, ordinary failures look like crashes.
     if counts.crashes < MIN_CRASHES || !will_run || instance.go_leader().is_some() {
         return true;
     }
-    let (record, gap) =
-        (CrashRecord::of_company(&counts, limits), suspect_gap(instance.pool.target(), extra_attempts));
+    // Without its record it starts as a new suspect, which only delays its end.
+    let record = queue.store.read_crashes(&mut instance.worker_connection(queue), fetched.entry().task_id());
+    let record = record.map_err(|error| instance.report_unless(&instance.exiting, error)).unwrap_or_default();
+    let (gap, record) = (record.gap(instance.pool.target(), &counts, limits), record.with_company(&counts));
     match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
         SuspectStart::Alone
             if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue, fetched) =>
@@ -97,7 +99,7 @@ pub(super) fn take_turn(
         }
     }
     log::warn!(
-        "task {} in queue {:?} starts as a suspect after {} crashes; the last one to start before the next crash is the likely cause",
+        "task {} in queue {:?} starts as a suspect after {} crashes, of which another task may be the cause",
         fetched.entry().task_id(),
         queue.store.name,
         counts.crashes,

@@ -17,7 +17,7 @@ use crate::clock::Instant;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, RetryLimits, suspect_gap};
+use crate::runner::model::{Entry, RetryLimits, first_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
@@ -168,7 +168,7 @@ impl<'a> Reclaimer<'a> {
 
     /// Whether the turn of the next suspect has come since the last call.
     fn has_new_turn(&mut self) -> bool {
-        let starts = self.instance.suspects.starts_if_open(suspect_gap(self.instance.pool.target(), 0));
+        let starts = self.instance.suspects.starts_if_open(first_gap(self.instance.pool.target()));
         let is_new =
             starts.is_some_and(|starts| std::mem::replace(&mut self.suspect_starts, starts) != starts);
         self.has_unused_turn |= is_new;

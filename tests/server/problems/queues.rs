@@ -336,6 +336,20 @@ fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
 }
 
 #[test]
+fn a_suspect_is_blamed_once_four_crashes_in_a_row_have_pointed_to_it() {
+    let shop = Shop::new();
+    let _leader = shop.instance().queue(Queue::named("other")).start().expect("it starts");
+    let ids = orphans(&shop, 2, "8");
+    let excuse = |record| {
+        shop.server.command(&["HSET", "shop:queue:records:shop", &format!("crashes:{}", ids[1]), record])
+    };
+    excuse("8 4");
+    assert!(shop.reports("crashing", &[&ids[0], &ids[1]])["command"].is_null());
+    excuse("8 3");
+    assert_eq!(shop.reports("crashing", &["queue cancel"])["task_id"], ids[1]);
+}
+
+#[test]
 fn forget_names_the_commands_that_delete_what_a_killed_instance_has_left() {
     let shop = Shop::new();
     orphans(&shop, 2, "1");

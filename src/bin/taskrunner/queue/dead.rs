@@ -52,8 +52,8 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &mut Console<'_>) ->
     print_outcome("requeued", done.tasks, json, &target, options, console)?;
     if let (Some(first), Format::Text) = (done.superseded.first(), options.target.format) {
         console.print([format!(
-            "skipped {}, because a newer task with the same coalescing key has succeeded; the first is {first}; delete \
-             such a letter, or requeue it by its id to run the old payload",
+            "skipped {}, because a newer task with the same coalescing key has succeeded; the first is {first}, and \
+             --format json lists all; pass their ids to `taskrunner queue dead delete`",
             counted(done.superseded.len(), "dead letter")
         )])?;
     }

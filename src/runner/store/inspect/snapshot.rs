@@ -29,6 +29,8 @@ const MAX_BATCHES: usize = 5;
 const EXAMPLES: u32 = 4;
 /// How many are read in a search for one that is known to be there.
 const SEARCHED: u32 = 200;
+/// For how many suspects the crash record is read.
+const CHECKED_SUSPECTS: usize = 50;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 
@@ -172,10 +174,7 @@ impl QueueStore {
                 .iter()
                 .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
             details.suspects = found.collect();
-            if let ([_], [(task, deliveries)]) = (&suspects[..], &details.suspects[..]) {
-                details.is_suspect_singled_out =
-                    deliveries - 1 > self.read_crashes(connection, &task.id)?.shared.into();
-            }
+            details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             // The statistics include other groups that share the stream.
@@ -210,6 +209,24 @@ impl QueueStore {
             .into_iter()
             .filter_map(|(id, _, _, count)| (count >= CRASHES).then_some((id, count)))
             .collect())
+    }
+
+    /// The position of the suspect that its crashes single out. The only one needs just one crash that it has not shared.
+    fn find_culprit(
+        &self,
+        connection: &mut BoundedConnection,
+        suspects: &[(TaskInfo, u64)],
+        is_only_one: bool,
+    ) -> Result<Option<usize>, Error> {
+        for (position, (task, deliveries)) in suspects.iter().enumerate().take(CHECKED_SUSPECTS) {
+            let crashes =
+                u32::try_from(deliveries - u64::from(task.state == TaskState::Running)).unwrap_or(u32::MAX);
+            let record = self.read_crashes(connection, &task.id)?;
+            if record.is_conclusive(crashes) || is_only_one && crashes > record.shared {
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
     }
 
     /// When an instance last declared that this task coalesces, or else when a producer first did.
