@@ -118,10 +118,10 @@ pub trait Session: Send {
 
 /// Receives release notifications for one thread.
 pub trait Listener: Send {
-    /// Waits for the next notification about one of these groups. Connects first if necessary.
+    /// Waits for the next notification about this group, which is the same in every call. Connects first if necessary.
     ///
     /// An error ends the connection.
-    fn next(&mut self, groups: &[Group], deadline: &Deadline) -> Result<ListenerEvent, CallError>;
+    fn next(&mut self, group: &Group, deadline: &Deadline) -> Result<ListenerEvent, CallError>;
 
     /// Drops the connection, so that the next call makes a new one.
     fn reset(&mut self);
@@ -135,20 +135,10 @@ pub trait Listener: Send {
 pub enum ListenerEvent {
     /// It has begun to listen. It has missed all earlier notifications.
     Listening,
-    /// A leader has released its lease.
-    Released {
-        /// The lease key.
-        lease: String,
-        /// The token of the term that has ended.
-        token: u64,
-    },
-    /// The lease is free, and the group's candidate should have it.
-    Named {
-        /// The lease key.
-        lease: String,
-        /// The token of the last term.
-        token: u64,
-    },
+    /// The term with this token has released the lease.
+    Released(u64),
+    /// The lease is free after the term with this token, and the group's candidate should have it.
+    Named(u64),
     /// No notification arrived before the deadline.
     Nothing,
 }

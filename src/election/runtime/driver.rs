@@ -310,7 +310,7 @@ impl Loop {
             Message::Add(election) => {
                 let number = election.number();
                 if self.watcher.is_none() {
-                    self.listener.add(election.group(), election.wait());
+                    self.listener.listen(election.group(), election.wait());
                 }
                 self.elections.insert(number, election);
                 self.call(
@@ -325,7 +325,7 @@ impl Loop {
             // The caller may have timed out.
             Message::Ping(done) => _ = done.try_send(()),
             Message::Watch(group, retry_after, watcher) => {
-                self.listener.add(&group, retry_after);
+                self.listener.listen(&group, retry_after);
                 self.watcher = Some(watcher);
             }
             Message::Command(number, Command::Look { done }) => {
@@ -361,12 +361,12 @@ impl Loop {
                     watcher(Ok(()));
                 }
             }
-            Message::Listener(Ok(ListenerEvent::Released { lease, token })) => match &self.watcher {
+            Message::Listener(Ok(ListenerEvent::Released(token))) => match &self.watcher {
                 Some(watcher) => watcher(Ok(())),
-                None => self.call_group(&lease, &Input::ReleaseNotified { token }),
+                None => self.call_all(&Input::ReleaseNotified { token }),
             },
-            Message::Listener(Ok(ListenerEvent::Named { lease, token })) => {
-                self.call_group(&lease, &Input::NamedSuccessor { token });
+            Message::Listener(Ok(ListenerEvent::Named(token))) => {
+                self.call_all(&Input::NamedSuccessor { token });
             }
             Message::Listener(Err(error)) => {
                 // A missing right stays missing until somebody learns of it. All else passes, or fails the operations, too.
@@ -413,12 +413,6 @@ impl Loop {
         numbers.into_iter().for_each(|number| self.call(number, input.clone()));
     }
 
-    fn call_group(&mut self, lease: &str, input: &Input) {
-        let elections = self.elections.values().filter(|election| election.group().lease() == lease);
-        let numbers: Vec<_> = elections.map(|election| election.number()).collect();
-        numbers.into_iter().for_each(|number| self.call(number, input.clone()));
-    }
-
     /// Calls the elections whose time has come.
     fn call_due(&mut self) {
         let now = Instant::now();
@@ -440,9 +434,6 @@ impl Loop {
             self.lagging.insert(number);
         }
         if election.has_stopped() {
-            if self.watcher.is_none() {
-                self.listener.remove(election.group());
-            }
             self.elections.remove(&number);
         } else {
             self.alarms.insert((election.wake_at(), number));

@@ -18,8 +18,8 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 
 enum Change {
-    Add(Group, Duration),
-    Remove(Group),
+    /// Comes first.
+    Listen(Group, Duration),
     Reconnect,
     End,
 }
@@ -64,27 +64,16 @@ impl ListenerThread {
         report: impl Fn(Result<ListenerEvent, CallError>) -> bool + Send + 'static,
     ) -> Result<(Self, Thread), Error> {
         let wait = Arc::new(Wait::new(listener.waker()));
-        // Changes are as rare as the beginnings and ends of elections.
         let (changes, of_thread) = unbounded();
-        let body = ListenerLoop {
-            listener,
-            wait: Arc::clone(&wait),
-            changes: of_thread,
-            report: Box::new(report),
-            groups: Vec::new(),
-            retry_after: Duration::ZERO,
-        };
+        let body =
+            ListenerLoop { listener, wait: Arc::clone(&wait), changes: of_thread, report: Box::new(report) };
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
         Ok((Self { changes, wait }, thread))
     }
 
-    /// Listens for the releases in a group, too. Without the right to, it tries again after `retry_after`.
-    pub(super) fn add(&self, group: &Group, retry_after: Duration) {
-        self.change(Change::Add(group.clone(), retry_after));
-    }
-
-    pub(super) fn remove(&self, group: &Group) {
-        self.change(Change::Remove(group.clone()));
+    /// Listens for the releases in a group. Without the right to, it tries again after `retry_after`.
+    pub(super) fn listen(&self, group: &Group, retry_after: Duration) {
+        self.change(Change::Listen(group.clone(), retry_after));
     }
 
     /// Opens a new connection, for the present one may be half open.
@@ -115,13 +104,11 @@ struct ListenerLoop {
     wait: Arc<Wait>,
     changes: Receiver<Change>,
     report: Box<ReportFunction>,
-    groups: Vec<Group>,
-    /// The longest of all groups.
-    retry_after: Duration,
 }
 
 impl ListenerLoop {
     fn run(mut self) {
+        let Ok(Change::Listen(group, retry_after)) = self.changes.recv() else { return };
         let mut failures = 0_u32;
         let mut connected_at = Instant::now();
         loop {
@@ -133,14 +120,7 @@ impl ListenerLoop {
                 Ok(change) if self.apply(&change) => continue,
                 Ok(_) | Err(TryRecvError::Disconnected) => return,
             }
-            if self.groups.is_empty() {
-                self.listener.reset();
-                match self.changes.recv() {
-                    Ok(change) if self.apply(&change) => continue,
-                    _ => return,
-                }
-            }
-            let event = match self.listener.next(&self.groups, &deadline) {
+            let event = match self.listener.next(&group, &deadline) {
                 Ok(ListenerEvent::Nothing) => continue,
                 Ok(event) => event,
                 Err(error) => {
@@ -150,7 +130,7 @@ impl ListenerLoop {
                         failures = 0;
                     }
                     let pause = match error.class() {
-                        ErrorClass::Permanent => self.retry_after,
+                        ErrorClass::Permanent => retry_after,
                         // Random, so that instances do not come back together.
                         _ => FIRST_BACKOFF
                             .saturating_mul(1 << failures.min(10))
@@ -175,21 +155,10 @@ impl ListenerLoop {
 
     /// Returns false if the thread must end.
     fn apply(&mut self, change: &Change) -> bool {
-        match change {
-            Change::End => return false,
-            Change::Add(group, retry_after) => {
-                self.groups.push(group.clone());
-                self.retry_after = self.retry_after.max(*retry_after);
-            }
-            Change::Remove(group) => {
-                // Only one of them: another election of this driver may belong to the same group.
-                if let Some(at) = self.groups.iter().position(|other| other == group) {
-                    self.groups.remove(at);
-                }
-            }
-            Change::Reconnect => self.listener.reset(),
+        if matches!(change, Change::Reconnect) {
+            self.listener.reset();
         }
-        true
+        !matches!(change, Change::End)
     }
 
     /// Waits before the next connection; false if the thread must end.

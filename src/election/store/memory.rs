@@ -341,7 +341,7 @@ impl MemoryListener {
 }
 
 impl Listener for MemoryListener {
-    fn next(&mut self, groups: &[Group], deadline: &Deadline) -> Result<ListenerEvent, CallError> {
+    fn next(&mut self, group: &Group, deadline: &Deadline) -> Result<ListenerEvent, CallError> {
         loop {
             if self.begin_to_listen()? {
                 return Ok(ListenerEvent::Listening);
@@ -349,13 +349,11 @@ impl Listener for MemoryListener {
             let Some(left) = deadline.remaining() else { return Ok(ListenerEvent::Nothing) };
             let release = self.queue.releases().pop_front();
             match release {
-                Some((lease, token, None)) if groups.iter().any(|group| group.lease() == lease) => {
-                    return Ok(ListenerEvent::Released { lease, token });
+                Some((lease, token, None)) if group.lease() == lease => {
+                    return Ok(ListenerEvent::Released(token));
                 }
-                Some((lease, token, Some(id)))
-                    if groups.iter().any(|group| group.candidate() == Some(&id)) =>
-                {
-                    return Ok(ListenerEvent::Named { lease, token });
+                Some((_, token, Some(id))) if group.candidate() == Some(&id) => {
+                    return Ok(ListenerEvent::Named(token));
                 }
                 Some(_) => {}
                 None => self.queue.waker.wait(left),

@@ -31,8 +31,6 @@ struct TestStore<'a> {
     open: &'a dyn Fn() -> Box<dyn Session>,
     listen: &'a dyn Fn() -> Box<dyn Listener>,
     elapse: &'a dyn Fn(Duration),
-    /// Whether its listeners subscribe to each group, rather than hear of all.
-    subscribes: bool,
 }
 
 /// An instance of one group, with its own session.
@@ -115,23 +113,23 @@ impl TestInstance {
     fn win_and_release(&mut self) -> ListenerEvent {
         let token = self.win();
         expect_answer(self.release(token), Answer::Released);
-        ListenerEvent::Released { lease: self.group.lease().to_owned(), token }
+        ListenerEvent::Released(token)
     }
 }
 
 /// The next event of a listener within this time.
 fn next_event(
     listener: &mut dyn Listener,
-    groups: &[Group],
+    group: &Group,
     within: Duration,
 ) -> std::result::Result<ListenerEvent, CallError> {
     let deadline = Deadline::new(Instant::now() + within, &listener.waker());
-    listener.next(groups, &deadline)
+    listener.next(group, &deadline)
 }
 
 #[track_caller]
-fn expect_event(listener: &mut dyn Listener, groups: &[Group], expected: ListenerEvent) {
-    match next_event(listener, groups, CAP) {
+fn expect_event(listener: &mut dyn Listener, group: &Group, expected: ListenerEvent) {
+    match next_event(listener, group, CAP) {
         Ok(event) => assert_eq!(event, expected),
         Err(error) => panic!("expected {expected:?}: {error:?}"),
     }
@@ -139,9 +137,9 @@ fn expect_event(listener: &mut dyn Listener, groups: &[Group], expected: Listene
 
 /// Checks that the listener waits until the deadline, and reports nothing.
 #[track_caller]
-fn expect_no_event(listener: &mut dyn Listener, groups: &[Group]) {
+fn expect_no_event(listener: &mut dyn Listener, group: &Group) {
     let from = Instant::now();
-    match next_event(listener, groups, SHORT) {
+    match next_event(listener, group, SHORT) {
         Ok(event) => assert_eq!(event, ListenerEvent::Nothing),
         Err(error) => panic!("expected no event: {error:?}"),
     }
@@ -195,7 +193,6 @@ fn contract(store: &TestStore<'_>) {
     a_batch_can_have_operations_on_several_groups(store);
     a_listener_reports_first_that_it_listens_and_then_each_release(store);
     a_listener_ignores_other_groups_and_other_operations(store);
-    a_listener_reports_releases_of_all_its_groups_also_of_new_ones(store);
     another_thread_can_end_the_wait_for_a_release(store);
     a_listener_connects_again_after_a_reset(store);
 }
@@ -392,76 +389,45 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
 fn a_listener_reports_first_that_it_listens_and_then_each_release(store: &TestStore<'_>) {
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
-    let groups = [group];
     a.win_and_release();
     let mut listener = (store.listen)();
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     // The listener missed the first release. It gets those between two waits.
     let releases = [a.win_and_release(), b.win_and_release()];
     for release in releases {
-        expect_event(&mut *listener, &groups, release);
+        expect_event(&mut *listener, &group, release);
     }
-    expect_no_event(&mut *listener, &groups);
+    expect_no_event(&mut *listener, &group);
     let release = thread::scope(|scope| {
         // This release comes while the listener waits.
         let releasing = scope.spawn(|| a.win_and_release());
-        let event = next_event(&mut *listener, &groups, CAP).expect("a release");
+        let event = next_event(&mut *listener, &group, CAP).expect("a release");
         assert_eq!(event, releasing.join().expect("no panic"));
         event
     });
-    assert!(matches!(release, ListenerEvent::Released { .. }));
+    assert!(matches!(release, ListenerEvent::Released(_)));
 }
 
 fn a_listener_ignores_other_groups_and_other_operations(store: &TestStore<'_>) {
     let (mut mine, mut other) = (store.instance(&group(), "a"), store.instance(&group(), "a"));
-    let groups = [mine.group.clone()];
+    let group = mine.group.clone();
     let mut listener = (store.listen)();
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     other.win_and_release();
     let token = mine.win();
     assert!(matches!(mine.renew(token), Ok(Answer::Renewed { .. })));
     // A release with another token has no effect.
     assert_eq!(expect_held(mine.release(token + 1)).token, Some(token));
-    expect_no_event(&mut *listener, &groups);
+    expect_no_event(&mut *listener, &group);
     expect_answer(mine.release(token), Answer::Released);
-    expect_event(
-        &mut *listener,
-        &groups,
-        ListenerEvent::Released { lease: groups[0].lease().to_owned(), token },
-    );
-}
-
-fn a_listener_reports_releases_of_all_its_groups_also_of_new_ones(store: &TestStore<'_>) {
-    let mut all: Vec<_> = (0..3).map(|_| store.instance(&group(), "a")).collect();
-    let groups: Vec<_> = all.iter().map(|instance| instance.group.clone()).collect();
-    let mut listener = (store.listen)();
-    expect_event(&mut *listener, &groups[..2], ListenerEvent::Listening);
-    let releases = [all[1].win_and_release(), all[0].win_and_release()];
-    for release in releases {
-        expect_event(&mut *listener, &groups[..2], release);
-    }
-    // For other groups, the listener may have to subscribe again. Then it reports that it listens.
-    let change_groups = |listener: &mut dyn Listener, groups: &[Group]| {
-        let event =
-            next_event(listener, groups, if store.subscribes { CAP } else { SHORT }).expect("it listens");
-        assert_eq!(event, if store.subscribes { ListenerEvent::Listening } else { ListenerEvent::Nothing });
-    };
-    change_groups(&mut *listener, &groups);
-    for instance in &mut all {
-        let release = instance.win_and_release();
-        expect_event(&mut *listener, &groups, release);
-    }
-    change_groups(&mut *listener, &groups[2..]);
-    all[0].win_and_release();
-    let release = all[2].win_and_release();
-    expect_event(&mut *listener, &groups[2..], release);
+    expect_event(&mut *listener, &group, ListenerEvent::Released(token));
 }
 
 fn another_thread_can_end_the_wait_for_a_release(store: &TestStore<'_>) {
     let mut a = store.instance(&group(), "a");
-    let groups = [a.group.clone()];
+    let group = a.group.clone();
     let mut listener = (store.listen)();
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     let deadline = Deadline::new(Instant::now() + 2 * CAP, &listener.waker());
     let (ending, ended) = thread::scope(|scope| {
         let ending = scope.spawn(|| {
@@ -471,28 +437,28 @@ fn another_thread_can_end_the_wait_for_a_release(store: &TestStore<'_>) {
             deadline.shorten(at);
             at
         });
-        let event = listener.next(&groups, &deadline).expect("no error");
+        let event = listener.next(&group, &deadline).expect("no error");
         assert_eq!(event, ListenerEvent::Nothing);
         (ending.join().expect("no panic"), Instant::now())
     });
     assert!(ended.saturating_duration_since(ending) < CAP, "it ended only at its first deadline");
     // The next wait has a deadline of its own, and gets a release from before it.
     let release = a.win_and_release();
-    expect_event(&mut *listener, &groups, release);
+    expect_event(&mut *listener, &group, release);
 }
 
 fn a_listener_connects_again_after_a_reset(store: &TestStore<'_>) {
     let mut a = store.instance(&group(), "a");
-    let groups = [a.group.clone()];
+    let group = a.group.clone();
     let mut listener = (store.listen)();
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     a.win_and_release();
     listener.reset();
     a.win_and_release();
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
-    expect_no_event(&mut *listener, &groups);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
+    expect_no_event(&mut *listener, &group);
     let release = a.win_and_release();
-    expect_event(&mut *listener, &groups, release);
+    expect_event(&mut *listener, &group, release);
 }
 
 #[test]
@@ -502,7 +468,6 @@ fn the_memory_store_keeps_the_contract() {
         open: &|| open(&store),
         listen: &|| listen(&store),
         elapse: &|time| store.advance(time),
-        subscribes: false,
     });
 }
 
@@ -512,13 +477,12 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
     let (cuttable, switch) = store.with_switch();
     let group = group();
     let instance = |store, id| {
-        TestStore { open: &|| open(store), listen: &|| listen(store), elapse: &|_| {}, subscribes: false }
-            .instance(&group, id)
+        TestStore { open: &|| open(store), listen: &|| listen(store), elapse: &|_| {} }.instance(&group, id)
     };
     let (mut a, mut b) = (instance(&cuttable, "a"), instance(&store, "b"));
     let mut listener = listen(&cuttable);
     let next = |listener: &mut Box<dyn Listener>, limit| {
-        listener.next(std::slice::from_ref(&group), &Deadline::new(Instant::now() + limit, &listener.waker()))
+        listener.next(&group, &Deadline::new(Instant::now() + limit, &listener.waker()))
     };
     let expect_lost = |event: std::result::Result<ListenerEvent, CallError>| {
         let error = event.expect_err("the connection was cut");
@@ -570,7 +534,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
     expect_lost(next(&mut listener, CAP));
     assert_eq!(next(&mut listener, CAP).expect("it is whole"), ListenerEvent::Listening);
     expect_answer(a.release(third), Answer::Released);
-    let release = ListenerEvent::Released { lease: group.lease().to_owned(), token: third };
+    let release = ListenerEvent::Released(third);
     assert_eq!(next(&mut listener, CAP).expect("it listens"), release);
 }
 
@@ -582,12 +546,7 @@ fn the_redis_store_keeps_the_contract_over_tcp_and_over_a_unix_socket() {
         let store = store(&url);
         // The server's own clock expires the lease, in its next millisecond.
         let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-        contract(&TestStore {
-            open: &|| open(&store),
-            listen: &|| listen(&store),
-            elapse: &elapse,
-            subscribes: true,
-        });
+        contract(&TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &elapse });
     }
 }
 
@@ -598,20 +557,20 @@ fn a_listener_reports_a_restart_of_its_server_and_listens_again() {
     for over_unix in [false, true] {
         let url = if over_unix { server.unix_url() } else { server.url() };
         let (mut a, mut listener) = (instance(&url, "a"), listen(&store(&url)));
-        let groups = [a.group.clone()];
-        expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+        let group = a.group.clone();
+        expect_event(&mut *listener, &group, ListenerEvent::Listening);
         let release = a.win_and_release();
-        expect_event(&mut *listener, &groups, release);
+        expect_event(&mut *listener, &group, release);
         server.kill();
         // The first error is for the lost connection, the others for the refused ones.
         for _ in 0..3 {
-            let error = next_event(&mut *listener, &groups, CAP).expect_err("the server is gone");
+            let error = next_event(&mut *listener, &group, CAP).expect_err("the server is gone");
             assert_eq!(error.class(), ErrorClass::Transient, "{error}");
         }
         server.restart();
-        expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+        expect_event(&mut *listener, &group, ListenerEvent::Listening);
         let release = a.win_and_release();
-        expect_event(&mut *listener, &groups, release);
+        expect_event(&mut *listener, &group, release);
     }
 }
 
@@ -623,22 +582,21 @@ fn a_listener_fails_until_it_has_the_right_to_subscribe() {
     server.command(&["ACL", "SETUSER", "deaf", "on", ">pass", "~*", "resetchannels", "+@all"]);
     let url = server.url().replace("redis://", "redis://deaf:pass@");
     let mut listener = listen(&store(&url));
-    let groups = [group.clone()];
     let expect_refused = |listener: &mut dyn Listener| {
-        let error = next_event(listener, &groups, CAP).expect_err("no right");
+        let error = next_event(listener, &group, CAP).expect_err("no right");
         assert_eq!((error.outcome(), error.class()), (Outcome::Refused, ErrorClass::Permanent), "{error}");
         assert!(error.to_string().contains("SUBSCRIBE"), "{error}");
     };
     expect_refused(&mut *listener);
     server.command(&["ACL", "SETUSER", "deaf", "&taskrunner:leader:*"]);
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     let mut a = instance(&server.url(), "a");
-    a.group = group;
+    a.group = group.clone();
     let release = a.win_and_release();
-    expect_event(&mut *listener, &groups, release);
+    expect_event(&mut *listener, &group, release);
     // Redis closes a connection that has lost the right to its channel.
     server.command(&["ACL", "SETUSER", "deaf", "resetchannels"]);
-    let error = next_event(&mut *listener, &groups, CAP).expect_err("closed");
+    let error = next_event(&mut *listener, &group, CAP).expect_err("closed");
     assert_eq!(error.class(), ErrorClass::Transient, "{error}");
     expect_refused(&mut *listener);
 }

@@ -88,8 +88,8 @@ impl Open for Rigged {
 }
 
 impl Listener for RiggedListener {
-    fn next(&mut self, groups: &[Group], budget: &Deadline) -> Result<ListenerEvent, CallError> {
-        self.memory.next(groups, budget)
+    fn next(&mut self, group: &Group, budget: &Deadline) -> Result<ListenerEvent, CallError> {
+        self.memory.next(group, budget)
     }
 
     fn reset(&mut self) {

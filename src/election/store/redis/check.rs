@@ -1,7 +1,6 @@
 //! Looks for what endangers a lease on its server.
 
 use std::fmt;
-use std::slice::from_ref;
 use std::time::Duration;
 
 use redis::{Cmd, cmd, from_redis_value};
@@ -103,7 +102,7 @@ impl RedisStore {
                 Err(error) => return Err(failed(error)),
             };
         let mut findings = Vec::new();
-        let may_listen = match listener.next(from_ref(&group), &deadline) {
+        let may_listen = match listener.next(&group, &deadline) {
             Ok(_) => true,
             Err(error) if !is_refused(&error) => return Err(failed(error)),
             // Redis checks the rights before the memory.

@@ -103,8 +103,8 @@ fn listener(url: &str) -> Box<dyn Listener> {
     store.open_with_listener().expect("descriptors").1
 }
 
-fn example() -> [Group; 1] {
-    [Group::new("example").expect("a good name")]
+fn example() -> Group {
+    Group::new("example").expect("a good name")
 }
 
 fn listen_to(listener: &mut Box<dyn Listener>, time: Duration) -> Result<ListenerEvent, CallError> {
@@ -113,7 +113,7 @@ fn listen_to(listener: &mut Box<dyn Listener>, time: Duration) -> Result<Listene
 }
 
 fn released(token: u64) -> ListenerEvent {
-    ListenerEvent::Released { lease: example()[0].lease().to_owned(), token }
+    ListenerEvent::Released(token)
 }
 
 /// A message in RESP3, where it is a push, or in RESP2, where it is an array.

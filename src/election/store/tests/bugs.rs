@@ -55,12 +55,7 @@ fn on_redis(test: fn(&TestStore<'_>)) {
     let server = Server::start();
     let store = store(&server.url());
     let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-    test(&TestStore {
-        open: &|| open(&store),
-        listen: &|| listen(&store),
-        elapse: &elapse,
-        subscribes: true,
-    });
+    test(&TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &elapse });
 }
 
 const BUGS: [Bug; 13] = [

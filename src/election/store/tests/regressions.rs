@@ -11,17 +11,11 @@ fn on_every_store(test: impl Fn(&TestStore<'_>)) {
         open: &|| open(&memory),
         listen: &|| listen(&memory),
         elapse: &|time| memory.advance(time),
-        subscribes: false,
     });
     let server = Server::start();
     let redis = store(&server.url());
     let elapse = |time| thread::sleep(time + Duration::from_millis(5));
-    test(&TestStore {
-        open: &|| open(&redis),
-        listen: &|| listen(&redis),
-        elapse: &elapse,
-        subscribes: true,
-    });
+    test(&TestStore { open: &|| open(&redis), listen: &|| listen(&redis), elapse: &elapse });
 }
 
 /// Seen elsewhere: a former leader renewed, overwrote or deleted the lease of another instance.

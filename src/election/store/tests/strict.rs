@@ -334,13 +334,13 @@ fn a_win_without_a_quorum_is_released_without_a_notification() {
     assert_eq!((error.outcome(), error.class()), (Outcome::Unknown, ErrorClass::Transient));
     assert!(error.to_string().contains("1 of the 1 replicas"), "{error}");
 
-    let groups = [a.group.clone()];
+    let group = a.group.clone();
     let mut listener = listen(&store(&server.url()));
-    expect_event(&mut *listener, &groups, ListenerEvent::Listening);
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
     let message = expect_refused(a.acquire_above(0), ErrorClass::Transient);
     assert!(message.contains("only 0 did in time"), "{message}");
     assert_absent(&server, a.group.lease());
-    expect_no_event(&mut *listener, &groups);
+    expect_no_event(&mut *listener, &group);
     replica.thaw();
     wait_until(|| matches!(a.acquire_above(0), Ok(Answer::Won { .. })));
 }

@@ -187,23 +187,22 @@ proptest! {
 
     #[test]
     fn only_a_token_on_the_channel_of_a_group_is_a_notification(message in message()) {
-        let groups = [Group::new("other").expect("a good name"), group()];
+        let group = group();
         let data = match &message {
             Value::Push { kind: PushKind::Message, data } => &data[..],
             Value::Array(items) if items.first().is_some_and(|word| is_text(word, "message")) => &items[1..],
             _ => &[],
         };
-        let channel = |group: &Group| format!("{}:wake", group.lease());
-        let expected = data.first().and_then(|name| {
-            let group = groups.iter().find(|group| is_text(name, &channel(group)))?;
+        let channel = format!("{}:wake", group.lease());
+        let expected = data.first().filter(|name| is_text(name, &channel)).and_then(|_| {
             let payload = match data.get(1)? {
                 Value::SimpleString(text) => &bulk(text),
                 payload => payload,
             };
-            Some(ListenerEvent::Released { lease: group.lease().to_owned(), token: token(payload)? })
+            Some(ListenerEvent::Released(token(payload)?))
         });
         let event =
-            read_message(&message).and_then(|(channel, payload)| read_notification(channel, payload, &groups));
+            read_message(&message).and_then(|(channel, payload)| read_notification(channel, payload, &group));
         prop_assert_eq!(event, expected);
     }
 }
