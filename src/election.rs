@@ -47,7 +47,7 @@ pub use store::Tls;
 pub use store::{Credentials, Finding, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
-pub(crate) use model::{Group, UNUSED, parse_token, render_gauges, render_standbys};
+pub(crate) use model::{Group, MetricsText, UNUSED, escaped, parse_token};
 
 // Those two build on this folder, and only this file may name them.
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};

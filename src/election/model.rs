@@ -22,7 +22,7 @@ pub use event::{Demotion, Reason};
 pub(crate) use identity::Identity;
 pub(crate) use key::{Group, InstanceId, digest};
 pub use kind::GroupKind;
-pub(crate) use measurements::{Measurements, render_gauges, render_standbys};
+pub(crate) use measurements::{Measurements, MetricsText, escaped};
 pub use metrics_page::join_metrics;
 pub(crate) use options::{Options, Timing, ttl_for};
 pub use options::{RenewErrorPolicy, Strict};

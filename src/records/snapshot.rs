@@ -10,7 +10,7 @@ use super::streak::FailedTerms;
 use super::value::Field;
 use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::{KEPT, RawRecord};
-use crate::election::{GroupKind, Inspection, Leader, render_gauges};
+use crate::election::{GroupKind, Inspection, Leader, MetricsText};
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
@@ -70,15 +70,18 @@ impl GroupStatus {
     #[must_use]
     pub fn metrics(&self) -> String {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        let success = (
-            "taskrunner_job_last_success_timestamp_seconds",
-            "When the last successful run on any instance ended, or 0.",
-            self.last_success.map_or(0.0, seconds),
-        );
-        let due = self.next_due.map(|due| {
-            ("taskrunner_job_next_due_timestamp_seconds", "When the next run is due.", seconds(due))
-        });
-        render_gauges(self.label(), [success].into_iter().chain(due)) + &self.standby_metrics()
+        let mut text = MetricsText::new(self.label());
+        let (help, success) =
+            ("When the last successful run on any instance ended, or 0.", self.last_success);
+        text.gauge("taskrunner_job_last_success_timestamp_seconds", help, success.map_or(0.0, seconds));
+        if let Some(due) = self.next_due {
+            text.gauge(
+                "taskrunner_job_next_due_timestamp_seconds",
+                "When the next run is due.",
+                seconds(due),
+            );
+        }
+        text.text + &self.standby_metrics()
     }
 
     /// Empty for a sharded or unreadable group, where a count of zero would be wrong.

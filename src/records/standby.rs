@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::election::render_standbys;
 use crate::election::store::record::RawRecord;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
+use crate::election::{MetricsText, escaped};
 
 /// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
 ///
@@ -85,5 +85,14 @@ pub(super) fn standby_metrics(group: &str, standbys: &[Standby]) -> String {
             .entry((label(standby.name()), label(standby.metadata.as_deref()), standby.priority))
             .or_default() += 1;
     }
-    render_standbys(group, &counts)
+    let (mut text, metric) = (MetricsText::new(group), "taskrunner_group_standby_instances");
+    let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
+    text.gauge("taskrunner_group_standbys", help, standbys.len());
+    text.family(metric, "gauge", "Standbys by name, metadata and any priority.");
+    for ((name, metadata, priority), count) in counts {
+        let mut labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(&name), escaped(&metadata));
+        labels.extend((priority != 0).then(|| format!(",priority=\"{priority}\"")));
+        text.sample(metric, &labels, count);
+    }
+    text.text
 }

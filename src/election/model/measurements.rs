@@ -1,6 +1,5 @@
 //! What an election counts and measures, and how Prometheus reads it.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::time::Duration;
 
@@ -92,10 +91,9 @@ impl Measurements {
         dropped_errors: u64,
         gauges: &[(&str, &str, usize)],
     ) -> String {
-        let mut text = MetricsText { text: String::new(), group: escaped(group) };
+        let mut text = MetricsText::new(group);
         for (name, help, value) in gauges {
-            text.family(name, "gauge", help);
-            text.sample(name, "", value);
+            text.gauge(name, help, value);
         }
         text.family("leader_election_terms_total", "counter", "Terms in which this instance has led.");
         text.sample("leader_election_terms_total", "", status.counters.promotions);
@@ -120,51 +118,15 @@ impl Measurements {
         );
         text.sample("leader_election_failures_total", ",kind=\"transient\"", self.transient_failures);
         text.sample("leader_election_failures_total", ",kind=\"permanent\"", self.permanent_failures);
-        text.family(
-            "leader_election_failing_seconds",
-            "gauge",
-            "For how long all requests to the store have failed. 0 if the last one has succeeded.",
-        );
+        let help = "For how long all requests to the store have failed. 0 if the last one has succeeded.";
         let failing = status.failing_since.map_or(0.0, |since| since.elapsed().as_secs_f64());
-        text.sample("leader_election_failing_seconds", "", failing);
+        text.gauge("leader_election_failing_seconds", help, failing);
         let help = "Time from a request to the store until its answer.";
         text.histogram("leader_election_round_trip_seconds", help, &self.round_trips);
         let help = "The part of the lease's ttl that was left at each renewal. Usually a half.";
         text.histogram("leader_election_lease_left_ratio", help, &self.lease_left);
         text.text
     }
-}
-
-/// Renders gauges (name, help, value) of a group.
-pub(crate) fn render_gauges<'a>(
-    group: &str,
-    gauges: impl Iterator<Item = (&'a str, &'a str, f64)>,
-) -> String {
-    let mut text = MetricsText { text: String::new(), group: escaped(group) };
-    for (name, help, value) in gauges {
-        text.family(name, "gauge", help);
-        text.sample(name, "", value);
-    }
-    text.text
-}
-
-/// Renders a group's standbys from their number for each name, metadata and priority.
-pub(crate) fn render_standbys(group: &str, counts: &BTreeMap<(String, String, i64), usize>) -> String {
-    let mut text = MetricsText { text: String::new(), group: escaped(group) };
-    let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
-    text.family("taskrunner_group_standbys", "gauge", help);
-    text.sample("taskrunner_group_standbys", "", counts.values().sum::<usize>());
-    text.family(
-        "taskrunner_group_standby_instances",
-        "gauge",
-        "Standbys by name, metadata and any priority.",
-    );
-    for ((name, metadata, priority), count) in counts {
-        let mut labels = format!(",standby=\"{}\",metadata=\"{}\"", escaped(name), escaped(metadata));
-        labels.extend((*priority != 0).then(|| format!(",priority=\"{priority}\"")));
-        text.sample("taskrunner_group_standby_instances", &labels, count);
-    }
-    text.text
 }
 
 /// Counts values by their size.
@@ -197,18 +159,28 @@ impl<const N: usize> Histogram<N> {
     }
 }
 
-struct MetricsText {
-    text: String,
+/// A group's metrics in the text format of Prometheus.
+pub(crate) struct MetricsText {
+    pub(crate) text: String,
     /// As the value of a label.
     group: String,
 }
 
 impl MetricsText {
-    fn family(&mut self, name: &str, kind: &str, help: &str) {
+    pub(crate) fn new(group: &str) -> Self {
+        Self { text: String::new(), group: escaped(group) }
+    }
+
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl fmt::Display) {
+        self.family(name, "gauge", help);
+        self.sample(name, "", value);
+    }
+
+    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
         writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a String takes everything");
     }
 
-    fn sample(&mut self, name: &str, more_labels: &str, value: impl fmt::Display) {
+    pub(crate) fn sample(&mut self, name: &str, more_labels: &str, value: impl fmt::Display) {
         let group = &self.group;
         writeln!(self.text, "{name}{{name=\"{group}\"{more_labels}}} {value}")
             .expect("a String takes everything");
@@ -228,7 +200,7 @@ impl MetricsText {
 }
 
 /// A label's value may have any character, but three of them need a backslash.
-fn escaped(value: &str) -> String {
+pub(crate) fn escaped(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
