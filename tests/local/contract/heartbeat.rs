@@ -24,7 +24,7 @@ fn the_sleep_of_another_thread_does_not_excuse_a_hang() {
         |it| {
             sleep_elsewhere(it, HOUR);
             thread::scope(|scope| {
-                _ = scope.spawn(|| (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it)))
+                _ = scope.spawn(|| (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it)));
             });
         },
         |it| {
