@@ -52,6 +52,9 @@
 //! cargo update -p idna_adapter --precise 1.1.0
 //! ```
 
+// On docs.rs, each item says which feature it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 #[cfg(not(unix))]
 compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux container");
 

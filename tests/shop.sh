@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Checks the guide's application, and runs two instances of it through an order, the nightly task and a deploy.
+# Then hands the job of the tokio example over.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -11,7 +12,7 @@ shop fmt --check
 # The library's own lint settings are not for an application.
 CLIPPY_CONF_DIR=/ shop clippy --locked --all-targets -- -D warnings
 shop test --locked
-shop build --locked
+shop build --locked --bins --examples
 # The tests have built the command with these features.
 cargo test --no-run --test local
 
@@ -63,3 +64,17 @@ kill -TERM "$new"
 wait "$new"
 [ "$(grep -c 'PUT /orders/' "$work/webhook.log")" -eq 2 ]
 echo 'the shop works'
+
+start leader target/debug/examples/async_job
+leader=$!
+logs leader 'sending the invoices'
+start standby target/debug/examples/async_job
+standby=$!
+await target/debug/taskrunner status --group invoices --check --min-standbys 1
+kill -TERM "$leader"
+logs standby 'sending the invoices'
+grep 'cleaned up' "$work/leader.log"
+wait "$leader"
+kill -TERM "$standby"
+wait "$standby"
+echo 'the tokio example works'

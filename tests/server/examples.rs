@@ -4,10 +4,10 @@
 mod programs {
     pub(super) mod bulk;
     pub(super) mod callbacks;
+    pub(super) mod cancellation;
     pub(super) mod election;
     pub(super) mod fenced_writes;
     pub(super) mod inspecting;
-    pub(super) mod limits;
     pub(super) mod periodic;
     pub(super) mod queues;
     pub(super) mod retries;
@@ -62,7 +62,7 @@ fn run_one() -> Result<(), Box<dyn Error>> {
         Ok("election") => programs::election::main(),
         Ok("fenced_writes") => programs::fenced_writes::main(),
         Ok("inspecting") => programs::inspecting::main(),
-        Ok("limits") => programs::limits::main(),
+        Ok("cancellation") => programs::cancellation::main(),
         Ok("periodic") => programs::periodic::main(),
         Ok("queues") => programs::queues::main(),
         Ok("retries") => programs::retries::main(),
@@ -92,6 +92,17 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
             text.contains(&format!("```rust,no_run\nuse {program}```")),
             "the README or the guide differs from this program; copy it there: {about}"
         );
+    }
+}
+
+/// `tests/shop.sh` runs that program, since this crate does not depend on tokio.
+#[test]
+fn the_guides_tokio_code_is_part_of_a_program() {
+    let guide = include_str!("../../src/guide/election.md");
+    let block = guide.split("```").find(|part| part.contains("tokio::select!")).expect("a code block");
+    let mut program = include_str!("../../src/guide/shop/examples/async_job.rs").lines().map(str::trim);
+    for line in block.lines().skip(1).map(str::trim).filter(|line| !line.starts_with("// ...")) {
+        assert!(program.any(|it| it == line), "async_job.rs lacks this line: {line}");
     }
 }
 
@@ -178,7 +189,7 @@ fn the_retries_program_pays_one_order_and_gives_up_the_other() {
 #[test]
 fn the_cancellation_program_cancels_a_failed_and_a_running_task() {
     let server = Server::start();
-    let printed = output_of(start("limits", &server.url()));
+    let printed = output_of(start("cancellation", &server.url()));
     for expected in ["within its timeout (1s), and is tried again in ", "\nRemoved\n", "\nRequested\n"] {
         assert!(printed.contains(expected), "{expected:?} is not in:\n{printed}");
     }

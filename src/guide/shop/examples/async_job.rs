@@ -1,0 +1,48 @@
+//! An async job that only the leader runs, until SIGTERM. The guide's page on elections shows its core.
+
+use std::error::Error;
+use std::time::Duration;
+use std::{env, io};
+
+use taskrunner::election::{Elector, Leadership};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let url = env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".to_owned());
+    let mut terminate = signal(SignalKind::terminate())?;
+    let runtime = tokio::runtime::Handle::current();
+    let elector = Elector::builder(&url, "invoices")
+        .safety_margin(Duration::from_secs(1)) // Covers the clean-up if Redis is unreachable.
+        .heartbeat(Duration::from_secs(10))
+        .on_promote(move |leadership| {
+            let Ok(guard) = leadership.hold_release() else { return };
+            runtime.spawn(async move {
+                let _guard = guard;
+                leadership.alive(); // The job must repeat this between its steps.
+                tokio::select! {
+                    () = leadership.ended() => {}
+                    Err(error) = send_invoices_forever(&leadership) => leadership.fail(error),
+                }
+                flush_and_close().await;
+            });
+        })
+        .start()?;
+    terminate.recv().await;
+    tokio::task::spawn_blocking(move || elector.stop()).await??;
+    Ok(())
+}
+
+async fn send_invoices_forever(leadership: &Leadership) -> io::Result<()> {
+    loop {
+        leadership.alive();
+        println!("sending the invoices that are due");
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn flush_and_close() {
+    sleep(Duration::from_millis(500)).await;
+    println!("cleaned up");
+}
