@@ -16,7 +16,7 @@ use crate::server::Admin;
 
 pub(crate) const FLAG: &str = "--candidate";
 
-const RELEASE: &str = "e903b6a8";
+const RELEASE: &str = "aed8c8dc";
 
 // The defaults of both the Go TaskRunner and `Elector`.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
