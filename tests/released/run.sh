@@ -4,7 +4,7 @@
 #   tests/released/run.sh COMMIT             all of them
 #   tests/released/run.sh COMMIT FILTER...   those whose path contains one of the filters
 #
-# It passes if exactly the tests fail that exceptions.txt lists for this release.
+# It passes if the failures are exactly those that exceptions.txt lists for this release.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -22,17 +22,23 @@ exceptions=tests/released/exceptions.txt
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
 
-# Prints the paths that the exceptions list for this release, as `skip` or as `fails`.
-listed() {
-    awk -v kind="$1" -v commit="$commit" '$1 == kind && ($2 == "all" || $2 ~ commit) { print $3 }' "$exceptions" | sort
+# Prints this release's exceptions of one kind, `skip` or `fails`.
+entries() {
+    awk -v kind="$1" -v commit="$commit" '$1 == kind && ($2 == "all" || $2 ~ commit)' "$exceptions"
 }
+
+listed() { entries "$1" | awk '{ print $3 }' | sort; }
 
 # Disables a test or a module in the source, because it may no longer compile.
 leave_out() {
-    local parent=${1%::*} name=${1##*::} file
+    local parent=${1%::*} item="^(fn ${1##*::}\(|mod ${1##*::};)" file
     for file in "$package/release/tests/${parent//:://}"{.rs,/mod.rs,/main.rs}; do
-        [ ! -f "$file" ] || sed -i -E "s/^(fn $name\(|mod $name;)/#[cfg(any())] &/" "$file"
+        if grep -qsE "$item" "$file"; then
+            sed -i -E "s/$item/#[cfg(any())] &/" "$file"
+            return
+        fi
     done
+    fail "$exceptions skips $1, which $commit does not have"
 }
 
 # The tests keep their release's guide, for its examples and ACL lines.
@@ -61,6 +67,16 @@ run() {
         --include-ignored "${@:2}" "${filters[@]}"
 }
 
+# Prints the listed tests that have failed without their expected text.
+other_failures() {
+    local path text output
+    entries fails | while read -r _ _ path text; do
+        grep -qxF "$path" "$results/failed" || continue
+        output=$(sed -n "/^---- ${path#*::} stdout ----$/,/^---- /p" "$results/${path%%::*}" | tr -d '\0')
+        [[ $output = *"$text"* ]] || printf '%s\n' "$path"
+    done
+}
+
 # Prints a heading and the tests that make this run fail, if there are any.
 complain() {
     [ -n "$2" ] || return 0
@@ -81,10 +97,10 @@ touch "$results/failed"
 for program in local server; do
     run "$program" --list | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
         fail "tests/$program of $commit does not compile; restore what it uses, or skip a private test in $exceptions"
-    if run "$program" | tee "$results/output"; then continue; fi
-    [[ $(tail -n 2 "$results/output") = 'test result: FAILED'* ]] || fail "tests/$program of $commit has crashed or hung"
+    if run "$program" | tee "$results/$program"; then continue; fi
+    [[ $(tail -n 2 "$results/$program") = 'test result: FAILED'* ]] || fail "tests/$program of $commit has crashed or hung"
     # Only the last list counts, since a test can print the output of another test program.
-    tac "$results/output" | sed -n "1,/^failures:$/s/^    /$program::/p" >>"$results/failed"
+    tac "$results/$program" | sed -n "1,/^failures:$/s/^    /$program::/p" >>"$results/failed"
 done
 [ -s "$results/all" ] || fail "no test matches: ${filters[*]}"
 
@@ -94,6 +110,7 @@ sort -o "$results/failed" "$results/failed"
 status=0
 complain "failed, but not listed in $exceptions" "$(comm -23 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed" "$results/expected")"
-printf '\n== %d tests of %s, %d failed, %d expected to fail\n' \
-    "$(wc -l <"$results/all")" "$commit" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")"
+complain "listed in $exceptions, but failed in another way" "$(other_failures)"
+printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped\n' "$(wc -l <"$results/all")" "$commit" \
+    "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" "$(wc -l <"$package/left-out")"
 exit "$status"

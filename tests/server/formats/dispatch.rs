@@ -86,7 +86,7 @@ pub(super) fn an_unstarted_task_expires_at_its_stored_time(fixture: Fixture) {
 
     let tasks = [Task::new("offer"), Task::new("quote"), invoice(), sync(), hook()];
     let runs = Instance::start(&redis, "offers", tasks, |builder, _| builder).drain(&redis);
-    let runs = runs.into_iter().map(|run| run.label).filter(|it| !labels("stale", &fetched).contains(it));
+    let runs = runs.into_iter().map(|run| run.label);
     assert_eq!(sorted(runs), sorted([unexpired, labels("stale", &started)].concat()));
     assert_eq!(client.delete_dead_letters(&DeadLetterFilter::all()).expect("a count"), fetched.len() as u64);
     Listing::expect(&client, &[]);
