@@ -25,7 +25,7 @@ dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills
 endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
-chaos-bugs  20  five planted bugs, each of which the judge of `chaos` must notice
+chaos-bugs  25  eight planted bugs, each of which the judge of `chaos` must notice
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 problems    13  what `taskrunner problems` says about a busy system with rolling deploys, and about a blocked one
@@ -97,6 +97,7 @@ run() {
         SOAK_FULL=1 cargo test --test local --test server -- come_and_go lost_leases_leave nobody_reads_any_channel
         ;;
     upgrade)
+        # Each skipped test is about a feature that only some of the releases lack.
         upgrade_from "$release" 5 instance --skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement
         ((!short)) || return 0
         upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays::

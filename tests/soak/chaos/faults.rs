@@ -80,6 +80,9 @@ fn cause(setup: &Setup, Fault { act, lasts, seed, .. }: Fault) -> Option<String>
             let name = if dice.random() { QUEUES[0].to_owned() } else { keys().choose(&mut dice)?.0 };
             servers.move_slot(&name, lasts).map(|()| name)
         }
+        Act::ExtraReplica => {
+            servers.add_and_remove_replica(primary, lasts).map(|()| format!("node {primary}"))
+        }
         Act::Deploy => {
             let version = setup.version.fetch_add(1, Ordering::Relaxed) + 1;
             for machine in 0..INSTANCES {
@@ -166,6 +169,7 @@ fn on_server(servers: &Servers, node: usize, act: OnServer, lasts: Duration) -> 
             say(&["CLIENT", "PAUSE", &lasts.as_millis().to_string(), "ALL"])?;
             sleep(lasts);
         }
+        OnServer::Backup => servers.back_up(node, lasts)?,
         OnServer::FlushScripts => say(&["SCRIPT", "FLUSH"])?,
         OnServer::KillClients => {
             ["normal", "pubsub"].iter().try_for_each(|kind| say(&["CLIENT", "KILL", "TYPE", kind]))?;

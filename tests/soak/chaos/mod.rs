@@ -17,6 +17,7 @@ mod judge;
 mod network;
 mod record;
 mod recovery;
+mod resource;
 mod schedule;
 mod servers;
 mod setup;

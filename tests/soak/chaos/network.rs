@@ -39,6 +39,7 @@ pub(super) const HOLE: Flows = (Flow::Hold, Flow::Hold);
 
 pub(super) struct Network {
     nodes: Vec<Proxies>,
+    dead_end: Proxy,
     /// The faults in progress on each link.
     faults: Mutex<HashMap<Link, Vec<Flows>>>,
 }
@@ -59,11 +60,16 @@ impl Network {
     pub(super) fn new(nodes: usize) -> Self {
         let proxy = || Proxy::start((Ipv4Addr::LOCALHOST, 0).into());
         let node = |_| Proxies { data: proxy(), bus: proxy(), instances: [(); INSTANCES].map(|()| proxy()) };
-        Self { nodes: (0..nodes).map(node).collect(), faults: Mutex::default() }
+        Self { nodes: (0..nodes).map(node).collect(), dead_end: proxy(), faults: Mutex::default() }
     }
 
     pub(super) fn node(&self, node: usize) -> &Proxies {
         &self.nodes[node]
+    }
+
+    /// A port that leads nowhere. Sentinels never forget a replica, and would reconfigure the next server on its real port.
+    pub(super) fn dead_end(&self) -> u16 {
+        self.dead_end.port()
     }
 
     /// Points a node's proxies at the port on which it listens.

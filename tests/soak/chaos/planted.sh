@@ -38,7 +38,7 @@ plant() {
     noticed=$((noticed + 1))
 }
 
-plant lease-without-replicas sentinel 'two leaders: strict-' src/election/store/strict.rs \
+plant lease-without-replicas sentinel 'two leaders: strict-' src/election/model/strictness.rs \
     'self.replicas.div_ceil(2)' '0'
 plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection/mod.rs \
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
@@ -46,6 +46,12 @@ plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueue
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'
 plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine.rs \
     'self.end_term(now, Reason::WorkFailed, out);' '_ = (now, out);'
+plant ignored-guards one_server 'two jobs' src/election/rules/machine.rs \
+    'self.is_guarded = is_guarded;' '_ = is_guarded;'
+plant unawaited-callbacks one_server 'two jobs: defaults' src/election/rules/machine.rs \
+    'self.has_callbacks = has_callbacks;' '_ = has_callbacks;'
+plant open-fence one_server 'stale write' src/election/store/redis/scripts/fenced_write.lua \
+    'if tonumber(highest) > tonumber(token) then return false end' ''
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
     '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'
 

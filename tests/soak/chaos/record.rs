@@ -22,11 +22,12 @@ pub(super) struct Line {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Event {
     // Instances record these.
-    /// The term was valid for at least this span.
+    /// The term was valid for at least this span. Unless it was released, its lease lasted until the deadline.
     Led {
         job: String,
         token: u64,
         span: Span,
+        deadline: u64,
         is_working: bool,
     },
     Demoted {
@@ -35,6 +36,23 @@ pub(super) enum Event {
         ended: u64,
         reason: String,
     },
+    CleanedUp {
+        job: String,
+        token: u64,
+    },
+    Notified {
+        job: String,
+        listener: Listener,
+        notice: Notice,
+    },
+    /// The resource has accepted a write, which has replaced that of this token.
+    Wrote {
+        job: String,
+        token: u64,
+        replaced: Option<u64>,
+    },
+    /// The fence has refused a write.
+    FencedOff,
     /// The call began at `since`, and has returned `Ok`. For a batch, the task is its final one.
     Dispatched {
         task: Payload,
@@ -122,6 +140,21 @@ pub(super) enum Event {
     },
     /// A process has done something that no fault explains, or a wait after the faults has timed out.
     Trouble(String),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) enum Listener {
+    Callbacks,
+    Events,
+}
+
+/// What a listener has heard. The numbers are tokens.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Notice {
+    Promoted(u64),
+    Demoted(u64),
+    Missed,
+    Stopped,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]

@@ -52,6 +52,8 @@ pub(super) enum Act {
     MoveSlot,
     /// Moves some keys of a slot, and the others when the fault ends.
     HalfMoveSlot,
+    /// Adds a replica, and removes it when the fault ends.
+    ExtraReplica,
     /// Replaces all instances in turn, with other strict settings.
     Deploy,
     /// The jobs and tasks of one instance fail.
@@ -90,6 +92,7 @@ pub(super) enum OnServer {
     Pause,
     FlushScripts,
     KillClients,
+    Backup,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -103,6 +106,10 @@ pub(super) enum OnData {
 impl Act {
     pub(super) fn erases_data(self) -> bool {
         matches!(self, Self::Data(_) | Self::Server(OnServer::RestartEmpty))
+    }
+
+    fn affects_only_instances(self) -> bool {
+        matches!(self, Self::Instance(_) | Self::Network(_) | Self::Deploy | Self::FailWork | Self::HangWork)
     }
 }
 
@@ -131,6 +138,7 @@ const KINDS: &[(Act, u32, RangeInclusive<u32>, &[Topology])] = &[
     (Act::Server(OnServer::Pause), 1, 50..=800, ALL),
     (Act::Server(OnServer::FlushScripts), 1, 0..=0, ALL),
     (Act::Server(OnServer::KillClients), 1, 0..=0, ALL),
+    (Act::Server(OnServer::Backup), 3, 500..=4000, ALL),
     (Act::Sentinel(OnServer::Freeze), 1, 50..=5000, &[Sentinel]),
     (Act::Sentinel(OnServer::CutOff), 1, 50..=5000, &[Sentinel]),
     (Act::Sentinel(OnServer::Restart), 1, 0..=5000, &[Sentinel]),
@@ -153,10 +161,23 @@ pub(super) fn draw(topology: Topology, seed: u64, mut left: Duration) -> Vec<Rou
     let (mut dice, mut rounds) = (StdRng::seed_from_u64(seed), Vec::new());
     while !left.is_zero() {
         let may_erase = (rounds.len() + 1) % ERASING_EVERY == 0;
-        rounds.push(draw_round(topology, dice.random(), left.min(ROUND), may_erase));
+        let mut round = draw_round(topology, dice.random(), left.min(ROUND), may_erase);
+        // Strict mode refuses any replica of a single server.
+        if topology != Single && rounds.len() % 2 == 0 {
+            begin_with_extra_replica(&mut round, &mut dice);
+        }
+        rounds.push(round);
         left = left.saturating_sub(ROUND);
     }
     rounds
+}
+
+/// Neither strict mode nor a durable dispatch covers every failover beside an extra replica. So it joins healthy servers,
+/// whose own faults begin once it has left, while strict mode still counts it.
+fn begin_with_extra_replica(round: &mut Round, dice: &mut StdRng) {
+    let lasts = dice.random_range(2000..=6000) * MS;
+    round.faults.retain(|fault| fault.act.affects_only_instances() || fault.at > lasts + 500 * MS);
+    round.faults.insert(0, Fault { at: Duration::ZERO, lasts, act: Act::ExtraReplica, seed: dice.random() });
 }
 
 fn draw_round(topology: Topology, seed: u64, length: Duration, may_erase: bool) -> Round {

@@ -7,17 +7,19 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{self, Rlimit, getrlimit, setrlimit};
 
 use super::instance::{self, Order, Settings};
 use super::network::INSTANCES;
 use super::record::{Event, Recorder};
+use super::resource::Resource;
 use super::servers::{Servers, Topology};
 use crate::support::{Process, test_command};
 
 pub(super) struct Setup {
     machines: [Machine; INSTANCES],
     pub(super) servers: Servers,
+    resource: Resource,
     pub(super) recorder: Recorder,
     /// The number of deploys so far.
     pub(super) version: AtomicU32,
@@ -43,12 +45,14 @@ pub(super) struct Claim<'a> {
 impl Setup {
     pub(super) fn start(topology: Topology, dir: &Path) -> Self {
         // The proxies have two descriptors for each connection.
-        let limit = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("the hard limit");
+        let limit = getrlimit(process::Resource::Nofile);
+        setrlimit(process::Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+            .expect("the hard limit");
         let recorder = Recorder::new(dir, "test");
         let setup = Self {
             machines: Default::default(),
             servers: Servers::start(topology, &recorder, dir),
+            resource: Resource::start(),
             recorder,
             version: AtomicU32::new(0),
             processes: AtomicU32::new(0),
@@ -91,6 +95,7 @@ impl Claim<'_> {
             url: setup.servers.url(),
             routes: setup.servers.network.routes(machine),
             replicas: setup.servers.topology.replicas() as u32,
+            resource: setup.resource.urls(),
             history: setup.dir.clone(),
         };
         let log = File::create(setup.dir.join(format!("{}.log", settings.name))).expect("a file");

@@ -1,22 +1,25 @@
-//! The jobs that only a leader may do.
+//! The jobs that only a leader may do, and the ways in which a program starts them.
 
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use taskrunner::election::{Demotion, Elector, Leadership, RenewErrorPolicy, Shards, Strict, WorkResult};
+use taskrunner::election::{self, Demotion, Elector, Leadership, RenewErrorPolicy, Shards, Strict};
 
-use super::{Health, Instance, digest, lease_key};
-use crate::chaos::MS;
-use crate::chaos::record::{Event, Span};
+use super::work::Run;
+use super::{Instance, digest, lease_key};
+use crate::chaos::record::{Event, Listener, Notice};
+use crate::chaos::{MS, SECOND};
 use crate::support::electors::term_of;
 use crate::support::stalls::{now_us, us};
 
-pub(in crate::chaos) const WAIT: Duration = Duration::from_millis(700);
+pub(super) const WAIT: Duration = Duration::from_millis(700);
 pub(in crate::chaos) const HEARTBEAT: Duration = Duration::from_millis(1500);
 
 /// Short leases give many terms, and long ones outlast a failover.
-pub(in crate::chaos) static JOBS: [Job; 6] = [
+pub(in crate::chaos) static JOBS: [Job; 7] = [
     Job { group: "callbacks", style: Style::Callbacks, ttl: Duration::from_millis(600), is_strict: false },
+    Job { group: "defaults", style: Style::Defaults, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "work", style: Style::Work, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "shards", style: Style::Shards, ttl: Duration::from_secs(4), is_strict: false },
     Job { group: "strict-callbacks", style: Style::Callbacks, ttl: Duration::from_secs(3), is_strict: true },
@@ -33,7 +36,10 @@ pub(in crate::chaos) struct Job {
 
 #[derive(PartialEq)]
 enum Style {
+    /// `on_promote` starts a thread that holds a guard.
     Callbacks,
+    /// `on_promote` starts a thread, `on_demote` joins it, and no option is set.
+    Defaults,
     Work,
     Shards,
 }
@@ -61,9 +67,9 @@ impl Candidate {
 macro_rules! configure {
     ($builder:expr, $job:expr, $settings:expr) => {{
         let policy = [RenewErrorPolicy::Demote, RenewErrorPolicy::Retry][$settings.machine % 2];
-        let builder = $builder.name(&$settings.name).ttl($job.ttl).wait(WAIT);
+        let builder = $builder.name(&$settings.name).ttl($job.ttl).wait($job.wait());
         let builder = builder.renew_error(policy);
-        let builder = if can_hang($job.group) { builder.heartbeat(HEARTBEAT) } else { builder };
+        let builder = if $job.can_hang() { builder.heartbeat(HEARTBEAT) } else { builder };
         let strict = Strict::replicas($settings.replicas).longest_ttl($job.longest_ttl($settings.version));
         if $job.is_strict { builder.strict(strict) } else { builder }
     }};
@@ -74,7 +80,7 @@ impl Job {
     pub(in crate::chaos) fn names(&self) -> Vec<String> {
         match self.style {
             Style::Shards => (0..3).map(|shard| format!("{}/{shard}", self.group)).collect(),
-            Style::Callbacks | Style::Work => vec![self.group.to_owned()],
+            Style::Callbacks | Style::Defaults | Style::Work => vec![self.group.to_owned()],
         }
     }
 
@@ -84,7 +90,7 @@ impl Job {
         let shard = format!("{{{lease}}}:shard:{}", digest(name));
         match self.style {
             Style::Shards => (shard.clone(), format!("{shard}:term")),
-            Style::Callbacks | Style::Work => (lease.clone(), term_of(&lease)),
+            Style::Callbacks | Style::Defaults | Style::Work => (lease.clone(), term_of(&lease)),
         }
     }
 
@@ -93,70 +99,91 @@ impl Job {
         self.ttl + version % 2 * 500 * MS
     }
 
+    pub(in crate::chaos) fn has_defaults(&self) -> bool {
+        self.style == Style::Defaults
+    }
+
+    pub(in crate::chaos) fn wait(&self) -> Duration {
+        if self.has_defaults() { 6 * SECOND } else { WAIT }
+    }
+
+    /// For how long a release waits for the clean-up: the safety margin, or else the grace period.
+    pub(in crate::chaos) fn time_to_clean_up(&self) -> Duration {
+        if self.has_defaults() { self.ttl / 20 } else { self.ttl }
+    }
+
+    /// Two jobs never hang and have no heartbeat, so only a failure can free their lease.
+    pub(super) fn can_hang(&self) -> bool {
+        self.group != JOBS[0].group && !self.has_defaults()
+    }
+
     pub(super) fn start(&'static self, instance: &'static Instance) -> Candidate {
         let (store, group) = (instance.store.clone(), self.group);
-        if self.style == Style::Shards {
-            let builder = configure!(Shards::builder(store, group, self.names()), self, instance.settings)
-                .lead(|shard, leadership| work(instance, shard, &leadership))
-                .on_demote(|shard, demotion| record_end(instance, shard, &demotion))
-                .on_error(|_, error| instance.record_error(error.kind(), error));
-            return Candidate::Shards(Box::new(builder.start().expect("valid options")));
-        }
-        let builder = configure!(Elector::builder(store, group), self, instance.settings)
-            .on_demote(|demotion| record_end(instance, group, &demotion))
-            .on_error(|error| instance.record_error(error.kind(), error));
+        let run =
+            move |name: &str, leadership| Run { instance, job: self, name: name.to_owned(), leadership };
         let builder = match self.style {
-            Style::Callbacks => builder.on_promote(move |leadership| {
-                let Ok(guard) = leadership.hold_release() else { return };
-                thread::spawn(move || {
-                    let _guard = guard;
-                    if let Err(error) = work(instance, group, &leadership) {
-                        leadership.fail(error);
-                    }
-                });
-            }),
-            _ => builder.lead(|leadership| work(instance, group, &leadership)),
+            Style::Shards => {
+                let builder =
+                    configure!(Shards::builder(store, group, self.names()), self, instance.settings)
+                        .lead(move |shard, leadership| run(shard, leadership).work())
+                        .on_promote(|shard, leadership| record_start(instance, shard, &leadership))
+                        .on_demote(|shard, demotion| record_end(instance, shard, &demotion))
+                        .on_error(|_, error| instance.record_error(error.kind(), error));
+                return Candidate::Shards(Box::new(builder.start().expect("valid options")));
+            }
+            Style::Work => configure!(Elector::builder(store, group), self, instance.settings)
+                .lead(move |leadership| run(group, leadership).work())
+                .on_promote(|leadership| record_start(instance, group, &leadership))
+                .on_demote(|demotion| record_end(instance, group, &demotion)),
+            Style::Callbacks => configure!(Elector::builder(store, group), self, instance.settings)
+                .on_promote(move |leadership| {
+                    record_start(instance, group, &leadership);
+                    let Ok(guard) = leadership.hold_release() else { return };
+                    thread::spawn(move || {
+                        let _guard = guard;
+                        run(group, leadership).work_and_report();
+                    });
+                })
+                .on_demote(|demotion| record_end(instance, group, &demotion)),
+            Style::Defaults => {
+                let (started, services) = mpsc::channel();
+                Elector::builder(store, group)
+                    .on_promote(move |leadership| {
+                        record_start(instance, group, &leadership);
+                        let service = thread::spawn(move || run(group, leadership).work_and_report());
+                        started.send(service).expect("on_demote has the receiver");
+                    })
+                    .on_demote(move |demotion| {
+                        record_end(instance, group, &demotion);
+                        services.try_iter().for_each(|service| service.join().expect("it does not panic"));
+                    })
+            }
         };
-        Candidate::Elector(Box::new(builder.start().expect("valid options")))
+        let builder = builder.on_error(|error| instance.record_error(error.kind(), error));
+        let elector = builder.start().expect("valid options");
+        let events = elector.events();
+        thread::spawn(move || events.iter().for_each(|event| record_event(instance, group, &event)));
+        Candidate::Elector(Box::new(elector))
     }
 }
 
-/// One job never hangs and has no heartbeat, so only its failure can free its lease.
-fn can_hang(job: &str) -> bool {
-    job != JOBS[0].group
+fn record_notice(instance: &Instance, job: &str, listener: Listener, notice: Notice) {
+    instance.recorder.add(Event::Notified { job: job.to_owned(), listener, notice });
 }
 
-/// Checks the term again and again, and records for how long it was valid.
-fn work(instance: &Instance, job: &str, leadership: &Leadership) -> WorkResult {
-    leadership.alive();
-    // The clock is read before each check, so a span never claims too much.
-    let from = now_us();
-    leadership.check()?;
-    let (token, mut span, mut recorded) = (leadership.token(), Span { from, to: from }, from);
-    let record = |span, is_working| {
-        instance.recorder.add(Event::Led { job: job.to_owned(), token, span, is_working });
+fn record_event(instance: &Instance, job: &str, event: &election::Event) {
+    let notice = match event {
+        election::Event::Promoted(leadership) => Notice::Promoted(leadership.token()),
+        election::Event::Demoted(demotion) => Notice::Demoted(demotion.token),
+        election::Event::Missed { .. } => Notice::Missed,
+        election::Event::Stopped => Notice::Stopped,
+        _ => return,
     };
-    record(span, false);
-    while instance.health() == Health::Working {
-        leadership.alive();
-        thread::sleep(40 * MS);
-        let now = now_us();
-        if !leadership.is_valid() {
-            break;
-        }
-        span.to = now;
-        if now > recorded + us(400 * MS) {
-            record(span, true);
-            recorded = now;
-        }
-    }
-    record(span, span.to > from);
-    leadership.check()?;
-    while can_hang(job) && instance.health() == Health::Hanging {
-        thread::sleep(50 * MS);
-    }
-    assert!(token % 2 == 0, "the job panics on purpose");
-    Err("the job fails on purpose".into())
+    record_notice(instance, job, Listener::Events, notice);
+}
+
+fn record_start(instance: &Instance, job: &str, leadership: &Leadership) {
+    record_notice(instance, job, Listener::Callbacks, Notice::Promoted(leadership.token()));
 }
 
 fn record_end(instance: &Instance, job: &str, demotion: &Demotion) {
@@ -164,4 +191,5 @@ fn record_end(instance: &Instance, job: &str, demotion: &Demotion) {
     let ended = (0..3).map(|_| now_us() - us(demotion.at.elapsed())).max().unwrap_or_default();
     let reason = format!("{:?}", demotion.reason);
     instance.recorder.add(Event::Demoted { job: job.to_owned(), token: demotion.token, ended, reason });
+    record_notice(instance, job, Listener::Callbacks, Notice::Demoted(demotion.token));
 }

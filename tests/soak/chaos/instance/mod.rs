@@ -4,6 +4,7 @@
 
 mod jobs;
 mod tasks;
+mod work;
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -17,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use taskrunner::election::RedisStore;
 
-pub(super) use self::jobs::{HEARTBEAT, JOBS, Job, WAIT};
+pub(super) use self::jobs::{HEARTBEAT, JOBS, Job};
 pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES};
 use super::SECOND;
 use super::record::{Event, Recorder};
+use super::resource::ResourceUrls;
 use crate::support::stalls::now_us;
 
 /// Holds the [`Settings`] as JSON.
@@ -35,6 +37,7 @@ pub(super) struct Settings {
     /// For each port that a server announces, the one to connect to.
     pub(super) routes: BTreeMap<u16, u16>,
     pub(super) replicas: u32,
+    pub(super) resource: ResourceUrls,
     pub(super) history: PathBuf,
 }
 

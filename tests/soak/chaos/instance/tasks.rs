@@ -8,7 +8,8 @@ use taskrunner::runner::{
     Client, Completion, Context, Error, ErrorKind, Queue, Task, TaskRunner, TaskWithResult,
 };
 
-use super::{Health, Instance, WAIT};
+use super::jobs::WAIT;
+use super::{Health, Instance};
 use crate::chaos::record::{Event, Kind, Payload};
 use crate::chaos::{MS, SECOND};
 use crate::support::stalls::now_us;

@@ -30,6 +30,8 @@ macro_rules! exceptions {
 
 exceptions! {
     ERASED_LEASE = "guarantees.md": "two leaders, unless in [strict mode]";
+    LONG_CLEAN_UP = "guarantees.md": "Work overlaps only if it outlives its grace period or its lease.";
+    SLOW_CALLBACK = "guarantees.md": "By default, callbacks get the safety margin.";
     MISSING_LEASE = "failover.md": "If the new primary lacks the lease, two instances can lead for up to one ttl.";
     OLD_PRIMARY = "failover.md": "There can be two leaders until that partition heals.";
     NO_PRIMARY = "failover.md": "Nobody leads, and dispatching fails, until Sentinel or the cluster has promoted a replica.";

@@ -1,4 +1,4 @@
-//! At most one leader, and increasing tokens.
+//! At most one leader, at most one job, and increasing tokens.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,10 @@ pub(super) struct Term {
     pub(super) valid: Span,
     /// Its end according to `on_demote`.
     ended: Option<u64>,
+    /// The last deadline that its job has seen.
+    deadline: u64,
+    /// When its job had cleaned up. A killed job never does.
+    cleaned_up: Option<u64>,
     pub(super) has_failed: bool,
     /// Whether it began in this round.
     is_new: bool,
@@ -30,18 +34,27 @@ pub(super) struct Term {
 impl Terms {
     pub(super) fn read(&mut self, lines: &[Line]) {
         self.0.values_mut().flatten().for_each(|term| term.is_new = false);
-        for Line { by, event, .. } in lines {
-            let (Event::Led { job, token, .. } | Event::Demoted { job, token, .. }) = event else { continue };
+        for Line { at, by, event } in lines {
+            let (Event::Led { job, token, .. }
+            | Event::Demoted { job, token, .. }
+            | Event::CleanedUp { job, token }) = event
+            else {
+                continue;
+            };
             let terms = self.0.entry(job.clone()).or_default();
             match (event, terms.iter_mut().rfind(|term| (&term.by, &term.token) == (by, token))) {
-                (Event::Led { span, .. }, Some(term)) if term.valid.from == span.from => term.valid = *span,
-                (Event::Led { span, .. }, _) => {
+                (Event::Led { span, deadline, .. }, Some(term)) if term.valid.from == span.from => {
+                    (term.valid, term.deadline) = (*span, *deadline);
+                }
+                (Event::Led { span, deadline, .. }, _) => {
                     let (by, token) = (by.clone(), *token);
                     terms.push(Term {
                         by,
                         token,
                         valid: *span,
                         ended: None,
+                        deadline: *deadline,
+                        cleaned_up: None,
                         has_failed: false,
                         is_new: true,
                     });
@@ -50,6 +63,7 @@ impl Terms {
                     (term.ended, term.has_failed) =
                         (Some(*ended), reason == "WorkFailed" || reason == "Silent");
                 }
+                (Event::CleanedUp { .. }, Some(term)) => term.cleaned_up = Some(*at),
                 // It ended before its job began.
                 _ => {}
             }
@@ -70,6 +84,11 @@ impl Term {
     /// The end comes from another clock, so it may be a millisecond off.
     pub(super) fn span(&self) -> Span {
         Span { to: self.valid.to.max(self.ended.map_or(0, |ended| ended - us(MS))), ..self.valid }
+    }
+
+    /// Until when no other job may start while this one is still cleaning up.
+    fn protected_until(&self, job: &Job) -> u64 {
+        self.deadline.min(self.span().to + us(job.time_to_clean_up()))
     }
 }
 
@@ -93,6 +112,14 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
                     let exception = two_leases(job, [earlier, term], both, losses)
                         .filter(|_| both.length() < us(job.ttl));
                     verdict.broken(exception, what("smaller token"));
+                } else if let Some(end) = earlier.cleaned_up.filter(|end| both.from < *end) {
+                    let both = Span { to: end.min(earlier.protected_until(job)), ..both };
+                    let exception = match both.length() {
+                        0 if job.has_defaults() => Some(exceptions::SLOW_CALLBACK),
+                        0 => Some(exceptions::LONG_CLEAN_UP),
+                        _ => two_leases(job, [earlier, term], both, losses),
+                    };
+                    verdict.broken(exception, what("two jobs"));
                 }
             }
         }

@@ -3,6 +3,7 @@
 mod exceptions;
 mod leaders;
 mod losses;
+mod order;
 mod progress;
 mod queue;
 
@@ -12,6 +13,7 @@ use std::fmt;
 use self::exceptions::Exception;
 use self::leaders::Terms;
 use self::losses::Losses;
+use self::order::Notices;
 use super::record::{Event, Line};
 use super::schedule::Act;
 use super::servers::Topology;
@@ -19,6 +21,7 @@ use super::servers::Topology;
 pub(super) struct Judge {
     losses: Losses,
     terms: Terms,
+    notices: Notices,
     pub(super) figures: Figures,
 }
 
@@ -46,6 +49,9 @@ pub(super) struct Figures {
     faults: BTreeMap<Act, usize>,
     new_primaries: usize,
     terms: usize,
+    clean_ups: usize,
+    accepted_writes: usize,
+    refused_writes: usize,
     tasks: usize,
     durable_tasks: usize,
     results: usize,
@@ -58,22 +64,37 @@ pub(super) struct Figures {
 
 impl Judge {
     pub(super) fn new(topology: Topology) -> Self {
-        Self { losses: Losses::new(topology), terms: Terms::default(), figures: Figures::default() }
+        Self {
+            losses: Losses::new(topology),
+            terms: Terms::default(),
+            notices: Notices::default(),
+            figures: Figures::default(),
+        }
     }
 
     /// Whether the rounds so far have given each check something to check.
     pub(super) fn has_evidence(&self) -> bool {
-        let Figures { new_primaries, durable_tasks, results, batches, .. } = self.figures;
-        ![durable_tasks, results, batches].contains(&0)
+        let Figures {
+            new_primaries,
+            clean_ups,
+            accepted_writes,
+            refused_writes,
+            durable_tasks,
+            results,
+            batches,
+            ..
+        } = self.figures;
+        ![clean_ups, accepted_writes, refused_writes, durable_tasks, results, batches].contains(&0)
             && (new_primaries > 0 || self.losses.topology == Topology::Single)
     }
 
     /// Returns everything that is wrong with the next round. Its lines are sorted by time.
     pub(super) fn round(&mut self, lines: &[Line]) -> Vec<String> {
-        let (Self { losses, terms, figures }, mut verdict) = (self, Verdict::default());
+        let (Self { losses, terms, notices, figures }, mut verdict) = (self, Verdict::default());
         losses.read(lines);
         terms.read(lines);
         leaders::judge(terms, losses, &mut verdict);
+        notices.judge(lines, &mut verdict);
         queue::judge(lines, losses, &mut verdict);
         progress::judge(lines, terms, losses, figures, &mut verdict);
         for Line { at, by, event } in lines {
@@ -82,6 +103,12 @@ impl Judge {
                     verdict.broken(None, format!("lasting error: {by} at {at}: {message}"));
                 }
                 Event::Trouble(what) => verdict.broken(None, format!("trouble: at {at}: {what}")),
+                Event::Wrote { token, replaced, .. } if *replaced > Some(*token) => {
+                    verdict.broken(None, format!("stale write: {by} at {at}: {event:?}"));
+                }
+                Event::Wrote { .. } => figures.accepted_writes += 1,
+                Event::FencedOff => figures.refused_writes += 1,
+                Event::CleanedUp { .. } => figures.clean_ups += 1,
                 Event::Fault { act, .. } => *figures.faults.entry(*act).or_default() += 1,
                 Event::Healed { since } => figures.time_with_faults += at - since,
                 Event::Result { .. } => figures.results += 1,
@@ -107,6 +134,8 @@ impl fmt::Display for Figures {
         writeln!(f, "faults: {} {:?}", self.faults.values().sum::<usize>(), self.faults)?;
         writeln!(f, "promotions and restarts of a primary: {}", self.new_primaries)?;
         writeln!(f, "terms: {}", self.terms)?;
+        writeln!(f, "clean-ups: {}", self.clean_ups)?;
+        writeln!(f, "fenced writes: {} accepted, {} refused", self.accepted_writes, self.refused_writes)?;
         writeln!(f, "tasks and batches: {}", self.tasks)?;
         writeln!(f, "of them durable: {}", self.durable_tasks)?;
         writeln!(f, "results: {}", self.results)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::leaders::Terms;
 use super::losses::Losses;
 use super::{Figures, Verdict, exceptions};
-use crate::chaos::instance::{HEARTBEAT, JOBS, Job, WAIT};
+use crate::chaos::instance::{HEARTBEAT, JOBS, Job};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::recovery::STUCK_AFTER;
 use crate::chaos::{MS, SECOND};
@@ -17,7 +17,7 @@ const DRAIN: Duration = Duration::from_secs(45);
 /// Guarantee 8: a hung job's lease expires, strict mode may park it, and a healthy candidate takes over.
 fn takeover(job: &Job) -> Duration {
     let parked = if job.is_strict { job.longest_ttl(1) } else { Duration::ZERO };
-    (HEARTBEAT + job.ttl) + parked + (job.ttl + WAIT + 550 * MS)
+    (HEARTBEAT + job.ttl) + parked + (job.ttl + job.wait() + 550 * MS)
 }
 
 pub(super) fn judge(

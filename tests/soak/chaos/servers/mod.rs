@@ -1,6 +1,7 @@
 //! The servers of a run, and what an operator does to them. They need Redis 7.0 or later.
 
 mod cluster;
+mod maintenance;
 mod sentinel;
 mod witness;
 

@@ -9,6 +9,7 @@ use crossbeam_channel::{Sender, bounded};
 
 use super::Topology;
 use crate::chaos::MS;
+use crate::chaos::network::HOST;
 use crate::chaos::record::{Event, Recorder};
 use crate::support::stalls::now_us;
 use crate::support::{Admin, CAP, Reply};
@@ -84,7 +85,8 @@ fn field<'a>(info: &'a str, name: &str) -> &'a str {
     info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default()
 }
 
-/// What each replica has confirmed, according to `INFO replication`.
+/// What each of the set's own replicas has confirmed, according to `INFO replication`.
 pub(super) fn replica_offsets(info: &str) -> impl Iterator<Item = u64> {
-    info.lines().filter_map(|line| line.split_once("state=online,offset=")?.1.split(',').next()?.parse().ok())
+    let members = info.lines().filter(|line| line.contains(&format!("ip={HOST},")));
+    members.filter_map(|line| line.split_once("state=online,offset=")?.1.split(',').next()?.parse().ok())
 }
