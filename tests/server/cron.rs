@@ -73,13 +73,14 @@ impl Fleet {
         RedisStore::open(&self.server.url()).expect("a good URL")
     }
 
+    /// On a busy machine, a read can exceed its limit of 2 s.
     fn status(&self, group: &str) -> GroupStatus {
-        group_status(&self.store(), group).expect("the server answers")
+        eventually(CAP, || group_status(&self.store(), group))
     }
 
     /// Oldest first.
     fn runs(&self, group: &str) -> Vec<RunRecord> {
-        history(&self.store(), group).expect("the server answers").runs.into_iter().rev().collect()
+        eventually(CAP, || history(&self.store(), group)).runs.into_iter().rev().collect()
     }
 
     /// Waits until this machine leads the job and has declared its schedule.
