@@ -3,6 +3,7 @@
 use taskrunner::election::RunOutcome::{Interrupted, Succeeded};
 
 use super::*;
+use crate::support::Proxy;
 
 const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a ticks\n";
 
@@ -50,6 +51,20 @@ fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
         }
         assert!(!machine.printed().contains("open files"), "{}", machine.printed());
     }
+}
+
+#[test]
+fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
+    let job = JobFixture::new(Mode::Cron, "", "echo > started");
+    let busy = String::from_iter((0..60).map(|it| format!("@every 1s echo {it} >> out; exec sleep 600\n")));
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + &busy));
+    let proxy = Proxy::to(&job.fleet.server);
+    let _machine = job.lead(&["--redis", &proxy.url(), "--ttl", "1h"]);
+    job.fleet.wait_for_lines("out", 60);
+    // A start takes several calls, and each would wait 18 s behind all the polls.
+    proxy.delay_replies(Duration::from_millis(300));
+    job.control("run");
+    job.fleet.wait_for_lines("started", 1);
 }
 
 #[test]
