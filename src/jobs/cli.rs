@@ -12,7 +12,7 @@ use super::run_log::{RunLog, new_run, next_due_updates};
 use crate::election::store::record::{KEPT, RawRecord};
 use crate::election::{Error, Group, Operation};
 pub use crate::records::crontab::{
-    CatalogEntry, CrontabMachine, Edition, Listed, MachineFailure, MachineState,
+    CatalogEntry, CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState,
 };
 use crate::records::fields::*;
 pub use crate::records::job_state::JobState;
@@ -109,6 +109,7 @@ impl RunLog {
         let mut updates = vec![EDITION.set(record.edition.clone()), MACHINES.set(record.machines.clone())];
         updates.push(FAILURES.set(record.failures.clone()));
         updates.extend(record.catalog.clone().map(|catalog| CATALOG.set(catalog)));
+        updates.extend(record.loads.clone().map(|loads| LOADS.set(loads)));
         let written = self.write(&Group::crontab_of(self.group.lease()), 0, Some(&record.revision), updates);
         written.map_err(|error| self.write_error(error))
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use crate::election::store::lend_records;
 use crate::election::store::record::RawRecord;
 use crate::election::{Group, LeaseStore};
-use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, MachineFailure, MachineState};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
 
 /// A machine renews its entry three times as often.
@@ -29,6 +29,8 @@ pub struct CrontabRecord {
     pub edition: Option<Edition>,
     /// It is large, so it is read and written only on demand.
     pub catalog: Option<Vec<CatalogEntry>>,
+    /// Read with the catalog.
+    pub loads: Option<Loads>,
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
     pub failures: Vec<MachineFailure>,
@@ -71,6 +73,16 @@ impl CrontabRecord {
         self.edition.as_ref().is_some_and(|edition| edition.file == file)
     }
 
+    pub(crate) fn is_stale(&self, file: &str) -> bool {
+        !self.is_newest(file) && self.loads.as_ref().is_some_and(|loads| loads.is_replaced(file))
+    }
+
+    /// Whether the newest file has lost its precedence, as when its machines have stopped cleanly.
+    #[must_use]
+    pub fn is_newest_withdrawn(&self) -> bool {
+        self.edition.as_ref().is_some_and(|edition| edition.changed_at.is_none())
+    }
+
     /// Since when the machines have had different files, and which, if that has outlasted a deploy.
     #[must_use]
     pub fn disagreement(&self) -> Option<(SystemTime, String)> {
@@ -106,6 +118,7 @@ impl CrontabRecord {
             requested: record.get(fields::REQUESTED),
             edition: record.get(fields::EDITION),
             catalog: record.get(fields::CATALOG),
+            loads: record.get(fields::LOADS),
             machines,
             failures,
             revision: record.text(fields::REVISION).unwrap_or_default().to_owned(),

@@ -4,6 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::value::{Encode, Parse, words};
 
+const MAX_LOADS: usize = 1000;
+
 /// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +68,44 @@ pub struct MachineFailure {
     pub since: SystemTime,
     pub job: String,
     pub error: String,
+}
+
+/// Which files the machines have had, oldest first. Stored as lines `FILE NAME`, since an id does not outlast a restart.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Loads(Vec<(String, String)>);
+
+impl Loads {
+    #[must_use]
+    pub fn last_file(&self, name: &str) -> Option<&str> {
+        self.0.iter().rfind(|(_, it)| it == name).map(|(file, _)| &**file)
+    }
+
+    /// Whether a machine has gone from this file to another. Otherwise the machines may differ on purpose.
+    #[must_use]
+    pub fn is_replaced(&self, file: &str) -> bool {
+        self.0.iter().any(|(it, name)| it == file && self.last_file(name) != Some(file))
+    }
+
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "a monitor only reads"))]
+    pub fn add(&mut self, name: &str, file: &str) {
+        let load = (file.to_owned(), name.to_owned());
+        self.0.retain(|it| *it != load);
+        self.0.push(load);
+        self.0.drain(..self.0.len().saturating_sub(MAX_LOADS));
+    }
+}
+
+impl Parse for Loads {
+    fn parse(text: &str) -> Option<Self> {
+        Parse::parse(text).map(Self)
+    }
+}
+
+impl Encode for Loads {
+    fn encode(&self) -> String {
+        self.0.encode()
+    }
 }
 
 impl MachineState {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use super::crontab::{CatalogEntry, CrontabMachine, Edition, MachineFailure};
+use super::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure};
 use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::streak::FailedTerms;
 use super::value::Field;
@@ -76,9 +76,10 @@ fields! { of_crontab:
     FAILURES: Vec<MachineFailure> = "failures",
 }
 
-// It is in the crontab's record too, but is large.
+// These are in the crontab's record too, but are large.
 fields! { of_catalog:
     CATALOG: Vec<CatalogEntry> = "catalog",
+    LOADS: Loads = "loads",
 }
 
 /// It begins with the number of its run, since older versions overwrite only the run.

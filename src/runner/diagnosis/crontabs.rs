@@ -1,6 +1,7 @@
 //! The problems of a crontab's machines and files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
@@ -9,6 +10,9 @@ use crate::election::ShardsInspection;
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
 use crate::runner::text::{counted, excerpt, instance_name};
+
+/// A crontab may be empty on purpose, so its warning ends by itself.
+const EMPTIED_LASTS: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Vec<Problem> {
     let Some(crontab) = &group.crontab else { return Vec::new() };
@@ -22,18 +26,23 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         if machine.state == MachineState::Failing {
             problems.push(failing_machine(group, crontab, &machine.id));
         }
-        // Any other machine is only finishing a run.
-        if machine.state != MachineState::Stopping && !crontab.is_newest(&machine.file) {
+        // Any other machine is only finishing a run, or has jobs of its own.
+        if machine.state != MachineState::Stopping && crontab.is_stale(&machine.file) {
             let is_held =
                 |job: &&CatalogEntry| holders[&*job.line.name].is_some_and(|it| it.id == machine.id);
             let held = Vec::from_iter(mismatch.removed.iter().copied().filter(is_held));
             problems.extend(stale_machine(group, machine, &held, check));
         }
     }
+    // A file that nobody has replaced is about to become the newest.
+    let is_rollback = crontab.is_newest_withdrawn() && live.clone().any(|it| !crontab.is_stale(&it.file));
     // A release that keeps no catalog has no entry either.
     let outdated = live.filter(|machine| !crontab.is_newest(&machine.file)).count();
-    if outdated > 0 && outdated == found.members.len() {
+    if outdated > 0 && outdated == found.members.len() && !is_rollback {
         problems.extend(missing_jobs(group, crontab, &mismatch.missing, check));
+    }
+    if names.is_empty() {
+        problems.extend(emptied(group, crontab, check));
     }
     problems.extend(different_files(group));
     problems
@@ -79,6 +88,20 @@ fn missing_jobs(
                 names(missing)
             ))
             .advice("Copy that file to the others, and reload. To remove those jobs instead, reload without copying."),
+    )
+}
+
+fn emptied(group: &GroupSnapshot, crontab: &CrontabRecord, check: Check) -> Option<Problem> {
+    let catalog = crontab.catalog.as_ref().filter(|all| all.iter().all(|job| job.removed_at.is_some()))?;
+    let since =
+        catalog.iter().filter_map(|job| job.removed_at).max().filter(|at| check.age(*at) < EMPTIED_LASTS)?;
+    let last = Vec::from_iter(catalog.iter().filter(|job| job.removed_at == Some(since)));
+    let summary = format!("The crontab of group {} was emptied", group.name());
+    Some(
+        Problem::warning(ProblemKind::UnheldShards, summary)
+            .since(since)
+            .cause(format!("These jobs no longer run, and their problems are not reported: {}.", names(&last)))
+            .advice("If that was an accident, restore the file and reload. Otherwise this warning ends after a day."),
     )
 }
 

@@ -103,6 +103,9 @@ fn a_crontab_can_start_empty_and_become_empty_again() {
     machine.signal(Signal::HUP);
     wait_until(|| fleet.status("shop/backup").lease.leader.is_none());
     wait_until(|| machine.printed().matches("has no jobs").count() == 2);
+    wait_until(|| fleet.exits(&["problems"], 3).contains("warning: The crontab of group shop was emptied"));
+    assert_has(&fleet.exits(&["problems"], 3), &["\"backup\""]);
+    fleet.exits(&["problems", "--critical"], 0);
     machine.signal(Signal::TERM);
     assert_eq!(machine.exit_code(), 128 + 15);
 }

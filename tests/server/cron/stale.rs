@@ -1,6 +1,6 @@
 //! Machines whose file is not the group's newest.
 
-use taskrunner::election::groups;
+use taskrunner::election::{RunLog, groups};
 use taskrunner::runner::{Monitor, Severity};
 
 use super::*;
@@ -17,13 +17,7 @@ fn a_machine_that_was_down_during_an_edit_is_stale_even_after_the_others_have_di
     new.kill();
     wait_for_critical(&fleet, &[STALE, MISSING]);
 
-    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
-    // As when the dead machine's entry expires.
-    eventually(CAP, || {
-        let mut record = log.read_crontab(false)?;
-        record.machines.retain(|machine| machine.id.starts_with("old"));
-        log.write_crontab(&record)
-    });
+    expire_entry(&fleet, "new");
     wait_until(|| fleet.status("shop/new").lease.leader.is_none());
     fleet.exits(&["job", "run", "--group", "shop/old"], 0);
     old.prints("old: runs old");
@@ -41,7 +35,7 @@ fn a_start_with_a_restored_file_is_a_rollback() {
     let (fleet, _new) = edited();
     fleet.write("old", &fleet.read("old"));
     let _old = start(&fleet, "old");
-    wait_for_critical(&fleet, &["Group shop still runs 1 removed job on new"]);
+    assert_eq!(newest_jobs(&fleet), ["old"]);
 }
 
 #[test]
@@ -66,6 +60,7 @@ fn a_stale_machine_leaves_an_edited_job_to_the_others() {
     job.fleet.write("old", &job.fleet.read("crontab").replace("job.sh", "old.sh"));
     let file = fs::File::open(job.fleet.dir.path().join("old")).expect("a file");
     file.set_modified(SystemTime::now() - Duration::from_secs(3600)).expect("it is ours");
+    stop(start_with(&job.fleet, "first", "old", "backup"));
     job.lead(&["--ttl", "2s"]).kill();
     let _old = Process::capture(
         &mut job.fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", "old", "old"]),
@@ -75,27 +70,101 @@ fn a_stale_machine_leaves_an_edited_job_to_the_others() {
     job.fleet.wait_for_leader(job.group, "second");
 }
 
-/// The machine `old` has stopped, and `new` has started with another file.
-fn edited() -> (Fleet, Process) {
+#[test]
+fn machines_that_have_always_had_different_jobs_are_not_critical() {
+    let fleet = two_files();
+    let _new = start(&fleet, "new");
+    for _ in 0..2 {
+        let old = start(&fleet, "old");
+        wait_for_critical(&fleet, &[]);
+        assert!(!old.printed().contains("stale"), "{}", old.printed());
+        stop(old);
+    }
+}
+
+#[test]
+fn an_older_file_with_an_unknown_job_does_not_become_the_newest() {
+    let fleet = two_files();
+    let _machines = ["new", "old"].map(|name| start(&fleet, name));
+    assert_eq!(newest_jobs(&fleet), ["new"]);
+}
+
+#[test]
+fn a_rollback_may_start_the_old_machines_before_it_stops_the_new_ones() {
+    let fleet = two_files();
+    stop(start(&fleet, "old"));
+    let [new, _old] = ["new", "old"].map(|name| start(&fleet, name));
+    wait_for_critical(&fleet, &[]);
+    stop(new);
+    wait_for_critical(&fleet, &[]);
+    expire_entry(&fleet, "new");
+    wait_until(|| newest_jobs(&fleet) == ["old"]);
+    wait_for_critical(&fleet, &[]);
+}
+
+#[test]
+fn a_restart_that_swaps_the_newest_file_for_an_older_one_is_a_rollback() {
+    let (fleet, new) = edited();
+    let other = Process::capture(&mut fleet.command(&["cron", "--group", "shop", "--name", "other", "new"]));
+    other.prints("scheduling");
+    stop(new);
+    let _restarted = start_with(&fleet, "new", "old", "old");
+    assert_eq!(newest_jobs(&fleet), ["old"]);
+    // Only after a minute, if the rollback does not reach it.
+    wait_for_critical(&fleet, &["Group shop still runs 1 removed job on other"]);
+}
+
+/// The files `old` and `new`, each with a job of that name.
+fn two_files() -> Fleet {
     let fleet = Fleet::new();
-    let deploy = |name| {
+    for (name, hours) in [("old", 2), ("new", 1)] {
         fleet.write(name, &format!("# taskrunner: name={name}\n0 3 29 2 * echo runs {name}\n"));
-        start(&fleet, name)
-    };
-    let mut old = deploy("old");
-    old.signal(Signal::TERM);
-    old.wait();
-    let new = deploy("new");
+        let file = fs::File::open(fleet.dir.path().join(name)).expect("a file");
+        file.set_modified(SystemTime::now() - Duration::from_secs(3600 * hours)).expect("it is ours");
+    }
+    fleet
+}
+
+/// The machine `new` has gone from the old file to the new one.
+fn edited() -> (Fleet, Process) {
+    let fleet = two_files();
+    stop(start_with(&fleet, "new", "old", "old"));
+    let new = start(&fleet, "new");
     (fleet, new)
 }
 
 /// A machine has the same name as its file and its job.
 fn start(fleet: &Fleet, name: &str) -> Process {
+    start_with(fleet, name, name, name)
+}
+
+fn start_with(fleet: &Fleet, name: &str, file: &str, job: &str) -> Process {
     let machine = Process::capture(
-        &mut fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", name, name]),
+        &mut fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", name, file]),
     );
-    fleet.wait_for_leader(&format!("shop/{name}"), name);
+    fleet.wait_for_leader(&format!("shop/{job}"), name);
     machine
+}
+
+fn stop(mut machine: Process) {
+    machine.signal(Signal::TERM);
+    machine.wait();
+}
+
+/// The entry of a machine that is gone would stay for 30 s.
+fn expire_entry(fleet: &Fleet, name: &str) {
+    let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    eventually(CAP, || {
+        let mut record = log.read_crontab(false)?;
+        record.machines.retain(|machine| !machine.id.starts_with(name));
+        log.write_crontab(&record)
+    });
+}
+
+fn newest_jobs(fleet: &Fleet) -> Vec<String> {
+    let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    let catalog = log.read_crontab(true).expect("the server answers").catalog.expect("a catalog");
+    catalog.into_iter().filter(|it| it.removed_at.is_none()).map(|it| it.line.name).collect()
 }
 
 #[track_caller]

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
-use taskrunner::cli::{CrontabMachine, CrontabRecord, Edition, Listed, MachineFailure, MachineState};
+use taskrunner::cli::{CrontabMachine, CrontabRecord, Edition, Listed, Loads, MachineFailure, MachineState};
 use taskrunner::election::{Error, RunLog, Shards};
 
 use super::crontab::{CronJob, Crontab};
 use crate::output::report;
 use crate::run::invocation::short_digest;
 use crate::run::planner::{Catalog, Listing, Load, LoadedFile};
+use crate::text::instance_name;
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.
@@ -27,6 +28,8 @@ pub(super) struct Register<'a> {
     is_catalog_new: bool,
     to_retire: VecDeque<(String, SystemTime)>,
     disagrees: bool,
+    /// Whether a machine had replaced this file when the loads were last read.
+    is_replaced: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
 }
@@ -35,7 +38,18 @@ impl<'a> Register<'a> {
     pub(super) fn new(log: RunLog, shards: &'a Shards) -> Self {
         let (lines, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
         let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: None };
-        Self { log, shards, file, loaded_at, catalog, is_catalog_new, to_retire, disagrees, is_stale: false }
+        Self {
+            log,
+            shards,
+            file,
+            loaded_at,
+            catalog,
+            is_catalog_new,
+            to_retire,
+            disagrees,
+            is_replaced: false,
+            is_stale: false,
+        }
     }
 
     /// The next successful poll records the file. Comments and the order of the jobs do not count.
@@ -70,8 +84,14 @@ impl<'a> Register<'a> {
         failure: Option<MachineFailure>,
     ) -> Result<CrontabRecord, Error> {
         let mut record = self.log.read_crontab(false)?;
-        if self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition) {
+        let mut loads = None;
+        if self.loaded_at.is_none()
+            || self.is_successor(&record)
+            || self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition)
+        {
             record = self.log.read_crontab(true)?;
+            self.is_replaced =
+                loads.insert(record.loads.take().unwrap_or_default()).is_replaced(&self.file.digest);
             // If Redis has lost the catalog, this machine's copy replaces it.
             if let Some(entries) = record.catalog.take() {
                 self.note(&record, Catalog(entries));
@@ -85,7 +105,7 @@ impl<'a> Register<'a> {
         let all_agree = record.machines.iter().all(|machine| machine.file == self.file.digest);
         if state == MachineState::Stopping && self.loaded_at.is_some() {
             self.record_stop(&mut record, is_heartbeat_due)?;
-        } else if !self.record_file(&mut record)? && is_heartbeat_due {
+        } else if !self.record_file(&mut record, loads)? && is_heartbeat_due {
             // If another machine was faster, the next poll tries again.
             self.log.write_crontab(&record).ok();
         }
@@ -110,20 +130,33 @@ impl<'a> Register<'a> {
     }
 
     /// Makes this machine's file the group's, if it is the newest. Returns whether it has written the record.
-    fn record_file(&mut self, record: &mut CrontabRecord) -> Result<bool, Error> {
+    fn record_file(&mut self, record: &mut CrontabRecord, loads: Option<Loads>) -> Result<bool, Error> {
         let mut file = self.file.clone();
         if self.loaded_at.is_none() {
             file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
         }
+        if self.is_successor(record) || loads.as_ref().is_some_and(|it| self.has_swapped_file(record, it)) {
+            file.load = Some(Load::Reload);
+        }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
         let change = file.compare(record.edition.as_ref(), known, record.now);
-        let is_changed = change.is_some();
-        if let Some((edition, catalog)) = change {
-            (record.edition, record.catalog) = (Some(edition), Some(catalog.0.clone()));
+        if let Some((edition, catalog)) = &change {
+            (record.edition, record.catalog) = (Some(edition.clone()), Some(catalog.0.clone()));
+        }
+        let is_outdated = self.is_replaced && !record.is_newest(&file.digest);
+        let name = instance_name(self.shards.id());
+        // Redis may have lost this machine's entry.
+        let is_news = |last: &str| last != file.digest && self.loaded_at.is_none();
+        record.loads = loads.filter(|it| !is_outdated && it.last_file(name).is_none_or(is_news));
+        record.loads.iter_mut().for_each(|loads| loads.add(name, &file.digest));
+        let is_changed = change.is_some() || record.loads.is_some();
+        if is_changed {
             self.log.write_crontab(record)?;
+        }
+        if let Some((_, catalog)) = change {
             self.note(record, catalog);
         }
-        self.is_stale = !record.is_newest(&file.digest) && (self.is_stale || self.loaded_at.is_none());
+        self.is_stale = is_outdated && (self.is_stale || self.loaded_at.is_none());
         if self.is_stale && self.loaded_at.is_none() {
             report(
                 "this crontab is stale: copy the group's newer file here and reload; to roll back, reload this one",
@@ -131,6 +164,23 @@ impl<'a> Register<'a> {
         }
         self.file = file;
         Ok(is_changed)
+    }
+
+    /// Whether the machines with the newest file have left for good, and nobody has replaced this one.
+    fn is_successor(&self, record: &CrontabRecord) -> bool {
+        !self.is_replaced
+            && record.is_newest_withdrawn()
+            && !record.machines.iter().any(|it| record.is_newest(&it.file))
+    }
+
+    /// Whether this machine had the newest file before its restart. Then somebody has given it this one, however old.
+    fn has_swapped_file(&self, record: &CrontabRecord, loads: &Loads) -> bool {
+        let name = instance_name(self.shards.id());
+        let staying = record.machines.iter().filter(|it| it.state != MachineState::Stopping);
+        self.loaded_at.is_none()
+            && loads.last_file(name).is_some_and(|file| record.is_newest(file))
+            // Another process may have the same name.
+            && staying.filter(|it| instance_name(&it.id) == name).count() == 1
     }
 
     /// The last machine with the newest file lets the next start replace it, as in a rollback by restarts.

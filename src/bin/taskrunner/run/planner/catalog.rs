@@ -40,9 +40,12 @@ impl Catalog {
         self.0.iter().filter(|entry| entry.removed_at.is_none()).map(|entry| &entry.line).eq(file)
     }
 
-    pub(super) fn has_names(&self, file: &[Listed]) -> bool {
+    /// Adds the unknown names of a file that is not the newest, as removed. `None` if there are none.
+    pub(super) fn with_older_file(&self, file: &[Listed], now: SystemTime) -> Option<Self> {
         let names: HashSet<_> = self.0.iter().map(|entry| &entry.line.name).collect();
-        file.iter().all(|line| names.contains(&line.name))
+        let unknown = self.with_file(file, now).0.into_iter().filter(|it| !names.contains(&it.line.name));
+        let added = Vec::from_iter(unknown.map(|it| Entry { removed_at: Some(now), ..it }));
+        (!added.is_empty()).then(|| Self([self.0.clone(), added].concat()))
     }
 
     /// The catalog after a machine has loaded this file.

@@ -42,9 +42,12 @@ impl LoadedFile {
             None => is_newer && (is_same || theirs.is_some() || edition.is_none()),
             // With `--commands-differ`, an edited command leaves the digest as it was.
             _ if is_same && catalog.is_some_and(|it| it.has_file(&self.lines)) => is_newer,
-            // A name must be in the catalog before it runs, since it may be another name of a running job.
-            Some(Load::Start) => is_same || is_newer || !catalog.is_some_and(|it| it.has_names(&self.lines)),
-            Some(Load::Reload) => true,
+            Some(Load::Start) if !is_same && !is_newer && catalog.is_some() => {
+                // A name must be in the catalog before it runs, since it may be another name of a running job.
+                let catalog = catalog?.with_older_file(&self.lines, now)?;
+                return Some((Edition { recorded_at: now, ..edition?.clone() }, catalog));
+            }
+            Some(_) => true,
         };
         if !replaces {
             return None;

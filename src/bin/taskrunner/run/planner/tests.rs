@@ -193,3 +193,39 @@ fn a_run_is_expected_to_take_as_long_as_its_history_says_or_else_its_interval() 
         assert_eq!(minutes, expected);
     }
 }
+
+/// The first machine is broken. Its two jobs return after five successes, in case it has been repaired.
+#[test]
+fn a_broken_machine_is_reported_all_day_after_failing_two_of_six_nightly_jobs() {
+    let mut jobs = [0, 0, 1, 1, 2, 2].map(|home| {
+        let mut world = World::new("2027-01-01T02:00:00Z", Missed::Once, FILE);
+        world.schedules[0] = Schedule::cron("0 3 * * *", "UTC");
+        world.apply([home, 0, 1, 2].map(Event::Visit));
+        (home, world)
+    });
+    let first_due = jobs[0].1.record("a").next_due.expect("it was announced");
+    let nights = [(); 6].map(|()| {
+        let mut failures = 0;
+        for (home, world) in &mut jobs {
+            let holder = *home + usize::from(world.planner(*home).avoids_job());
+            (0..MACHINES).for_each(|machine| world.release((machine, "a")));
+            world.apply([Event::Minutes(60), Event::Visit(holder), Event::End { succeeds: holder != 0 }]);
+            failures += usize::from(holder == 0);
+            world.apply([
+                Event::Visit(holder),
+                Event::Minutes(60),
+                Event::Visit(1),
+                Event::End { succeeds: true },
+            ]);
+            world.apply([Event::Minutes(22 * 60), Event::Visit(0), Event::Visit(1), Event::Visit(2)]);
+        }
+        let [broken, healthy @ ..] = [0, 1, 2]
+            .map(|machine| failing_since(jobs.iter().filter_map(|(_, it)| it.planner(machine).evidence())));
+        assert_eq!(healthy, [None; 2]);
+        (
+            failures,
+            broken.map(|since| since.duration_since(first_due).expect("it is later").as_secs() / 86_400),
+        )
+    });
+    assert_eq!(nights, [(2, Some(0)), (0, Some(0)), (0, Some(0)), (0, Some(0)), (0, None), (2, Some(5))]);
+}

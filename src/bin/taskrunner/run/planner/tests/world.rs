@@ -185,9 +185,6 @@ impl World {
         let (file, changed_at) = (self.files[machine], self.deployed_at[machine]);
         if changed_at >= self.newest.1 {
             self.newest = (file, changed_at);
-        } else if !self.catalog.has_names(&file.listed()) {
-            // The group has never seen this file, so it has not replaced it.
-            self.newest = (file, self.now);
         }
         let (lines, digest) = (file.listed(), format!("{file:?}"));
         self.loaded[machine] = Some(LoadedFile { lines, digest, changed_at, load: Some(load) });
@@ -241,7 +238,7 @@ impl World {
         }
     }
 
-    fn release(&mut self, (machine, name): Slot) {
+    pub(super) fn release(&mut self, (machine, name): Slot) {
         let record = self.record(name);
         if record.leader == Some(machine.to_string()) {
             (record.leader, record.term) = (None, None);
