@@ -61,8 +61,8 @@ fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
     let proxy = Proxy::to(&job.fleet.server);
     let _machine = job.lead(&["--redis", &proxy.url(), "--ttl", "1h"]);
     job.fleet.wait_for_lines("out", 60);
-    // A start takes several calls, and each would wait 18 s behind all the polls.
-    proxy.delay_replies(Duration::from_millis(300));
+    // A start takes several calls, and each would wait 42 s behind all the polls.
+    proxy.delay_replies(Duration::from_millis(700));
     job.control("run");
     job.fleet.wait_for_lines("started", 1);
 }

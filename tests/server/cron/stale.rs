@@ -73,13 +73,12 @@ fn a_stale_machine_leaves_an_edited_job_to_the_others() {
 #[test]
 fn machines_that_have_always_had_different_jobs_are_not_critical() {
     let fleet = two_files();
-    let _new = start(&fleet, "new");
-    for _ in 0..2 {
-        let old = start(&fleet, "old");
-        wait_for_critical(&fleet, &[]);
-        assert!(!old.printed().contains("stale"), "{}", old.printed());
-        stop(old);
-    }
+    let [old, _new] = ["old", "new"].map(|name| start(&fleet, name));
+    wait_for_critical(&fleet, &[]);
+    stop(old);
+    let old = start(&fleet, "old");
+    wait_for_critical(&fleet, &[]);
+    assert!(!old.printed().contains("stale"), "{}", old.printed());
 }
 
 #[test]
