@@ -2,24 +2,16 @@
 //!
 //! | To | Start here | Then, as you need them |
 //! |---|---|---|
-//! | elect a leader | [Leader election], [Guarantees] | [Fenced writes], [Following the leader], [Shards], [Testing] |
-//! | run commands | [Command line], [A crontab on many machines] | [Scheduled commands] |
-//! | queue tasks | [Tasks], [A complete application], [Task lifecycle], [Retries], [Workers] | [Dispatching], [Enqueuing with a commit], [Avoiding repeated work], [Periodic tasks], [Timeouts and cancellation], [Rate and concurrency limits], [Workflows], [Middleware], [Other languages] |
-//! | operate | [Redis], [Problems and alerts], [Dashboard] | [Monitoring], [Inspecting tasks], [Failover], [Troubleshooting], [Upgrading], [Coming from the Go version] |
-//! | look up | | [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design] |
+//! | elect a leader | [Leader election] | [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing] |
+//! | run commands | [Command line], [A crontab on many machines] | |
+//! | queue tasks | [Tasks], [Task lifecycle] | [Workers], [Dispatching], [Avoiding repeated work], [Periodic tasks], [Rate and concurrency limits], [Workflows] |
+//! | be on call | [Problems and alerts], [Dashboard] | [Redis], [Monitoring], [Failover], [Upgrading] |
+//! | look something up | [Glossary] | [Runner options], [Redis keys], [Performance], [Design] |
 //!
 #![doc = include_str!("links.md")]
 
 // Each page defines its links as file paths, which work in the repository. `links.md` defines the same names as module
 // paths, and takes precedence in rustdoc because it is included first.
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("application.md")]
-pub mod application {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("cancellation.md")]
-pub mod cancellation {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("command_line.md")]
@@ -54,20 +46,8 @@ pub mod failover {}
 pub mod fenced_writes {}
 
 #[doc = include_str!("links.md")]
-#[doc = include_str!("following.md")]
-pub mod following {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("from_go.md")]
-pub mod from_go {}
-
-#[doc = include_str!("links.md")]
 #[doc = include_str!("guarantees.md")]
 pub mod guarantees {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("inspecting.md")]
-pub mod inspecting {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("keys.md")]
@@ -78,24 +58,12 @@ pub mod keys {}
 pub mod lifecycle {}
 
 #[doc = include_str!("links.md")]
-#[doc = include_str!("limits.md")]
-pub mod limits {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("middleware.md")]
-pub mod middleware {}
-
-#[doc = include_str!("links.md")]
 #[doc = include_str!("monitoring.md")]
 pub mod monitoring {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("options.md")]
 pub mod options {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("other_languages.md")]
-pub mod other_languages {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("performance.md")]
@@ -118,14 +86,6 @@ pub mod rate_limits {}
 pub mod redis {}
 
 #[doc = include_str!("links.md")]
-#[doc = include_str!("retries.md")]
-pub mod retries {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("scheduled_commands.md")]
-pub mod scheduled_commands {}
-
-#[doc = include_str!("links.md")]
 #[doc = include_str!("shards.md")]
 pub mod shards {}
 
@@ -136,14 +96,6 @@ pub mod tasks {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("testing.md")]
 pub mod testing {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("transactions.md")]
-pub mod transactions {}
-
-#[doc = include_str!("links.md")]
-#[doc = include_str!("troubleshooting.md")]
-pub mod troubleshooting {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("unique.md")]
@@ -160,3 +112,49 @@ pub mod workers {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("workflows.md")]
 pub mod workflows {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("strict.md")]
+pub mod strict {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("glossary.md")]
+pub mod glossary {}
+
+// Released paths whose pages are sections of others.
+
+/// Part of [`election`](crate::guide::election#following-the-leader).
+pub mod following {}
+
+/// Part of [`crontab`](crate::guide::crontab#scheduled-commands-and-history).
+pub mod scheduled_commands {}
+
+/// Part of [`tasks`](crate::guide::tasks#a-complete-application).
+pub mod application {}
+
+/// Part of [`lifecycle`](crate::guide::lifecycle#retries-and-dead-letters).
+pub mod retries {}
+
+/// Part of [`lifecycle`](crate::guide::lifecycle#timeouts-and-cancellation).
+pub mod cancellation {}
+
+/// Part of [`workers`](crate::guide::workers#middleware).
+pub mod middleware {}
+
+/// Part of [`dispatching`](crate::guide::dispatching#enqueuing-with-a-commit).
+pub mod transactions {}
+
+/// Part of [`dispatching`](crate::guide::dispatching#dispatching-from-other-languages).
+pub mod other_languages {}
+
+/// Part of [`problems`](crate::guide::problems#troubleshooting).
+pub mod troubleshooting {}
+
+/// Part of [`dashboard`](crate::guide::dashboard#inspecting-tasks).
+pub mod inspecting {}
+
+/// Part of [`upgrading`](crate::guide::upgrading#coming-from-the-go-version).
+pub mod from_go {}
+
+/// Part of [`options`](crate::guide::options#bounds-and-caveats).
+pub mod limits {}

@@ -23,7 +23,7 @@ const LONGEST_DETAIL: usize = 200;
 /// line.
 ///
 /// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
-/// transient errors for a second, and blocks for at most 5 s. [The guide](crate::guide::scheduled_commands#history) has an example.
+/// transient errors for a second, and blocks for at most 5 s. [The guide](crate::guide::crontab#history) has an example.
 ///
 /// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
 /// is ending a run as [`Running`](RunOutcome::Running).

@@ -134,7 +134,7 @@ impl Builder {
     /// Wraps every task in this function, which calls [`next.run()`](Next::run) to continue. What it returns is the
     /// task's result. The middleware that is added first is the outermost.
     ///
-    /// See [Middleware](crate::guide::middleware) for examples.
+    /// See [Middleware](crate::guide::workers#middleware) for examples.
     pub fn middleware(
         mut self,
         middleware: impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static,

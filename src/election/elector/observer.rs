@@ -9,7 +9,7 @@ use crate::election::model::{Error, Leader, Status};
 
 /// Follows the leader of a group, and never writes to the store. Made by [`Builder::observe`]; dropping it stops it.
 ///
-/// [The guide](crate::guide::following) has an example.
+/// [The guide](crate::guide::election#following-the-leader) has an example.
 #[derive(Debug)]
 #[must_use = "dropping an observer stops it; keep it in a variable"]
 pub struct Observer(Elector);

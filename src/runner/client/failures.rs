@@ -63,7 +63,7 @@ impl Client {
         self.with_store(|store, connection| store.count_dead_letters(connection, filter))
     }
 
-    /// Brings a [summary of the dead letters](crate::guide::retries#group-by-cause) up to date.
+    /// Brings a [summary of the dead letters](crate::guide::lifecycle#group-by-cause) up to date.
     ///
     /// The first call reads every letter, in short steps. Later calls read the new ones, and after a deletion also those
     /// up to the last deleted one. After `limit` it leaves the summary [incomplete](DeadLetterSummary::is_complete),

@@ -27,7 +27,7 @@ const LONGEST_ROW_PAUSE: Duration = Duration::from_secs(60);
 impl Client {
     /// Sends the tasks that your transactions have stored with [`to_text`](super::Dispatch::to_text), until the term ends.
     /// Call it in an elector's [`lead`](crate::election::Builder::lead); see
-    /// [Enqueuing with a commit](crate::guide::transactions).
+    /// [Enqueuing with a commit](crate::guide::dispatching#enqueuing-with-a-commit).
     ///
     /// `select` gets a number, and returns at most that many committed rows, oldest first, each as an id of yours and its
     /// text. `delete` gets the ids of the rows that were sent. An empty table is read ten times a second.

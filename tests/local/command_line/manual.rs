@@ -6,7 +6,6 @@ use crate::support::command_line::taskrunner;
 use crate::support::run;
 
 const COMMAND_LINE: &str = include_str!("../../../src/guide/command_line.md");
-const SCHEDULED: &str = include_str!("../../../src/guide/scheduled_commands.md");
 const CRONTAB: &str = include_str!("../../../src/guide/crontab.md");
 const README: &str = include_str!("../../../README.md");
 
@@ -26,7 +25,7 @@ fn bash(script: &str) -> String {
 #[test]
 fn every_documented_command_line_uses_existing_options() {
     let help = output(&mut taskrunner(&["run", "--help"]));
-    let texts = [COMMAND_LINE, SCHEDULED, CRONTAB, README, &help].map(|text| text.replace("\\\n", ""));
+    let texts = [COMMAND_LINE, CRONTAB, README, &help].map(|text| text.replace("\\\n", ""));
     let spans = texts.iter().flat_map(|text| text.split(['\n', '`', '|', '#']));
     let examples: Vec<_> = spans
         .filter_map(|span| span.rsplit_once("taskrunner ")?.1.split(" -- ").next())
@@ -46,7 +45,7 @@ fn the_guide_has_the_defaults_and_exit_statuses_of_the_help() {
         let (default, _) =
             rest.split_once("[default: ").and_then(|(_, rest)| rest.split_once(']')).expect(option);
         let row = format!("| `{option}` | `{default}` |");
-        assert!(COMMAND_LINE.contains(&row) || SCHEDULED.contains(&row), "{row}");
+        assert!(COMMAND_LINE.contains(&row) || CRONTAB.contains(&row), "{row}");
     }
     for line in help.split_once("Exit status:").expect("it has them").1.lines().skip(1) {
         let (status, _) = line.trim().split_once("  ").expect(line);

@@ -44,7 +44,7 @@ pub(in crate::runner::client) struct StoredDispatch<'a> {
 
 impl<P> Dispatch<'_, Task<P>> {
     /// Writes this dispatch as one line of text, without any I/O. Store it in the transaction that it belongs to, and
-    /// let a [relay](Client::relay) send it after the commit. See [Enqueuing with a commit](crate::guide::transactions).
+    /// let a [relay](Client::relay) send it after the commit. See [Enqueuing with a commit](crate::guide::dispatching#enqueuing-with-a-commit).
     ///
     /// Sending the text twice adds one task. Unless you have set an [idempotency key](Self::idempotency_key), it gets a
     /// random one with a window of a day. A [delay](Self::delay) counts from when the text is sent.

@@ -4,7 +4,7 @@ use super::*;
 use crate::support::tools;
 
 fn example(language: &str) -> &'static str {
-    let page = include_str!("../../../../src/guide/other_languages.md");
+    let page = include_str!("../../../../src/guide/dispatching.md");
     let (_, rest) = page.split_once(&format!("```{language}\n")).expect("the page has the example");
     rest.split_once("```").expect("it ends").0
 }
