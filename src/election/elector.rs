@@ -28,6 +28,24 @@ pub use observer::Observer;
 /// All methods may be called from any thread. The election goes on whether or not you call or read anything.
 /// Dropping the elector [stops](Self::stop) it. If a panic drops it, its term [fails](Leadership::fail).
 ///
+/// # Threads
+///
+/// An elector always has the first three of these threads, and starts the others as needed.
+///
+/// | Thread | Job | Ends |
+/// |---|---|---|
+/// | `tr-driver` | Makes all decisions, keeps time and sends events. Does no I/O and calls no user code. | on stop or drop |
+/// | `tr-io` | Talks to Redis | on stop or drop |
+/// | `tr-releases` | Listens for release notifications on its own connection | on stop or drop |
+/// | `tr-callbacks` | Calls `on_promote` and `on_demote` | after the last callback |
+/// | `tr-reports` | Calls `on_error` and `on_new_leader` | after the last callback |
+/// | `tr-log`, `tr-wake`, `tr-drop` | Call the logger, the wakers of `ended()` and the destructors of jobs' errors for the other threads. If the system refuses the thread, the caller does that itself. | 50 ms after the last call |
+/// | `tr-lead` | Runs the leader work of one term | when the work returns |
+/// | `tr-shards` | For `Shards` only: updates the membership on its own connection, and assigns shards | on stop or drop |
+/// | `tr-sentinel` | Polls one Sentinel every 200 ms for a failover. Clones of a store share these threads. | when no connection needs it |
+/// | `tr-lookup` | Resolves a host name when connecting, and every 5 s while the connection is in use | after the lookup, which cannot be interrupted |
+/// | `tr-credentials`, `tr-authorities` | Call the credentials closure, and load the system's CA certificates | when that is done |
+///
 /// # Examples
 ///
 /// ```
@@ -316,6 +334,10 @@ impl Elector {
     /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
     /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
     /// On a very busy machine it can take 0.7 s longer, and a slow logger or waker can add 250 ms each.
+    ///
+    /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
+    /// for a failover. A logger, waker or error destructor that is stuck is left behind after at most 250 ms each, and
+    /// is not an error.
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it

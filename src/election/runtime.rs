@@ -2,6 +2,11 @@
 //! [`Shards`](super::Shards) has one for each shard. Both start here, and end in `stop`.
 //!
 //! This folder carries out what `rules` decides. It builds no Redis command.
+//!
+//! Leader work, guards and awaited callbacks hold a release back in the same way: the term ends, and the lease is
+//! renewed until they are done. A guard is counted under the lock that the driver holds while it ends the term, so it is
+//! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
+//! no renewal, because a lease always outlasts its term by that much.
 
 mod callbacks;
 mod calls;

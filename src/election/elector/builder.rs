@@ -64,6 +64,9 @@ impl Builder {
 
     /// What the leader does when a renewal fails.
     ///
+    /// A renewal may take until the leader's deadline. With `Retry`, each attempt gets a sixth of ttl, but at least 20
+    /// ms and at most 2 s.
+    ///
     /// Defaults to [`RenewErrorPolicy::Demote`].
     pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
         self.settings.options.renew_error = policy;
@@ -93,6 +96,9 @@ impl Builder {
     ///
     /// It is stored in Redis and appears in debug logs, so it must not contain secrets.
     ///
+    /// It is fixed when the instance starts, and stored atomically with the lease, so a leader never shows its
+    /// predecessor's.
+    ///
     /// Defaults to none.
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
         self.settings.identity.metadata = Some(metadata.into());
@@ -112,7 +118,19 @@ impl Builder {
     /// deposed for a better candidate.
     ///
     /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
-    /// [The guide](crate::guide::election#choosing-the-next-leader) has the bounds and typical uses.
+    /// [The guide](crate::guide::election#choosing-the-next-leader) has typical uses and limits.
+    ///
+    /// If the best standby has just stopped, or is frozen or cut off, another leads after at most 550 ms plus twice the
+    /// jitter. That is the next best, unless the jitter is above 100 ms.
+    ///
+    /// After an outage in which Redis has kept its data, an instance whose calls have failed leaves a free lease to
+    /// higher priorities, including the last leader. It waits up to 5 s from its own return, and never beyond ttl plus
+    /// `wait` after its last failed call. An instance that saw no failure does not wait, nor does a group without
+    /// priorities.
+    ///
+    /// Priorities are ignored after a series of short terms, unless a deploy explains it: the terms do not outnumber the
+    /// instances, or the last leader has a higher priority than those before it. If you use the build's time as the
+    /// priority, a rollback prefers the outgoing build while that runs.
     ///
     /// Defaults to 0.
     pub fn priority(mut self, priority: i64) -> Self {
@@ -131,6 +149,9 @@ impl Builder {
     ///
     /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
     /// returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
+    ///
+    /// The error from `check()`, `sleep()` or a fenced write is not a failure. That also holds inside an
+    /// `anyhow::Error`, or any error that exposes it through `source()`, but not if you convert it to a string.
     ///
     /// Defaults to no work.
     ///

@@ -9,7 +9,39 @@ use crate::election::model::{Error, Leader, Status};
 
 /// Follows the leader of a group, and never writes to the store. Made by [`Builder::observe`]; dropping it stops it.
 ///
-/// [The guide](crate::guide::election#following-the-leader) has an example.
+/// [The guide](crate::guide::election#following-the-leader) explains how to forward requests.
+///
+/// Its Redis user needs only `+eval +get +pttl +hmget +subscribe`. For a single lookup, use `election::inspect`.
+///
+/// # How current the answer is
+///
+/// | Situation | When followers and observers find out |
+/// |---|---|
+/// | The leader stops or steps down | Followers immediately. Observers and drained instances wait 25 ms for a successor to win. |
+/// | The leader crashes | When the lease would have expired, or after `wait` if that is sooner |
+/// | A group without a leader gets one | Observers poll at intervals that double from 25 ms up to the lesser of ttl / 2 and `wait`. |
+/// | Redis is unreachable | Followers keep the last known leader, and `status().failing_since` is set. The leader knows none once its term has ended. |
+///
+/// A term that begins and ends between two lookups goes unreported.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::election::{Elector, MemoryStore};
+///
+/// fn main() -> Result<(), taskrunner::election::Error> {
+///     let store = MemoryStore::new();
+///     let observer = Elector::builder(store.clone(), "api")
+///         .on_new_leader(|leader| println!("{} leads at {:?}", leader.id, leader.metadata))
+///         .observe()?;
+///     let _server = Elector::builder(store, "api").metadata("10.0.0.1:8080").start()?;
+///     while observer.leader().is_none() {
+///         std::thread::sleep(Duration::from_millis(10));
+///     }
+///     observer.stop()
+/// }
+/// ```
 #[derive(Debug)]
 #[must_use = "dropping an observer stops it; keep it in a variable"]
 pub struct Observer(Elector);

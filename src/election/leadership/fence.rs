@@ -19,6 +19,10 @@ const MOST_ARGUMENTS: usize = 7000;
 /// Runs Redis commands on your own connection, atomically and only while a term is current.
 ///
 /// [The guide](crate::guide::fenced_writes) has an example and compares the two kinds of fence.
+///
+/// Besides your own commands, the connection's user needs `+eval +get +hmget` and the election's keys for `by_lease`, or
+/// `+eval +get +set` and the fence key for `by_key`. With `+pttl` and `+hdel`, `by_lease` recognizes an old primary or a
+/// replica sooner. Without `+pttl`, an old primary accepts its writes until that server's copy of the lease expires.
 #[derive(Clone, Debug)]
 pub struct Fence {
     leadership: Leadership,
@@ -34,6 +38,43 @@ impl Fence {
     /// A term from [`Leadership::for_test`] or a [`MemoryStore`](crate::election::MemoryStore) has no lease in Redis. Its fence
     /// checks the term in this process, and then sends the commands as a plain pipeline, so the two are not atomic; see
     /// [Testing](crate::guide::testing#fenced-writes).
+    ///
+    /// # Examples
+    ///
+    /// A unit test with a mock connection:
+    ///
+    /// ```
+    /// use redis::{ConnectionLike, RedisResult, Value};
+    /// use taskrunner::election::{Fence, Leadership, WorkResult};
+    ///
+    /// fn save(leadership: &Leadership, connection: &mut dyn ConnectionLike, cursor: u64) -> WorkResult {
+    ///     Fence::by_lease(leadership).exec(connection, &["cursor"], redis::pipe().set("cursor", cursor))?;
+    ///     Ok(())
+    /// }
+    ///
+    /// /// Records what is sent, and answers OK.
+    /// struct Mock(Vec<u8>);
+    ///
+    /// impl ConnectionLike for Mock {
+    ///     fn req_packed_commands(&mut self, sent: &[u8], _: usize, count: usize) -> RedisResult<Vec<Value>> {
+    ///         self.0.extend(sent);
+    ///         Ok(vec![Value::Okay; count])
+    ///     }
+    ///     fn req_packed_command(&mut self, sent: &[u8]) -> RedisResult<Value> {
+    ///         self.0.extend(sent);
+    ///         Ok(Value::Okay)
+    ///     }
+    ///     fn get_db(&self) -> i64 { 0 }
+    ///     fn check_connection(&mut self) -> bool { true }
+    ///     fn is_open(&self) -> bool { true }
+    /// }
+    ///
+    /// let (leadership, mut mock) = (Leadership::for_test(1), Mock(Vec::new()));
+    /// save(&leadership, &mut mock, 7).unwrap();
+    /// leadership.step_down();
+    /// save(&leadership, &mut mock, 8).unwrap_err();
+    /// assert_eq!(mock.0, redis::pipe().set("cursor", 7).get_packed_pipeline());
+    /// ```
     #[must_use]
     pub fn by_lease(leadership: &Leadership) -> Self {
         Self { leadership: leadership.clone(), key: None }

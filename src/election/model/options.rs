@@ -45,7 +45,27 @@ pub enum RenewErrorPolicy {
 /// an old one. The settings can change in a rolling deploy: `replicas` by one at a time, but not from or to 0, and the longest
 /// ttl as long as it covers every instance's ttl. An instance reports a [`Permanent`](crate::election::ErrorKind::Permanent) error if it
 /// notices another difference from the leader's settings, two extra replicas, or any replica although none is configured.
-/// [The guide](crate::guide::guarantees#adding-and-removing-replicas) has the steps and the assumptions.
+/// [The guide](crate::guide::strict#adding-and-removing-replicas) has the steps and the assumptions.
+///
+/// `taskrunner status` and `history` leave out a win that lacks its quorum. Followers can still name that instance until
+/// their next attempt, and if it dies meanwhile, its win shows as an abandoned term.
+///
+/// # How replicas are counted
+///
+/// Strict mode, `taskrunner check` and `problems` count the connections that `INFO replication` lists. The two channels
+/// of a syncing replica count once.
+///
+/// A backup with `redis-cli --rdb` does not count, because it cannot be promoted and confirms no write. Such a client
+/// counts only if it stays after its snapshot, as `redis-cli --replica` does, because a real replica without `+replconf`
+/// looks the same. A backup stays for a moment with a `redis-cli` before 6.2, or on Redis 6.2 with `repl-diskless-sync`.
+/// A renewal in that moment can fail with a `Transient` error; [`RenewErrorPolicy::Retry`] keeps the term.
+///
+/// The next acquisition or renewal after an extra replica has attached records the count in Redis. When a replica has
+/// been detached for the longest ttl and the larger quorum confirms it, the group counts one fewer. A group that has no
+/// leader between short runs needs two runs for that.
+///
+/// A new primary lacks the recorded count if it was promoted before the count reached it, if it has lost its data, or if
+/// a replica was cut off for so long that the group had stopped counting it.
 ///
 /// # Examples
 ///

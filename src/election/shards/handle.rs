@@ -27,6 +27,18 @@ const LONGEST_NAME: usize = 256;
 ///
 /// All methods may be called from any thread. Dropping it stops it. See [the guide](crate::guide::shards).
 ///
+/// Logs and errors call a shard `GROUP/SHARD`. An outage is logged once per kind of error, not once per shard.
+/// `taskrunner status` does not show a shard's last failure.
+///
+/// # Timing of moves
+///
+/// | Event | Result |
+/// |---|---|
+/// | A shard's job fails, hangs or calls `step_down()`, or its renewal fails under `Demote` | That shard moves. For one `wait`, the instance avoids it, and takes surplus only if failing shards have kept it well below its share for `wait` plus a ttl. |
+/// | Work fails on most of the shards that an instance took over from healthy ones | It takes no surplus for `wait` plus 2 ttls, doubling each time up to 128 ttls. From the second time, or the fourth if the work lasts a ttl, it counts as *failing*. Both end when it runs a new shard for one ttl, or no other instance has working shards. |
+/// | A shard is free | A healthy assignee takes it within a quarter of the ttl, usually within milliseconds. After one ttl (plus the longest ttl in strict mode), any instance that knows it and has room may take it. |
+/// | An instance contends for half a ttl without winning any lease | It takes no surplus until it wins one, or for 2 ttls, doubling each time up to 128 ttls. |
+///
 /// # Examples
 ///
 /// ```
@@ -248,6 +260,17 @@ impl Shards {
     }
 
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
+    ///
+    /// `leader_election_failing_seconds` refers to the instance's heartbeats, and these gauges replace
+    /// `leader_election_master_status`:
+    ///
+    /// | Gauge | Meaning |
+    /// |---|---|
+    /// | `leader_election_shards_known` | Shards that this instance knows |
+    /// | `leader_election_shards_held` | Shards that it leads |
+    /// | `leader_election_shards_unheld` | Shards that are not known to be held: while Redis does not answer, all but its own. Alert if this stays above zero. |
+    /// | `leader_election_shard_members` | Instances in the group, including drained ones |
+    /// | `leader_election_shard_work_failing` | 1 while this instance is failing |
     #[must_use]
     pub fn metrics(&self) -> String {
         self.state.lock().metrics(&self.runtime)

@@ -56,6 +56,8 @@ pub struct ShardInspection {
 ///
 /// The leases are read one after another, so the result is not an atomic snapshot. It is empty if no instance is running.
 ///
+/// Like `taskrunner shards`, it needs only the permissions `+eval +get +pttl +hmget +time`.
+///
 /// # Errors
 ///
 /// Why the store did not answer, or [`Permanent`](ErrorKind::Permanent) for an empty group name.
