@@ -74,6 +74,9 @@ impl Builder {
 
     /// Serves another queue, with the same workers. The instances of a group may serve different queues, each up to 100.
     ///
+    /// Each queue that an instance serves takes three threads, and each further queue of the group one more on the
+    /// leader. On a cluster, or on an instance that caps any queue, each also takes a fourth thread and a connection.
+    ///
     /// # Examples
     ///
     /// ```
@@ -135,6 +138,11 @@ impl Builder {
     /// task's result. The middleware that is added first is the outermost.
     ///
     /// See [Middleware](crate::guide::workers#middleware) for examples.
+    ///
+    /// Returning `Ok` without calling `next.run()` acknowledges the task without running it.
+    ///
+    /// Middleware runs on the worker's thread and counts towards the task's timeout. If it panics, the attempt fails.
+    /// It is not called for unknown tasks or unreadable payloads.
     pub fn middleware(
         mut self,
         middleware: impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static,
@@ -224,6 +232,9 @@ impl Builder {
     /// Whatever this is, a reply has at most 100 tasks, or 1 MiB plus 20 tasks. A fetch of more than 100 takes a script
     /// that counts the bytes, and about three times as much of the server's time for each task.
     ///
+    /// After large tasks, a fetch asks for fewer. A task that was handed back runs before newer ones, on the next free
+    /// worker of any instance. `XPENDING` lists both prefetched and handed-back tasks.
+    ///
     /// Defaults to 100, or to 2,500 if even the fastest fetch has taken half a millisecond or more.
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = Some(batch);
@@ -300,6 +311,8 @@ impl Builder {
     /// [`failed_task_tries`](Self::failed_task_tries) times. Then the task becomes a dead letter, in the stream
     /// `<stream>:dead`; without a callback it does so at once. The callback is called on a worker thread.
     ///
+    /// Between calls the task is listed as failing. They use no attempt, and the dead letter has the handler's error.
+    ///
     /// Defaults to no callback.
     pub fn on_failed_task<E>(
         mut self,
@@ -334,6 +347,9 @@ impl Builder {
 
     /// Which dead letters the leader keeps. The limits apply to all dead letters of the queue, so use the same ones on
     /// every instance and in every group that shares it.
+    ///
+    /// The leader checks once a minute, and reports deletions to the log and [`on_error`](Self::on_error). If no runner
+    /// has ever served a queue, its dead letters stay.
     ///
     /// Defaults to 30 days and 100,000 dead letters, except that those written in format 1 are kept indefinitely.
     pub fn dead_letter_retention(mut self, retention: Retention) -> Self {

@@ -91,6 +91,9 @@ impl Queue {
     ///
     /// An instance does not serve a queue whose weight is 0.
     ///
+    /// The shares are averaged over several fetches, regardless of run time. Once a queue has been emptied, its earlier
+    /// starts no longer count against its share.
+    ///
     /// Defaults to 1.
     #[must_use]
     pub fn weight(mut self, weight: u32) -> Self {
@@ -111,6 +114,10 @@ impl Queue {
     /// How long a fetched task can go without a heartbeat before another instance takes it over, because its process has
     /// died. From 50 ms to a day, in whole milliseconds.
     ///
+    /// Lower it with care in a rolling deploy: an instance whose delay is shorter than the others' heartbeat interval
+    /// reclaims tasks that are still running. An instance that was frozen for nearly the whole delay checks with Redis
+    /// before it starts a fetched task.
+    ///
     /// Defaults to 30 s.
     #[must_use]
     pub fn reclaim_delay(mut self, delay: Duration) -> Self {
@@ -120,6 +127,9 @@ impl Queue {
 
     /// Whether an acknowledged task is deleted from the stream. If not, it stays there for other groups, and the stream
     /// grows until somebody trims it.
+    ///
+    /// If this is on, the leader also deletes, within a minute, entries that another program has acknowledged and left
+    /// behind. It keeps them if there are more than 1,000 or 1 MiB, or if other groups read the stream.
     ///
     /// Defaults to true.
     #[must_use]

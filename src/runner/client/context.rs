@@ -83,6 +83,10 @@ impl Context {
     /// this task's queue nor its headers.
     ///
     /// A dispatch takes effect at once, so a task that runs twice dispatches twice; [`then`](Self::then) does not.
+    ///
+    /// To pass the queue and headers on, use `prepare` with `.queue(context.queue())` and
+    /// `.headers(context.headers())`. To dispatch by name, the runner must run or declare that task. The client keeps
+    /// working during a graceful stop.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.scope.client
@@ -90,6 +94,9 @@ impl Context {
 
     /// The number of this attempt, from 1. An attempt whose process died is counted here, although it uses up no
     /// retry. A run that a stop interrupted is not, so attempt 1 can be a repeat.
+    ///
+    /// The first crash also counts for tasks that were fetched but not started, because recording a first start would
+    /// cost every task a round trip.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.entry.entry().attempt()

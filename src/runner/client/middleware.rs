@@ -28,6 +28,10 @@ impl<'a> Next<'a> {
 
     /// Runs the remaining middleware and the task.
     ///
+    /// If the task returns a [`Retry`](crate::runner::Retry), its `get_ref()` is the wrapped error. An `anyhow::Error`
+    /// hides its outermost type, so only its `source()` chain can be downcast. To leave stops, timeouts and
+    /// cancellations out of an error report, check [`is_cancelled`](crate::runner::Context::is_cancelled).
+    ///
     /// # Errors
     ///
     /// The error that the task returned, which can be downcast to its original type. If the task panicked, an [`Error`]

@@ -36,6 +36,15 @@ impl Client {
     /// and those for a queue that the server refuses: they are logged, and hold up no others. A
     /// [duplicate](ErrorKind::Duplicate) is logged and deleted.
     ///
+    /// Each row takes a round trip. If Redis refuses one for a permission or a key's type, later rows for the same
+    /// queue wait, to keep their order. A row that exceeds `proto-max-bulk-len` or `client-query-buffer-limit` gets a
+    /// warning at once, and is retried after 1 s, doubling up to a minute. While such a row stays, or 100 of any kind,
+    /// an idle relay reads the table only once a second.
+    ///
+    /// Once a minute, a warning names the first row that stays, by its position in your query's result and the
+    /// idempotency key in its text. Fix the cause, or delete the row. A row counts as dispatched when it is sent, so
+    /// delete an outdated coalescing task before you raise a size limit.
+    ///
     /// # Errors
     ///
     /// The error of `select` or `delete`, or that more than 10,000 rows cannot be sent. The elector then reports it and

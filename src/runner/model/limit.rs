@@ -39,6 +39,13 @@ impl<P> Task<P> {
     /// Like [`concurrency`](Self::concurrency), but counted for each key. With 1, each key's tasks run in dispatch order.
     /// Producers and workers both call `key`, so it must depend only on the payload.
     ///
+    /// A task that also has a [`rate_limit_by`](Self::rate_limit_by) holds neither limit while it waits, so a slow
+    /// vendor does not use up a customer's concurrency. It can be overtaken for as long as other tasks keep its keys
+    /// busy. Only `concurrency_by(1, ..)` lets a waiting task hold the others back.
+    ///
+    /// A task that bypassed the limit at dispatch, such as a delayed one, is sorted into its key's backlog when a
+    /// worker fetches it. If its place is more than 100 from both ends, it is put 100 places from the back.
+    ///
     /// # Examples
     ///
     /// ```
@@ -56,6 +63,10 @@ impl<P> Task<P> {
 
     /// Starts `count` of these tasks per `period` at most, evenly spaced, across all instances. Retries count too. No
     /// period has more than `count` plus the [`burst`](Self::burst). The period can be from 1 ms to a year.
+    ///
+    /// If a process cannot reach Redis, the tasks that it has fetched keep their share of the burst until they are
+    /// reclaimed. At 100 a second or more, a start is recorded just after it happens, so the process keeps starting
+    /// those tasks until such a call fails.
     ///
     /// Defaults to no limit.
     #[must_use]

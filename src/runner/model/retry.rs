@@ -51,6 +51,8 @@ impl Retry {
 
     /// The task runs again after this time, at most a year, without using an attempt, as an HTTP 429 asks. This is not
     /// reported as an error, and a task can postpone itself any number of times.
+    ///
+    /// The task is listed as failing meanwhile. To bound its postponements, put a deadline in the payload.
     #[must_use]
     pub fn postpone(delay: Duration) -> Self {
         let delay = delay.min(LONGEST_BACKOFF);

@@ -35,6 +35,9 @@ pub struct DeadLetterSummary {
 
 /// The dead letters of one task that have similar errors. [`DeadLetterFilter::cause`](super::DeadLetterFilter::cause)
 /// selects them.
+///
+/// In the pattern, each word with a digit or an `@` becomes `*`. Short codes after words such as `HTTP` and
+/// `status` are kept, and a long pattern keeps its first and last 120 characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetterCause {

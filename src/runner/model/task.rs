@@ -108,6 +108,18 @@ impl<P> Task<P> {
     /// `retries` plus [`failed_task_tries`](crate::runner::Builder::failed_task_tries) attempts, counting the latter as at
     /// least four.
     ///
+    /// After three crashes a task is a *suspect*. An instance starts a suspect once the previous one has ended or has
+    /// run for a *gap*: a minute divided by the number of workers, from 0.1 s to 6 s. A suspect therefore waits at most
+    /// one gap for each one ahead of it, or about a minute in all, and is listed as waiting meanwhile.
+    ///
+    /// A crash *points to* a suspect that runs alone, or that started last and less than its gap ago. Each such crash
+    /// in a row doubles that suspect's gap, up to four times, which lets the others finish. After the fourth,
+    /// `taskrunner problems` names it.
+    ///
+    /// A suspect that has run beside another gets extra attempts until four crashes in a row have pointed to it, or
+    /// three from its last attempt on. Each extra attempt doubles its gap, which singles out a task that takes long to
+    /// crash. Healthy suspects then wait longer, too: after six extra attempts, up to 384 s for each one ahead.
+    ///
     /// Defaults to 10.
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
@@ -180,6 +192,9 @@ impl<P> Task<P> {
 
     /// Refuses to dispatch this task while another one of its name has not ended, for at most this long. From 1 s to a
     /// year, in whole milliseconds. If the task fails, the time begins again with its next attempt.
+    ///
+    /// If a failed task's lock has expired, the task takes it again, unless the key is now in use or the server is a
+    /// cluster.
     ///
     /// Defaults to not unique.
     #[must_use]

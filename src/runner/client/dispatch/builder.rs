@@ -74,6 +74,13 @@ impl<'a, T> Dispatch<'a, T> {
     /// Drops each task that has not started by this time. It ends as cancelled when a worker reaches it, and the worker
     /// reports that. A task that has started keeps its retries, and runs again after a crash.
     ///
+    /// Both the worker's clock and the server's must be past the time. Recording the start costs two round trips. If a
+    /// failover loses both writes, a task that has started can still expire.
+    ///
+    /// If an instance dies while fetching or starting the task, Redis cannot tell whether it has started. A task that
+    /// is past its time then fails permanently: it goes to `on_failed_task` or the dead letters, and a requeue runs it
+    /// late.
+    ///
     /// Defaults to never.
     pub fn expires_at(mut self, time: SystemTime) -> Self {
         self.options.message.expires_at = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()));
@@ -82,6 +89,8 @@ impl<'a, T> Dispatch<'a, T> {
 
     /// Sets a header, which the task keeps through delays, retries and requeues. Names are case-sensitive and must not
     /// be empty. A task can have 32 headers, with 8 KiB of names and values together.
+    ///
+    /// Headers are not part of a unique task's key.
     pub fn header(self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers([(name, value)])
     }
@@ -104,6 +113,11 @@ impl<'a, T> Dispatch<'a, T> {
     ///
     /// `send` goes by the key alone. `send_many` goes by the key and each payload, so it adds one task for each different
     /// payload, in whatever order or number of calls they arrive.
+    ///
+    /// Payloads are compared as JSON, whatever the order of a map. One with a timestamp or a `HashSet` may not equal
+    /// its repeat, and one whose fields are not in alphabetical order takes two keys in Redis.
+    ///
+    /// With `wait_for_replicas`, a repeat returns `Ok` only once the replicas have the first task.
     ///
     /// # Examples
     ///

@@ -49,6 +49,8 @@ impl<P> Dispatch<'_, Task<P>> {
     /// Sending the text twice adds one task. Unless you have set an [idempotency key](Self::idempotency_key), it gets a
     /// random one with a window of a day. A [delay](Self::delay) counts from when the text is sent.
     ///
+    /// The text is self-contained JSON, which later releases can read.
+    ///
     /// # Errors
     ///
     /// Those of [`send`](Self::send) that are about the task, its options and its payload.
@@ -103,6 +105,10 @@ impl<T> Dispatch<'_, T> {
 impl Client {
     /// Dispatches the task in a text from [`Dispatch::to_text`], unless that was done before. The text has all of the
     /// task's options, so this client need not declare it.
+    ///
+    /// To skip the wait for the relay, also call this after the commit, and ignore its error. Tasks can then overtake
+    /// each other, so avoid that for coalescing or ordered tasks. In a test, call it on a `TestClient` instead of
+    /// running a relay.
     ///
     /// # Errors
     ///

@@ -21,6 +21,22 @@ use crate::runner::store::{BatchChange, DueTime, RecordName};
 /// Members start as soon as they are added, but the batch cannot finish before it is [sealed](Self::seal). Dropping it
 /// unsealed cancels its members and releases the unique locks that [`add`](Self::add) took, so that it can be built again.
 /// Its final task never runs.
+///
+/// If you rebuild it at once, a running member may still be stopping, and new follow-ups wait up to 10 s for the
+/// old batch's other locks.
+///
+/// # Failures
+///
+/// - A member that fails permanently counts as dead, even if `on_failed_task` takes it. If requeued, it runs
+///   outside the batch. To repeat the final task too, open a new batch.
+/// - A member that is purged, or dropped as a duplicate, counts as cancelled. A purge may also delete the final
+///   task that it triggers.
+/// - If the producer dies before `seal`, the members run and the final task does not. The batch expires after an
+///   idle day.
+/// - If a member is deleted with `XDEL` or `XTRIM`, the batch waits, and expires after 30 idle days. Cancel it to
+///   run the final task. The member's unique lock stays until it expires.
+///
+/// An expired batch is reported to `on_error` and the log.
 #[must_use = "a batch is cancelled unless you seal() it"]
 pub struct Batch {
     client: Client,

@@ -23,6 +23,8 @@ impl Context {
     /// The follow-up inherits this task's headers and joins its batch. It goes to [its own queue](Task::queue), or else
     /// to the runner's main queue. A unique one is dropped if another task holds its lock by then.
     ///
+    /// A unique task can follow itself. Adding 10,000 follow-ups can block Redis for a few tenths of a second.
+    ///
     /// # Errors
     ///
     /// [`Payload`](ErrorKind::Payload) if the payload cannot be written as JSON, or if the run would have more than
@@ -42,6 +44,8 @@ impl Context {
 
     /// Like [`then`](Self::then), with a delay that counts from this task's success, by the server's clock. Until it is
     /// due, the follow-up is a delayed task of this task's queue.
+    ///
+    /// List, cancel or purge it there. Its result goes to its own queue.
     ///
     /// # Errors
     ///

@@ -24,6 +24,14 @@ const MAX_RESULT_BYTES: usize = 1 << 20;
 /// [`Builder::task_with_result`](crate::runner::Builder::task_with_result), and dispatch it like any other.
 ///
 /// See [Results](crate::guide::workflows#results) for an example.
+///
+/// Some cases need care:
+///
+/// - Requeuing a dead letter deletes its `Failed` result, so `wait` waits for the new run.
+/// - A delayed task that is dropped as a duplicate is `Cancelled`.
+/// - If middleware returns `Ok` without a value from the handler, the value is JSON `null`.
+/// - A task from a producer without `returning`, such as one in another language, still gets a result. If it is
+///   cancelled before it runs, it gets one only if the queue's runners register or `declare` it with its result.
 pub struct TaskWithResult<P, R> {
     task: Task<P>,
     result: PhantomData<fn() -> R>,
@@ -49,6 +57,9 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     ///
     /// A timeout of zero only checks. The last check can take a [call limit](crate::runner::ClientBuilder::call_limit)
     /// beyond the timeout.
+    ///
+    /// The waiters of one client and queue share a thread and an extra connection. Redis notifies them, and they also
+    /// poll every 5 s.
     ///
     /// # Errors
     ///

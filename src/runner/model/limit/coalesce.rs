@@ -19,6 +19,41 @@ impl<P> Task<P> {
     /// depend only on the payload, and it must not be empty. The task cannot also be unique or have a
     /// [`concurrency_by`](Self::concurrency_by).
     ///
+    /// # Replacing
+    ///
+    /// A replacement goes to the back of the queue, and can be replaced in turn until the workers reach the place that
+    /// the first task had. From then on it counts as running, so a backlog cannot starve a busy key.
+    ///
+    /// - The replacement of a postponed task is `limited`, so `retry_now` and `retry_task` do not find it. To run it
+    ///   sooner, cancel it and dispatch it again.
+    /// - A batch's member replaces a task from outside its batch only once the batch is sealed. Until then it waits
+    ///   behind that task, so dropping the batch loses nothing else. A delayed member or a follow-up replaces one only
+    ///   if the batch is sealed when it arrives, and has its final task in the same queue.
+    /// - Delayed, periodic and requeued tasks, and those from a producer without `coalesce_by`, are coalesced when a
+    ///   worker fetches them. The first of several can start before the next is fetched.
+    /// - Follow-ups that are added together replace at most 4 MiB of tasks. Beyond that, both tasks run.
+    ///
+    /// # Which task is the latest
+    ///
+    /// Tasks are ordered by when the server accepted their dispatch. One that becomes due or is requeued gives way to a
+    /// later one that is waiting or running at that moment.
+    ///
+    /// - A follow-up counts as dispatched when the run that added it is acknowledged, after that run's earlier
+    ///   follow-ups.
+    /// - A task from a producer without `coalesce_by` counts as dispatched when it first entered the queue. If it was
+    ///   delayed and is later requeued, its due time counts; with a random id, as from Go, it counts as the oldest.
+    /// - Delayed tasks and follow-ups from other queues are ordered by the servers' clocks, so keep those in sync
+    ///   across a cluster and its replicas.
+    ///
+    /// # Dead letters
+    ///
+    /// While a key has a dead letter, Redis records its latest success. A requeue skips and reports older letters,
+    /// unless you select them by id, so delete them afterwards. It can still run an outdated task if:
+    ///
+    /// - the success came before the key had a letter, as when a delayed task dies after a later one has run;
+    /// - a delayed or requeued task died before any worker could read its key;
+    /// - on a cluster, an instance died while storing the letter.
+    ///
     /// # Examples
     ///
     /// ```
@@ -42,6 +77,8 @@ impl<P> Task<P> {
 
     /// Holds a [coalescing](Self::coalesce_by) task back until its key has had no dispatch for `quiet`, but for `at_most`
     /// after the first one. Both are from 1 ms to 28 days.
+    ///
+    /// The workers' values override those of producers, and a change applies to waiting tasks within a few seconds.
     ///
     /// Defaults to no delay.
     #[must_use]
