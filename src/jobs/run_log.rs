@@ -23,10 +23,31 @@ const LONGEST_DETAIL: usize = 200;
 /// line.
 ///
 /// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
-/// transient errors for a second, and blocks for at most 5 s. [The guide](crate::guide::crontab#history) has an example.
+/// transient errors for a second, and blocks for at most 5 s.
 ///
 /// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
 /// is ending a run as [`Running`](RunOutcome::Running).
+///
+/// Every elector records its terms, and `once_per` its runs, without a `RunLog`.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::election::{Elector, MemoryStore, RunLog, RunOutcome, group_status, history};
+///
+/// let store = MemoryStore::new();
+/// let elector = Elector::builder(store.clone(), "import").start()?;
+/// let log = RunLog::open(&store, "import")?;
+///
+/// let run = log.start(&elector.wait_for_leadership(None)?, None)?;
+/// // Do the work here.
+/// log.finish(&run, RunOutcome::Succeeded, "1,204 rows")?;
+///
+/// assert!(group_status(&store, "import")?.has_succeeded_within(Duration::from_secs(3600)));
+/// assert_eq!(history(&store, "import")?.runs[0].detail, "1,204 rows");
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
 #[derive(Clone)]
 pub struct RunLog {
     pub(super) session: Arc<Mutex<SharedSession>>,

@@ -104,6 +104,10 @@ impl GroupStatus {
 }
 
 /// The recent terms and runs of a group.
+///
+/// The record is part of the group's [term hash](crate::guide::keys), and costs an election no extra round trip. The
+/// hash grows to about 8.5 KB with 50 terms, and by up to 4 kB for each failed run. It never expires; `taskrunner
+/// forget` removes the record. Terms of shards are not recorded, and a job of a crontab shows only its current term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {

@@ -9,7 +9,15 @@ use crate::election::{MetricsText, escaped};
 
 /// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
 ///
-/// [The guide](crate::guide::monitoring#standbys) says which instances are listed, and for how long.
+/// - A candidate is listed by its ordinary attempts to win the lease. Observers, drained instances and shards are not
+///   listed, nor is an instance that pauses after a step-down or an error.
+/// - Of more than 32 standbys, those with the highest priorities are listed.
+/// - A standby that has gone disappears within two ttls; if the ttls differ, within its own ttl plus the shorter of its
+///   `wait` and the remaining lease. Until then, each restart or failed `run --try` counts as another standby.
+/// - The list can be wrong for a few ttls after Redis loses it or its clock jumps. A Redis user without `+time` judges
+///   it by its own clock, which must be within a ttl of the server's.
+///
+/// [The guide](crate::guide::monitoring#standbys) has an alert for too few standbys.
 ///
 /// # Examples
 ///

@@ -65,6 +65,15 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// protocol version and library name are not used. A client with its own certificates is an error, because the `redis`
 /// crate keeps them private: pass them to `with_tls` instead.
 ///
+/// The store opens its own connections, named `taskrunner`.
+///
+/// - A `redis::Client` accepts `rediss://` only with a TLS feature of its own crate. The system's root certificates are
+///   used even with `tls-rustls-webpki-roots`.
+/// - A client from `build_with_tls`, or with `set_danger_accept_invalid_hostnames`, is an error. Use the URL and
+///   `with_tls`.
+/// - For timeouts, DNS resolvers and credential providers, use `call_limit`, `with_resolver` and `with_credentials`.
+/// - For Sentinel and Cluster, use a URL. A `Client` from that crate's Sentinel support would not follow a failover.
+///
 /// ```
 /// use taskrunner::election::RedisStore;
 ///
@@ -88,6 +97,18 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// followers notice a release only when the lease would have expired.
 ///
 /// A user of a Sentinel needs only `-@all +sentinel|get-master-addr-by-name +sentinel|master`.
+///
+/// # How an elector handles failures
+///
+/// | Event | Response |
+/// |---|---|
+/// | A renewal fails | Under `Demote`, it steps down, releases the lease once Redis answers, and rejoins after `wait`. Under `Retry`, it reports nothing if a retry succeeds in time. |
+/// | The lease is missing or has another holder | It steps down immediately. |
+/// | A follower cannot reach Redis | It reports an error and retries, backing off up to `wait`. |
+/// | A password, permission, database or key type is wrong | It reports a `Permanent` error and retries after `wait`. |
+/// | The server becomes a replica, or a cluster node fails | It [finds the new primary](crate::guide::failover). A replica is reported as `WrongNode` if there is none. |
+/// | The notification connection drops | It reconnects, and a leader verifies its lease. Meanwhile, a handover can take as long as the lease had left. |
+/// | `tr-driver` or `tr-io` panics | The term ends, blocked calls return `Crashed`, and all channels disconnect. Build a new elector. |
 ///
 /// # Examples
 ///
@@ -123,8 +144,23 @@ impl RedisStore {
     /// `rediss` or `valkeys` instead of `redis` or `valkey` means TLS, which needs the feature `tls`. Each server and
     /// Sentinel needs a certificate for the host name that the URL, a Sentinel or a cluster node gives for it. One that
     /// is announced by IP address may have a certificate for a host in the URL instead. `#insecure` or
-    /// `?ssl_cert_reqs=none` turns verification off and logs a warning. [The guide](crate::guide::redis#urls) lists all
-    /// parameters.
+    /// `?ssl_cert_reqs=none` turns verification off and logs a warning.
+    ///
+    /// | Parameter | Effect |
+    /// |---|---|
+    /// | `db=N` | selects the database, like `/N` |
+    /// | `sentinel_username`, `sentinel_password` | a separate login for Sentinels |
+    /// | `ssl_cert_reqs=none`, or `#insecure` at the end | turns certificate verification off |
+    /// | `ssl_cert_reqs=required` or `optional` | none: verification is the default |
+    /// | `protocol=resp2` or `resp3` | none: each connection uses RESP3 if the server supports it |
+    /// | `ssl` or `tls`, `true` or `false` | none, but it must agree with the scheme |
+    ///
+    /// Any other parameter is an error.
+    ///
+    /// A Sentinel never receives the servers' login in plaintext if the servers use TLS.
+    ///
+    /// If a host name fails to resolve, its last known addresses are used. TCP keepalive starts after 30 idle seconds,
+    /// and detects a dropped connection within a minute.
     ///
     /// # Errors
     ///
@@ -137,7 +173,12 @@ impl RedisStore {
     /// Leases in the Redis Cluster of the nodes with these URLs. It does no I/O.
     ///
     /// Name enough nodes that one of them is always up. The store finds the others. User and password must be the same
-    /// in all URLs, and are used for all nodes.
+    /// in all URLs, and are used for all nodes. A rejected login is not retried on other nodes.
+    ///
+    /// A leader keeps its term through a resharding, which moves its two keys together or within moments. Redis refuses
+    /// every script while they are on different nodes, so a migration that stops between them ends the term at its
+    /// deadline. A free lease may not be acquired while its slot is migrating. Finish such a migration, or cancel it
+    /// with `CLUSTER SETSLOT ... STABLE`.
     ///
     /// # Errors
     ///
@@ -163,6 +204,9 @@ impl RedisStore {
     ///
     /// User and password in the URLs are for the *Sentinels*, the database is for the servers. `rediss://` Sentinels
     /// mean TLS to the servers, too; `with_tls` turns it on for the servers alone.
+    ///
+    /// If the Sentinels' logins differ, pass their URLs here, and the servers' login to
+    /// [`with_credentials`](Self::with_credentials).
     ///
     /// # Errors
     ///

@@ -40,6 +40,40 @@ impl Snapshot {
     }
 
     /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
+    ///
+    /// # Work that keeps failing
+    ///
+    /// All work is judged by its *streak*: its failures since it last recovered, as the table below defines that. A
+    /// retry, a replacement, a new term or a deploy does not restart a streak, and earlier successes do not count
+    /// against it. The problem quotes its commonest error.
+    ///
+    /// A streak is a problem in either case:
+    ///
+    /// - It has ten more failures than successes. A task name that has just succeeded gets a minute† to recover.
+    /// - The work has failed at least twice, and has gone on for five minutes without a success. For this rule, a
+    ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
+    ///
+    /// A command runs rarely, so its first failure is enough.
+    ///
+    /// | Work | A failure is | Its streak ends with |
+    /// |---|---|---|
+    /// | a task name | a run that fails, panics or times out | a success, unless most runs still fail |
+    /// | a coalescing key | the same | a success of that key |
+    /// | leader work, a shard | a term whose job fails or hangs | a term that lasts a minute†, and twice as long as the failed one, up to an hour |
+    /// | a scheduled command | a run that fails or times out; an abandoned run that nobody takes over, or the second in a row | a success |
+    /// | any other command | the same | a success, or a run that lasts a minute†, and twice as long as the failed one, up to an hour |
+    ///
+    /// Except for commands, work that is no longer tried stops being a problem after five minutes, or after twice its
+    /// usual time between failures, up to a day. A task name stays one while its tasks wait for a retry or are new dead
+    /// letters.
+    ///
+    /// [`stuck_after`](Self::stuck_after) replaces the times marked †.
+    ///
+    /// # Sampling
+    ///
+    /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
+    /// 200 longest runs of each instance and queue, and a queue's next four retries, about 200 schedules and 1,500
+    /// records. Stored results can crowd a batch out of those records.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));

@@ -60,10 +60,15 @@ pub enum ProblemKind {
     /// The machines of a scheduled command or a crontab have different schedules or commands.
     Disagreement,
     /// Nobody works on some shards.
+    ///
+    /// For a crontab whose machines have died, the text of `taskrunner problems` and the dashboard's list leave out its
+    /// jobs' `no_leader`, `overdue` and abandoned runs. The metric and the JSON keep them.
     UnheldShards,
     /// An instance's work keeps failing on shards that run elsewhere.
     FailingInstance,
     /// The queue or the scheduled command is paused.
+    ///
+    /// The text says so if the command's leader does not support pausing.
     Paused,
     /// No instance serves a queue that has work.
     NoWorkers,

@@ -8,6 +8,10 @@ use crate::redis::TlsSettings;
 /// Defaults to the certificate authorities that the system trusts, and no client certificate. TLS 1.3 and 1.2 are
 /// supported, and each connection checks the server's certificate unless the URL opts out.
 ///
+/// A server's certificate must be X.509 version 3 and list its host in `subjectAltName`: the host in the URL, or the
+/// one that a cluster node or Sentinel announces. A server announced by IP address may also have a certificate for a
+/// host in the URL. A rejected certificate is a `Permanent` error.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -27,6 +31,15 @@ impl Tls {
     ///
     /// A server's own certificate pins that server: exactly this certificate is accepted under any host name, until it
     /// expires. Further calls add more certificates. This overrides `#insecure` in the URL.
+    ///
+    /// To fetch a server's certificate over a network that you trust:
+    ///
+    /// ```text
+    /// openssl s_client -connect HOST:PORT </dev/null | openssl x509 >server.pem
+    /// ```
+    ///
+    /// Connections fail once the server changes its certificate. The file can hold several, so add the next one
+    /// beforehand, along with those of any replicas.
     ///
     /// # Errors
     ///
