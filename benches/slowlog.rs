@@ -3,6 +3,8 @@
 //! `cargo bench --features cli --bench slowlog` prints a table of src/guide/performance.md. It fails if a script exceeds
 //! its limit, or takes much longer with ten times the backlog. `REDIS_SERVER` chooses the server. `-- --quick` has a tenth
 //! of each backlog, and any other argument selects the states that contain it.
+//!
+//! `SLOWLOG` counts elapsed time, so give the server a high priority, and run the state `dead` by itself.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 

@@ -37,7 +37,7 @@
 //!   renamed. Text meant for people, such as log messages, can change.
 //! - **Stored data stays usable.** A new version reads everything that an earlier one left in Redis.
 //!
-//! [Upgrading] lists the steps needed for builds that predate these promises.
+//! [Upgrading] lists the corrections that may need your attention, and the steps for builds that predate these promises.
 //!
 //! Three dependencies appear in the public API: `crossbeam-channel` 0.5 (`Receiver`), `redis` 1 (`Client` and
 //! `ConnectionInfo`) and `serde` 1 (the payload traits). The minimum Rust version is 1.88; patch releases do not raise it.

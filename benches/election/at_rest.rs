@@ -1,4 +1,7 @@
 //! Commands, CPU and memory while the leader does not change.
+//!
+//! Memory is the anonymous memory of the whole process, which excludes shared code. The followers' commands vary by about a
+//! fifth between runs.
 
 use std::time::Duration;
 use std::{fs, thread};

@@ -1,4 +1,8 @@
 //! How long a group has no leader after a crash (takeover) and after a graceful stop (handover).
+//!
+//! Each candidate is a process, and all compete for the same cores. A kill comes at a random point between two renewals, and
+//! polling followers have independent random offsets. The short handovers take turns, 300 times each. The other rows have 100
+//! samples, from many groups side by side.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! What an election costs and how fast it replaces a leader, beside the last release, etcd and a plain `SET NX PX`
 //! polling loop.
 //!
-//! `cargo bench --bench election` prints the election tables of src/guide/performance.md, which describes the method.
+//! `cargo bench --bench election` prints the election tables of src/guide/performance.md.
 //! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, the git history, and
 //! Redis 7.0 or later.
 

@@ -1,7 +1,7 @@
 //! Compares taskrunner's queue with ChasquiMQ and BullMQ for Rust.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
-//! src/guide/performance.md, which describes the method, and fails if taskrunner misses a bound in
+//! src/guide/performance.md, and fails if taskrunner misses a bound in
 //! `bounds.rs`, `work.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
 //! Redis 8.6 or later, which ChasquiMQ needs.
 

@@ -1,4 +1,9 @@
 //! One trial of one queue on a fresh server: dispatch a backlog, drain it, then time single tasks.
+//!
+//! The queues take turns. Workers are threads in taskrunner, and units of `concurrency` on Tokio in the peers. A small payload
+//! holds a number and an empty string, and round trips come from a delaying proxy on the same cores. A drain takes about a
+//! second, and is timed from the first start until Redis has the last acknowledgement. Pickup and lateness are measured over
+//! 300 tasks, at about 500 a second.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Which sorted set holds a delayed task, and adding and removing tasks there.
+//!
+//! A delayed task's id is a version 8 UUID that starts with the due time: 48 bits of ms, the version, and 12 bits of
+//! µs. For a coalescing task, the rest is the digit `c`, the time of its dispatch in 52 bits of Unix µs, and 8 random
+//! bits.
 
 pub(super) mod cluster;
 pub(super) mod due;

@@ -28,6 +28,22 @@
 //! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
 //!
 //! `hand_over.lua`, `moved.lua` and `coalesce/swap.lua` decode records by position, as the scripts of release 9215a0f do.
+//!
+//! # Stored forms
+//!
+//! A `<limit>` is the task's name, a tab and a digit: 1 for `concurrency_by` or `coalesce_by`, 2 for `rate_limit_by`, 3 for
+//! `concurrency` and 4 for `rate_limit`. A `<lane>` is a limit followed by a key as a JSON string, with a SHA-1 for
+//! everything beyond 100 characters. `<numbers>` are `<count> <period in µs, or 0> <burst>`.
+//!
+//! - `limits` has JSON for each limit: its `numbers` (empty once removed), their `source`, when it was last `declared`, for
+//!   how many seconds looser declarations have `disputed` it, the counts `waiting`, `admitted` and `users`, its `coalescing`
+//!   times, and after a change the cursor `revisit_from`.
+//! - A coalescing key's lane also has its quiet time, its postponement and its last run. A coalescing task's record also has
+//!   its open batch, and its order if its id does not give that.
+//! - The scores of `limit-timers` and `limit-checks` are Unix µs. A timer also says when to delete a lane's record.
+//!
+//! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
+//! from before its last run have ended.
 
 pub(super) mod admit;
 pub(super) mod dispatch;

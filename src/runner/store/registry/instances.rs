@@ -1,4 +1,7 @@
 //! The records by which live instances are known.
+//!
+//! An instance id maps to these, separated by tabs: `<Unix ms> <workers> <host>`, its main stream, the streams it
+//! serves if they differ, and `stalled=<seconds>` while all its workers stay busy.
 
 use std::time::Duration;
 

@@ -1,4 +1,14 @@
 //! Which instance declares which schedules, and therefore which schedules run.
+//!
+//! The hash has these fields:
+//!
+//! - `instance:<id>`: When the instance started and last declared, and the SHA-1 of its set or `stopped`. Kept for 10
+//!   minutes.
+//! - `set:<sha1>`: A set of schedules as JSON: `{name: [timing, missed, message]}`.
+//! - `written:<name>`: The SHA-1 of the definition and the `declared` value at the last check, which reveal writes by
+//!   `4f39bc6`.
+//! - `anonymous:<name>`: The latest declaration by that release, as JSON.
+//! - `applied:`: For which instances and sets the declarations were last applied, and when, as JSON.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,13 @@
 //! The schedules of periodic tasks, which share one hash.
+//!
+//! A schedule has these fields, each suffixed with `:<name>`. Times are Unix ms.
+//!
+//! - `timing`, `missed`, `message`: Its cron expression and zone or its interval, its policy for missed runs, and its
+//!   task message.
+//! - `paused`, `last`: Whether it is paused, and the id of its latest task.
+//! - `done`: The time up to which all occurrences have been handled.
+//! - `declared`: When a declaration was last applied.
+//! - `retired`, `revived`: Since when no live instance declares it, in place of `declared`, and when one did again.
 
 pub(super) mod declarations;
 

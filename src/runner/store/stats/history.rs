@@ -1,7 +1,16 @@
 //! A queue's history: each instance adds its runs, and the leader samples the depth.
 //!
-//! It is one hash, whose fields keys.md describes: two rings of points, the average run time, the last runs and the
-//! streaks of each task, and the long runs that are in progress on each instance.
+//! It is one hash with these fields:
+//!
+//! - `hour:0` to `hour:59`, `day:0` to `day:143`: Rings with steps of one and ten minutes:
+//!   `<start in Unix s> <succeeded> <failed> [<depth>]`.
+//! - `average`: `<run time in µs> <weight>`.
+//! - `task:<name>`: The last six ten-minute steps with runs, newest first and comma-separated:
+//!   `<start> <succeeded> <failed> <runs> <total µs> <longest success in µs> <last success in Unix s, or 0>`.
+//! - `expired:<name>`, `replaced:<name>`: The same steps for tasks that were dropped: `<start> <count>`.
+//! - `streaks:<name>`: While the task fails or expires: the time in Unix s, and JSON with the streaks of its `runs`,
+//!   its `starts` and its coalescing `keys`.
+//! - `running:<host>`: The time, and a JSON list of the runs that have lasted a second.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

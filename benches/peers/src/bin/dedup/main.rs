@@ -5,6 +5,10 @@
 //! `-- --quick` runs one tiny round.
 //!
 //! A trial dispatches from one thread to a fresh server without workers, and checks how many tasks are stored.
+//!
+//! Coalescing and debouncing replace a waiting task, for which the script has a shortcut. It does not apply if the task has a
+//! result, a batch, an idempotency key or another limit, or is held back with more than 1 KiB. In bulk, one such task keeps up
+//! to 100 others from the shortcut.
 
 mod bullmq;
 #[path = "../../../../support/report.rs"]
