@@ -16,8 +16,6 @@ use crate::server::Admin;
 
 pub(crate) const FLAG: &str = "--candidate";
 
-const RELEASE: &str = "aed8c8dc";
-
 // The defaults of both the Go TaskRunner and `Elector`.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
 const WAIT: Duration = Duration::from_secs(6);
@@ -37,14 +35,14 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Elector => "taskrunner",
-            Self::Released => RELEASE,
+            Self::Released => release::LAST,
             Self::Polling => "polling",
         }
     }
 
     pub(crate) fn program(self) -> PathBuf {
         static RELEASED: LazyLock<PathBuf> =
-            LazyLock::new(|| release::build(RELEASE, "benches/election/elector.rs"));
+            LazyLock::new(|| release::build(release::LAST, "benches/election/elector.rs"));
         if self == Self::Released {
             RELEASED.clone()
         } else {

@@ -4,6 +4,9 @@ use std::env;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+/// The last release.
+pub(crate) const LAST: &str = "aed8c8dc";
+
 /// Returns the optimized executable. Needs the git history.
 pub(crate) fn build(commit: &str, source: &str) -> PathBuf {
     let mut build = Command::new("tests/release.sh");

@@ -30,10 +30,11 @@ use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
 /// The label, the kind of trial, its number of tasks, and the lowest ratio. Dispatches pay for a script that chooses ids.
-const RATES: [(&str, &str, u32, f64); 5] = [
+const RATES: [(&str, &str, u32, f64); 6] = [
     ("tasks/s under a limit of 1 for each of 100 keys", "limits", 20_000, 0.95),
     ("tasks/s in a batch, with results and follow-ups", "workflows", 40_000, 0.95),
     ("single dispatches/s", "single", 5000, 0.8),
+    ("the same to 100 coalescing keys", "coalescing", 5000, 0.95),
     ("tasks/s dispatched in bulk", "bulk", 200_000, 0.6),
     ("the same with similar payloads of 1.5 kB", "bulk-large", 50_000, 0.6),
 ];
@@ -45,8 +46,10 @@ type Trial<'a> = (&'a Path, &'a str, u32);
 type Figures = [f64; 4];
 
 fn main() -> ExitCode {
-    let commit =
-        env::args().skip(1).find(|arg| arg != "--bench" && arg != "--quick").unwrap_or("9215a0f".to_owned());
+    let commit = env::args()
+        .skip(1)
+        .find(|arg| arg != "--bench" && arg != "--quick")
+        .unwrap_or(release::LAST.to_owned());
     if commit == "trial" {
         trial::run(|kind, builder| match kind {
             "queues" => three_queues(builder),

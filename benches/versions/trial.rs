@@ -35,6 +35,10 @@ pub(crate) fn run(configure: fn(&str, Builder) -> Builder) {
             let (client, task) = (client(), Task::<u64>::new("nop"));
             (0..tasks).for_each(|number| _ = task.dispatch(&client, &number).expect("it is dispatched"));
         }),
+        "coalescing" => rate(tasks, || {
+            let (client, task) = (client(), Task::new("nop").coalesce_by(|it: &u64| (it % 100).to_string()));
+            (0..tasks).for_each(|number| _ = task.dispatch(&client, &number).expect("it is dispatched"));
+        }),
         "bulk" => bulk(&client(), tasks, 0),
         "bulk-large" => bulk(&client(), tasks, 750),
         _ => panic!("unknown kind {kind:?}"),
