@@ -238,16 +238,11 @@ fn no_lease_is_measured_with_the_wall_clock_nor_with_one_that_stands_still_in_a_
     assert!(files.len() > 30, "only {} sources were found", files.len());
     let reads_a_clock = |file: &PathBuf| {
         let text = fs::read_to_string(file).expect("a source can be read");
-        // The record shows the server's times to people, and must not read the local ones.
-        let wall_clock =
-            if file.starts_with(root.join("election/record")) { "SystemTime::now" } else { "SystemTime" };
-        text.contains(wall_clock) || text.contains("Instant::now()") && !text.contains("clock::Instant")
+        text.contains("SystemTime") || text.contains("Instant::now()") && !text.contains("clock::Instant")
     };
     let mut readers: Vec<_> = files.iter().filter(|file| reads_a_clock(file)).collect();
     readers.sort();
-    // The first converts an instant for people, and the second shows one of the store's. The third, like Redis, derives
-    // tokens from the time, and they only grow.
-    let expected =
-        ["clock.rs", "election/periodic.rs", "election/store/memory.rs"].map(|file| root.join(file));
+    // The first converts an instant for people. The second, like Redis, derives tokens from the time, and they only grow.
+    let expected = ["clock.rs", "election/store/memory.rs"].map(|file| root.join(file));
     assert_eq!(readers, expected.iter().collect::<Vec<_>>());
 }

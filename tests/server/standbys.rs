@@ -118,7 +118,7 @@ fn drops_a_dead_standby(store: &(impl LeaseStore + Clone)) -> Elector {
 
 #[test]
 fn a_dead_standby_disappears_within_two_ttls_and_the_next_attempt_deletes_its_entry() {
-    drops_a_dead_standby(&MemoryStore::new());
+    _ = drops_a_dead_standby(&MemoryStore::new());
     let server = Server::start();
     drops_a_dead_standby(&open(&server)).stop().expect("released");
     let _next = leader(&open(&server));

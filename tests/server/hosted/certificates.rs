@@ -27,7 +27,7 @@ fn a_pin_accepts_exactly_that_certificate_and_only_while_it_is_valid() {
     for make in [&self_signed as &dyn Fn(Validity) -> (String, String), &issued] {
         let identity = make(Validity::Now);
         let server = TlsServer::presenting(&identity, &[]);
-        elects(open(&server.url()).with_tls(trusting(&identity.0)));
+        _ = elects(open(&server.url()).with_tls(trusting(&identity.0)));
         // Anybody can append the pinned certificate to a chain.
         let (other, key) = make(Validity::Now);
         let server = TlsServer::presenting(&(other + &identity.0, key), &[]);
@@ -53,8 +53,8 @@ fn an_opt_out_warns_once_affects_no_other_store_and_yields_to_trusted_certificat
         let (certificate, key) = authority.sign(&["client"], Validity::Now);
         let shared = Tls::default().with_client_certificate(certificate, key).expect("they match");
         let insecure = open(&format!("{}?ssl_cert_reqs=none", server.url())).with_tls(shared.clone());
-        elects(insecure.clone());
-        elects(insecure.clone());
+        _ = elects(insecure.clone());
+        _ = elects(insecure.clone());
         refuses(open(&server.url()).with_tls(shared), "g", &["Tls::with_ca"]);
         refuses(insecure.with_tls(trusting(Authority::new().pem())), "g", &["UnknownIssuer"]);
         assert_eq!((count("verification is off for 127.0.0.1"), count("although the URL opts out")), (1, 1));
@@ -105,7 +105,7 @@ fn a_version_1_certificate_needs_the_opt_out_and_the_error_says_how_to_replace_i
     for version in ["TLSv1.2", "TLSv1.3"] {
         let server = TlsServer::presenting(&identity, &["--tls-protocols", version]);
         refuses(open(&server.url()).with_tls(trusting(&identity.0)), "g", &["version 3", "-extfile"]);
-        elects(format!("{}#insecure", server.url()));
+        _ = elects(format!("{}#insecure", server.url()));
     }
     let error = Tls::default().with_client_certificate(identity.0, identity.1).expect_err("too old");
     assert!(error.to_string().contains("must be version 3"), "{error}");
@@ -146,7 +146,7 @@ fn a_primary_may_use_its_sentinels_name_only_if_it_is_announced_by_ip_address() 
         let url = format!("rediss-sentinel://sentinel.test:{}/{name}", sentinel.tls_port);
         open(&url).with_tls(trusting(authority.pem()))
     };
-    elects(store("by-ip"));
+    _ = elects(store("by-ip"));
     refuses(store("by-name"), "g", &["localhost", "as its certificate does"]);
 }
 
@@ -172,7 +172,7 @@ fn pem_files_lose_nothing_to_editors_and_shells() {
         for bundle in [[&authority.pem(), &other], [&other, &authority.pem()]] {
             let tls = trusting(bundle.map(|pem| saved(pem)).concat());
             let tls = tls.with_client_certificate(saved(&certificate), saved(&key)).expect("they match");
-            elects(open(&server.url()).with_tls(tls));
+            _ = elects(open(&server.url()).with_tls(tls));
         }
     }
 }

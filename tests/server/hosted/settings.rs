@@ -17,7 +17,7 @@ use crate::support::{Server, in_own_process, wait_until};
 fn a_redis_client_supplies_the_address_the_login_and_the_database() {
     let server = Server::start();
     // The redis crate ignores a user without a password.
-    elects(redis::Client::open(format!("redis://nobody@{}", server.address())).expect("a good URL"));
+    _ = elects(redis::Client::open(format!("redis://nobody@{}", server.address())).expect("a good URL"));
     set_user(&server, "a/b", &["~*", "&*", "+@all"]);
     let mut admin = server.admin();
     assert_eq!(admin.command(&["ACL", "SETUSER", "default", "-eval"]).text(), "OK");
@@ -51,7 +51,7 @@ fn a_redis_client_supplies_tls_and_its_opt_out() {
         };
         address.into_connection_info().expect("a good address")
     };
-    elects(info(true));
+    _ = elects(info(true));
     refuses(info(false), "g", &["Tls::with_ca"]);
 }
 
@@ -76,7 +76,7 @@ fn a_password_without_its_colon_is_pointed_out_and_a_user_without_a_password_sti
     assert!(!format!("{store:?}").contains("hunter2"));
     refuses(store, "g", &["WRONGPASS", "colon", "redis://:PASSWORD@HOST"]);
     set_user(&server, "app", &[&rights()[..], &["nopass"]].concat());
-    elects(format!("redis://app@{}", server.address()));
+    _ = elects(format!("redis://app@{}", server.address()));
 }
 
 /// A Sentinel that watches this server as `m`.
@@ -92,7 +92,7 @@ fn a_sentinel_gets_the_servers_password_only_if_it_asks_and_never_with_less_encr
     let url = |sentinel: &Server| format!("redis-sentinel://:hunter2@{}/m", sentinel.address());
     // This one would answer AUTH with an error.
     let unprotected = sentinel(&server, "");
-    elects(url(&unprotected));
+    _ = elects(url(&unprotected));
     let protected = sentinel(&server, "requirepass hunter2");
     runs_tasks(url(&protected), "app");
     refuses(open(&url(&protected)).with_tls(Default::default()), "g", &["NOAUTH", "sentinel_password"]);
@@ -107,8 +107,8 @@ fn a_url_can_give_the_sentinels_a_separate_login() {
     let user = [&["ACL", "SETUSER", "watch", "on", ">other"][..], &OF_SENTINEL].concat();
     assert_eq!(admin.command(&user).text(), "OK");
     let url = format!("redis-sentinel://:hunter2@{}/m", sentinel.address());
-    elects(format!("{url}?sentinel_password=a+B%40c"));
-    elects(format!("{url}/2?sentinel_username=watch&sentinel_password=other"));
+    _ = elects(format!("{url}?sentinel_password=a+B%40c"));
+    _ = elects(format!("{url}/2?sentinel_username=watch&sentinel_password=other"));
     refuses(url, "g", &["rejected the servers' login", "sentinel_password", "WRONGPASS"]);
 }
 

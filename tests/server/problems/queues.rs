@@ -332,7 +332,9 @@ fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
     shop.client.cancel(&ids[0]).expect("a reply");
     let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
     shop.wait_until(|stats| stats.length == 1);
-    assert!(shop.reports("crashing", &[&ids[1]])["command"].is_null());
+    // Its start, which counts a delivery, comes after the record of the other suspect.
+    let started = format!("{} (export, 4 deliveries)", ids[1]);
+    assert!(shop.reports("crashing", &[&started])["command"].is_null());
 }
 
 #[test]
