@@ -1,6 +1,6 @@
 //! The dashboard in headless Chromium. `tests/browser.sh` runs these tests.
 
-#[path = "../server/dashboard/process.rs"]
+#[path = "../server/monitoring/dashboard/process.rs"]
 mod process;
 #[path = "../support/mod.rs"]
 mod support;

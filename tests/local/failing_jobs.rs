@@ -1,4 +1,4 @@
-//! What follows when a job fails or hangs. `tests/server/failing_jobs.rs` has every way to start one and to fail.
+//! What follows when a job fails or hangs. `tests/server/election/failing_jobs.rs` has every way to start one and to fail.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;

@@ -1,7 +1,7 @@
 //! The README's programs, whose groups and tasks have the same names as those in the fixtures.
 
 use super::Fixture;
-use crate::examples::run_until;
+use crate::guide::examples::run_until;
 
 pub(super) fn the_election_program_leads(fixture: Fixture) {
     let redis = fixture.load();

@@ -10,7 +10,7 @@ use taskrunner::runner::{
     Cancellation, Client, Context, DeadLetterFilter, Error, ErrorKind, Queue, Schedule, Task, TaskRunner,
 };
 
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
 /// What the guide names, beside what an election needs.

@@ -14,7 +14,7 @@ use taskrunner::runner::{
     Batch, Client, Completion, Context, Error, Retry, Task, TaskResult, TaskWithResult,
 };
 
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::{CAP, Server, rounds};
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -9,7 +9,7 @@ use std::thread;
 use taskrunner::runner::{Dispatch, Task, TestClient};
 
 use super::*;
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::{Proxy, Replicas};
 
 const HOUR: Duration = Duration::from_secs(3600);

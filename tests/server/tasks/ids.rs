@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, Completion, Context, Task, TaskQuery, TaskResult, TaskRunner, TaskState};
 
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::{CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::RECLAIM;
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::cluster::join;
 use crate::support::command_line::{queue, queue_fails};
 use crate::support::warnings::warnings;

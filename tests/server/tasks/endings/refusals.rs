@@ -16,7 +16,7 @@ use super::{
     ALL, BATCH, BY_NAME, COALESCING, HOUR, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases,
     run_all,
 };
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::scripts::{ASSEMBLED, lua_files};
 use crate::support::{CAP, Server, rounds};
 

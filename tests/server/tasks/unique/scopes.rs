@@ -8,7 +8,7 @@ use taskrunner::runner::{
     Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Schedule, Task, TaskRunner,
 };
 
-use crate::logins::set_user;
+use crate::connections::logins::set_user;
 use crate::support::{CAP, Reply, Server, eventually};
 use crate::tasks::clients::{connect, server_and_cluster};
 

@@ -9,7 +9,7 @@ use taskrunner::election::{
     RunOutcome, Shards, TermEnd, group_status, groups, history, once_per,
 };
 
-use crate::logins::{rights, set_user};
+use crate::connections::logins::{rights, set_user};
 use crate::support::electors::{LONG, MS, key_of, leads, long_lease, renews_now, term_of};
 use crate::support::{CAP, Cluster, Proxy, Server, eventually};
 

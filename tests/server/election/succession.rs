@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use taskrunner::election::{Builder, Elector, LeaseStore, MemoryStore, RedisStore, group_status, history};
 
-use crate::logins::{rights, set_user};
+use crate::connections::logins::{rights, set_user};
 use crate::support::candidates::wait_until_following;
 use crate::support::command_line::{refused, taskrunner};
 use crate::support::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};

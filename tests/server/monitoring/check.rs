@@ -6,7 +6,7 @@ use serde_json::Value;
 use taskrunner::election::{Finding, RedisStore, Strict};
 use taskrunner::runner::TaskRunner;
 
-use crate::logins::{rights, set_user};
+use crate::connections::logins::{rights, set_user};
 use crate::support::command_line::{fails, nowhere, taskrunner};
 use crate::support::electors::{MS, builder, expiring, follows, key_of, leads, long_lease, term_of};
 use crate::support::warnings::warnings;

@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, RunRecord, group_status, history};
 use tempfile::TempDir;
 
-use crate::run_command::schedule::rarely;
+use crate::commands::run_command::schedule::rarely;
 use crate::support::electors::term_of;
 use crate::support::{CAP, Process, Server, eventually, wait_until};
 

@@ -47,7 +47,7 @@ pub(crate) fn rights() -> Vec<&'static str> {
 
 #[test]
 fn the_documentation_names_the_rights_that_are_tested() {
-    let text = include_str!("../../src/election/store/redis.rs");
+    let text = include_str!("../../../src/election/store/redis.rs");
     for right in rights().into_iter().chain(OF_STRICT).chain(OF_CLUSTER).chain(OF_SENTINEL) {
         assert!(text.contains(right), "{right}");
     }

@@ -9,7 +9,7 @@ use taskrunner::election::{Elector, Leadership, Shards, group_status};
 use taskrunner::runner::{Context, HistorySpan, Task};
 
 use super::{HOUR, Shop};
-use crate::dashboard::Dashboard;
+use crate::monitoring::dashboard::Dashboard;
 use crate::support::electors::{key_of, term_of};
 use crate::support::{CAP, wait_until};
 

@@ -7,7 +7,7 @@ use taskrunner::election::{
 };
 
 use super::{elects, open, refuses, runs_tasks};
-use crate::logins::{OF_SENTINEL, rights, set_user};
+use crate::connections::logins::{OF_SENTINEL, rights, set_user};
 use crate::support::electors::{LONG, holder, leads};
 use crate::support::tls::{TlsServer, Validity, is_here, self_signed};
 use crate::support::warnings::warnings;

@@ -8,7 +8,7 @@ use crossbeam_channel::Receiver;
 use taskrunner::election::{Elector, Fence, Reason, RedisStore, Shards};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
-use crate::fencing::writes::{connect, names_failover};
+use crate::election::fencing::writes::{connect, names_failover};
 use crate::support::cluster::join;
 use crate::support::electors::{
     LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,

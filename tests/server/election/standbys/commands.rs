@@ -112,7 +112,7 @@ tests:
       - {eval_time: 1m, alertname: NoStandby}
       - {eval_time: 10m, alertname: NoStandby, exp_alerts: [{}]}
 "#;
-    let guide = include_str!("../../../src/guide/monitoring.md");
+    let guide = include_str!("../../../../src/guide/monitoring.md");
     let rules =
         guide.split("```").find_map(|block| block.strip_prefix("yaml\n# standbys.yml")).expect("the rule");
     promtool(

@@ -3,7 +3,7 @@
 use taskrunner::election::RunOutcome::{Failed, Running};
 
 use super::*;
-use crate::cron::{JobFixture, Mode, in_both_modes};
+use crate::commands::cron::{JobFixture, Mode, in_both_modes};
 
 #[test]
 fn a_job_can_be_paused_run_aborted_and_resumed() {

@@ -11,7 +11,7 @@ use taskrunner::election::{
     group_status, groups,
 };
 
-use crate::logins::{rights, set_user};
+use crate::connections::logins::{rights, set_user};
 use crate::support::electors::{
     LONG, MS, attempts, expect_listeners, follows, key_of, leads, patient, settles, term_of,
 };

@@ -166,8 +166,9 @@ fn a_redis_that_hangs_is_reported_without_its_password() {
 #[test]
 fn every_page_works_for_the_guides_redis_user_who_cannot_write() {
     let server = Server::start();
-    let acl =
-        include_str!("../../../src/guide/dashboard.md").lines().find(|line| line.starts_with("ACL SETUSER"));
+    let acl = include_str!("../../../../src/guide/dashboard.md")
+        .lines()
+        .find(|line| line.starts_with("ACL SETUSER"));
     assert_eq!(server.command(&Vec::from_iter(acl.expect("the guide has it").split(' '))).text(), "OK");
     let _shards = Shards::builder(server.url(), "feeds", ["news"]).start().expect("it starts");
     let runner = shop(&server);

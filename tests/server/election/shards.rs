@@ -4,7 +4,7 @@ use crossbeam_channel::unbounded;
 use serde_json::{Value, json};
 use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, ShardsBuilder, Strict};
 
-use crate::following::{RELEASED, login};
+use crate::election::following::{RELEASED, login};
 use crate::support::command_line::taskrunner;
 use crate::support::electors::{LONG, MS, key_of, leads, long_lease};
 use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};

@@ -7,7 +7,7 @@ use taskrunner::runner::{Monitor, Queue};
 use super::Shop;
 use crate::tasks::metrics::promtool;
 
-const GUIDE: &str = include_str!("../../../src/guide/problems.md");
+const GUIDE: &str = include_str!("../../../../src/guide/problems.md");
 
 #[test]
 fn every_output_has_the_same_problem_and_the_exit_status_tells_of_it() {
@@ -48,7 +48,7 @@ fn a_user_who_may_only_use_one_queue_gets_no_complaints_about_others() {
     let rules = Vec::from_iter(
         ["-@all", "~taskrunner:*", "~{taskrunner:*", "~p:q*"].into_iter().chain(commands.split(' ')),
     );
-    crate::logins::set_user(&shop.server, "one", &rules);
+    crate::connections::logins::set_user(&shop.server, "one", &rules);
     for command in ["stats --prefix p --queue q", "list --prefix p --queue q", "list"] {
         let url = format!("redis://one:one@{}", shop.server.address());
         let (status, out, err) =
@@ -62,7 +62,7 @@ fn a_user_who_may_only_use_one_queue_gets_no_complaints_about_others() {
 
 #[test]
 fn the_guide_lists_every_kind() {
-    let source = include_str!("../../../src/runner/diagnosis/problem.rs")
+    let source = include_str!("../../../../src/runner/diagnosis/problem.rs")
         .split_once("impl ProblemKind")
         .expect("it exists")
         .1;

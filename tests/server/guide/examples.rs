@@ -1,6 +1,6 @@
 //! The programs of the README and the guide run, and the docs show them verbatim.
 
-#[path = "../../src/guide/examples"]
+#[path = "../../../src/guide/examples"]
 mod programs {
     pub(super) mod bulk;
     pub(super) mod callbacks;
@@ -33,7 +33,10 @@ const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";
 /// Starts a program in a process of its own.
 pub(crate) fn start(name: &str, url: &str) -> Process {
     Process::capture(
-        test_command("examples::run_one").env("REDIS_URL", url).env(VARIABLE, name).stdin(Stdio::null()),
+        test_command("guide::examples::run_one")
+            .env("REDIS_URL", url)
+            .env(VARIABLE, name)
+            .stdin(Stdio::null()),
     )
 }
 
@@ -98,9 +101,9 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
 /// `tests/shop.sh` runs that program, since this crate does not depend on tokio.
 #[test]
 fn the_guides_tokio_code_is_part_of_a_program() {
-    let guide = include_str!("../../src/guide/election.md");
+    let guide = include_str!("../../../src/guide/election.md");
     let block = guide.split("```").find(|part| part.contains("tokio::select!")).expect("a code block");
-    let mut program = include_str!("../../src/guide/shop/examples/async_job.rs").lines().map(str::trim);
+    let mut program = include_str!("../../../src/guide/shop/examples/async_job.rs").lines().map(str::trim);
     for line in block.lines().skip(1).map(str::trim).filter(|line| !line.starts_with("// ...")) {
         assert!(program.any(|it| it == line), "async_job.rs lacks this line: {line}");
     }

@@ -5,7 +5,7 @@ use std::thread;
 use redis::{Connection, pipe};
 use taskrunner::election::{Elector, ErrorKind, Fence, Leadership, MemoryStore, Shards, WorkResult};
 
-use crate::logins::{rights, set_user};
+use crate::connections::logins::{rights, set_user};
 use crate::support::cluster::join;
 use crate::support::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
 use crate::support::{CAP, Proxy, Reply, Server, eventually};

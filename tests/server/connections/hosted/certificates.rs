@@ -11,11 +11,11 @@ use rustls::{ServerConfig, ServerConnection};
 use taskrunner::election::{Tls, inspect};
 
 use super::{cluster, elects, open, refuses, trusting};
+use crate::connections::topologies::group_at;
 use crate::support::electors::side_by_side;
 use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed, version_1};
 use crate::support::warnings::warnings;
 use crate::support::{CAP, eventually, in_own_process};
-use crate::topologies::group_at;
 
 #[test]
 fn a_pin_accepts_exactly_that_certificate_and_only_while_it_is_valid() {

@@ -1,7 +1,7 @@
 //! Standbys on the dashboard's pages.
 
 use super::process::Dashboard;
-use crate::standbys::ODD;
+use crate::election::standbys::ODD;
 use crate::support::Server;
 use crate::support::electors::{leads, long_lease};
 

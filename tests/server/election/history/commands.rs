@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use taskrunner::runner::TaskRunner;
 
-use crate::run_command::schedule::rarely;
+use crate::commands::run_command::schedule::rarely;
 use crate::support::command_line::taskrunner;
 use crate::support::electors::key_of;
 use crate::support::http::get;
@@ -112,7 +112,10 @@ fn metrics_have_the_last_success_of_another_machine_even_while_redis_hangs() {
     let _waits =
         spawn(&server, &format!("run --group backup --http 127.0.0.1:{port} {} -- true", rarely().join(" ")));
     let series = "taskrunner_job_last_success_timestamp_seconds{name=\"backup\"}";
-    assert!(include_str!("../../../src/guide/monitoring.md").contains(series), "the guide's alert uses it");
+    assert!(
+        include_str!("../../../../src/guide/monitoring.md").contains(series),
+        "the guide's alert uses it"
+    );
     let read = || {
         let (_, page) = get(port, "/metrics").map_err(|error| error.to_string())?;
         page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok()).ok_or(page)

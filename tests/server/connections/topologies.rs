@@ -9,7 +9,7 @@ use taskrunner::election::{
     Builder, Credentials, Elector, ErrorKind, MemoryStore, RedisStore, RenewErrorPolicy, Strict, Tls,
 };
 
-use crate::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
+use crate::connections::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
 use crate::support::cluster::join;
 use crate::support::electors::{LONG, MS, follows, leads, patient, renews, renews_now};
 use crate::support::replicas::{ARGS, wait_for_replicas};

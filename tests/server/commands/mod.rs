@@ -1,0 +1,7 @@
+//! The command line, except for the task queue and monitoring.
+
+mod command_line;
+pub(crate) mod cron;
+mod demo;
+mod resign;
+pub(crate) mod run_command;

@@ -1,0 +1,9 @@
+//! How the client reaches Redis, and finds it again.
+
+mod hosted;
+pub(crate) mod logins;
+mod recovery;
+mod scripts;
+mod switchover;
+mod tls;
+mod topologies;

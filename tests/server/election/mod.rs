@@ -1,0 +1,14 @@
+//! Elections and shards, through the library.
+
+mod callbacks;
+mod deadlines;
+mod failing_jobs;
+pub(crate) mod fencing;
+mod following;
+mod history;
+mod one_leader;
+mod shards;
+pub(crate) mod standbys;
+mod stopping;
+mod succession;
+mod takeover;

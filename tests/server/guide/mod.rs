@@ -1,0 +1,3 @@
+//! The guide's programs.
+
+pub(crate) mod examples;

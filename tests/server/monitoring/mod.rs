@@ -1,0 +1,6 @@
+//! What an operator sees.
+
+mod check;
+mod dashboard;
+mod http;
+mod problems;
