@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::value::{Encode, Parse, words};
 
+#[cfg(feature = "runner")]
 const MAX_LOADS: usize = 1000;
 
 /// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
@@ -75,6 +76,7 @@ pub struct MachineFailure {
 #[derive(Clone, Debug, Default)]
 pub struct Loads(Vec<(String, String)>);
 
+#[cfg(feature = "runner")]
 impl Loads {
     #[must_use]
     pub fn last_file(&self, name: &str) -> Option<&str> {
