@@ -61,6 +61,11 @@ pub(crate) fn set_user(server: &Server, user: &str, rights: &[&str]) {
     assert_eq!(server.command(&command).text(), "OK");
 }
 
+/// Skips the panic hook, which can take seconds over its first backtrace.
+fn panic_at_once() -> ! {
+    std::panic::resume_unwind(Box::new("the vault is broken"))
+}
+
 fn url(server: &Server, user: &str) -> String {
     server.url().replace("redis://", &format!("redis://{user}:{user}@"))
 }
@@ -318,7 +323,7 @@ fn a_function_for_credentials_that_fails_panics_or_hangs_is_bounded_and_its_last
             1 => Err(io::Error::other("the vault is sealed")),
             2 => {
                 ran.fetch_sub(1, Ordering::SeqCst);
-                panic!("the vault is broken")
+                panic_at_once()
             }
             3 => {
                 held.recv().ok();
@@ -366,7 +371,7 @@ fn a_function_for_credentials_that_has_given_none_yet_is_an_error_that_may_pass(
     type Give = Box<dyn Fn() -> io::Result<Credentials> + Send + Sync>;
     let cases: [(&str, Give); 3] = [
         ("sealed", Box::new(|| Err(io::Error::other("the vault is sealed")))),
-        ("panicked", Box::new(|| panic!("the vault is broken"))),
+        ("panicked", Box::new(|| panic_at_once())),
         (
             "took longer",
             Box::new(move || {
