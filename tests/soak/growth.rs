@@ -32,7 +32,8 @@ impl Sample {
     fn of(candidates: &[Campaign], admin: &mut Admin) -> Self {
         let pids = || candidates.iter().map(Campaign::pid);
         Self {
-            threads: pids().map(|pid| thread_names(pid).len()).sum(),
+            // The log's thread comes and goes with each message.
+            threads: pids().flat_map(thread_names).filter(|name| name != "tr-log").count(),
             descriptors: pids().map(fd_count).sum(),
             kilobytes: pids().map(memory_kb).sum(),
             clients: our_clients(admin),

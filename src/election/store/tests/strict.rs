@@ -150,6 +150,8 @@ fn syncing_replica_of(server: &Server) -> Server {
 
 /// Waits until the server lists exactly this number of replicas, and each has acknowledged a write.
 fn wait_for_synced(server: &Server, count: usize) {
+    // A write from before the first replica has no offset, so even a replica that is still loading would confirm it.
+    wait_until(|| lists_replicas(server, count));
     wait_until(|| {
         let mut admin = server.admin();
         admin.command(&["INCR", "writes"]);
