@@ -117,7 +117,7 @@ impl StoredStandbys {
         let chance =
             |id: &InstanceId| BuildHasherDefault::<DefaultHasher>::new().hash_one((id.as_str(), now));
         ranked.sort_by_key(|it| Reverse((self.is_requested(it), it.rank, chance(&it.id))));
-        (self.requested.is_some() || !self.terms.is_unstable(now)).then_some(ranked)
+        (self.requested.is_some() || !self.terms.is_unstable(now, !self.is_ranked)).then_some(ranked)
     }
 }
 

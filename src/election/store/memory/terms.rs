@@ -48,10 +48,12 @@ impl PastTerms {
         self.terms.first().filter(|term| matches!(term.ending, "open" | "expired" | "lost" | "renew_error"))
     }
 
-    pub(super) fn is_unstable(&self, now: Duration) -> bool {
+    pub(super) fn is_unstable(&self, now: Duration, only_failures: bool) -> bool {
         let has_failed = |term: &PastTerm| matches!(term.ending, "open" | "lead_ended" | "silent");
         let is_short = |term: &PastTerm| {
-            !self.has_runs && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
+            !self.has_runs
+                && !only_failures
+                && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
         };
         let counts =
             |term: &&PastTerm| now < term.since + UNSTABLE_PERIOD && (has_failed(term) || is_short(term));

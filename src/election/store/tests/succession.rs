@@ -103,3 +103,18 @@ fn a_group_that_shrinks_leader_by_leader_is_not_unstable() {
         expect_answer(fleet.caller.release(token), Answer::Released);
     }
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
+    let mut fleet = Fleet::new();
+    (0..6).for_each(|_| fleet.term(0, 1, "stopped"));
+    let group = fleet.caller.group.clone().with_candidate(&"0".into());
+    let mut listener = listen(&store(&fleet.server.url()));
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
+    let token = fleet.attempt("leader", 0, false).expect("the lease is free");
+    let reason = Some(EndReason { name: "stopped", error: String::new() });
+    let release = LeaseOperation { reason, ..fleet.caller.operation(Action::Release { token }) };
+    execute(&mut *fleet.caller.session, &[release]).remove(0).expect("the server answers");
+    expect_event(&mut *listener, &group, ListenerEvent::Named(token));
+}

@@ -17,16 +17,17 @@ end
 -- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
 -- orders equals. Returns nothing for an unstable group, unless a successor was asked for.
 local function ranked(term_key, slots, now)
-  local standbys, fields = {}, {'token', 'successor'}
+  local standbys, fields = {}, {'token', 'successor', 'ranked'}
   for _, slot in ipairs(slots) do
     if slot.id then standbys[#standbys + 1], fields[#fields + 1] = slot, slot.field .. ':rank' end
   end
   local found = redis.call('HMGET', term_key, unpack(fields))
   local token, requested = (found[2] or ''):match('^(%d+) (.+)')
   requested = token == found[1] and requested
-  if not requested and unstable_terms(term_key, now * 1000) then return end
+  -- Among equals, chance decides anyway, so short terms need not cost the group its quick handover.
+  if not requested and unstable_terms(term_key, now * 1000, not found[3]) then return end
   for at, it in ipairs(standbys) do
-    local rank, seen, id = (found[at + 2] or ''):match('^(%d+) (%d+) (.+)')
+    local rank, seen, id = (found[at + 3] or ''):match('^(%d+) (%d+) (.+)')
     -- '9' sorts above every rank.
     it.rank = it.id == requested and '9' or seen == it.seen and id == it.id and rank or DEFAULT_RANK
     it.order = it.rank .. redis.sha1hex(it.id .. now)

@@ -13,15 +13,15 @@ local function read_term(term_key, number)
 end
 
 -- If the group is unstable, returns how many terms show that, and when the first began. It reads from the newest term
--- back, so that a healthy group costs one read.
-local function unstable_terms(term_key, now)
+-- back, so that a healthy group costs one read. With `only_failures`, short terms do not count.
+local function unstable_terms(term_key, now, only_failures)
   local last, runs = unpack(redis.call('HMGET', term_key, 'terms', 'runs'))
   local all_failed, has_risen, instances, newest = true, true, 0, nil
   for count = 1, 50 do
     local term = read_term(term_key, (tonumber(last) or 0) + 1 - count)
     if not term or now - term.since >= 3600e6 then return end
     if term.ending ~= 'open' and term.ending ~= 'lead_ended' and term.ending ~= 'silent' then
-      if runs or term.lasted >= 60e6 then return end
+      if runs or only_failures or term.lasted >= 60e6 then return end
       all_failed = false
     end
     if newest and term.rank >= newest.rank then has_risen = false end
