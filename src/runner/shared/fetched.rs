@@ -215,6 +215,11 @@ impl EntryBatch {
         self.set_lost(index);
     }
 
+    /// Whether the entry has begun the first run of a task with an expiry.
+    pub(crate) fn could_expire(&self, index: usize) -> bool {
+        self.entries[index].run.get().is_some_and(|run| run.could_expire)
+    }
+
     pub(crate) fn has_started(&self, index: usize) -> bool {
         self.entries[index].run.get().is_some()
     }

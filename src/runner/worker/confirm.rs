@@ -35,6 +35,7 @@ pub(super) fn confirm(
                 entry: batch.entry(index),
                 is_in_doubt,
                 has_started: batch.has_started(index),
+                could_expire: batch.could_expire(index),
             });
             let (found, cancelled) = queue.store.heartbeat(connection, &batches[0].consumer, requests)?;
             queue.fetched.cancel(&cancelled);

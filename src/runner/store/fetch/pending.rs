@@ -57,6 +57,8 @@ pub(crate) struct HeartbeatRequest<'a> {
     /// Another server may have delivered it.
     pub(crate) is_in_doubt: bool,
     pub(crate) has_started: bool,
+    /// Only its counted delivery keeps it from expiring.
+    pub(crate) could_expire: bool,
 }
 
 /// An entry that this consumer has claimed and not read.
@@ -100,7 +102,7 @@ impl QueueStore {
         let (keys, mut count, mut bytes) = (&self.keys, 0, 0);
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
-        for HeartbeatRequest { entry, is_in_doubt, has_started } in entries.take(MAX_IDS) {
+        for HeartbeatRequest { entry, is_in_doubt, has_started, could_expire } in entries.take(MAX_IDS) {
             // Reading a large entry blocks the server, and our own ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
             bytes += if compares { entry.size() } else { 0 };
@@ -108,7 +110,8 @@ impl QueueStore {
                 break;
             }
             eval.arg(&*entry.id).arg(if is_in_doubt { entry.deliveries.to_string() } else { String::new() });
-            eval.arg(if compares { digest(entry) } else { String::new() }).arg(has_started);
+            eval.arg(if compares { digest(entry) } else { String::new() });
+            eval.arg(u8::from(has_started) + u8::from(has_started && could_expire));
             count += 1;
         }
         let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
