@@ -232,6 +232,8 @@ fn survives_the_primary(store: &RedisStore, primary: &mut Server, sentinel: &Ser
     let first = eventually(CAP, || token().ok_or("nobody leads"));
     assert!(first > before);
     primary.kill();
+    // A failover between two renewals would leave the leader its term.
+    eventually(CAP, || token().map_or(Ok(()), Err));
     // Only now, so that no stall causes a failover before.
     assert_eq!(
         sentinel.command(&["SENTINEL", "SET", "mymaster", "down-after-milliseconds", "1000"]).text(),
