@@ -41,8 +41,9 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
     leader.elector().wait_for_leadership(CAP).expect("nobody else is there");
     let mut others: Vec<_> = (0..2)
         .map(|_| {
-            let builder = bench.builder().declare("tick").periodic("tick", &(), Schedule::every(TICK));
-            builder.start().expect("it starts")
+            // By default, a leader that is more than one interval late would leave out a run.
+            let schedule = Schedule::every(TICK).missed(Missed::All);
+            bench.builder().declare("tick").periodic("tick", &(), schedule).start().expect("it starts")
         })
         .collect();
     let next = || dues.recv_timeout(CAP).expect("a run").expect("a time");
