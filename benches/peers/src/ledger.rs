@@ -12,6 +12,9 @@ use anyhow::{Result, ensure};
 /// How long the task with this number waits.
 pub type Work = fn(usize) -> Duration;
 
+/// Tokio rounds up to the next tick of its timer, and then wakes a little late. Together that adds about this much.
+const TOKIO_EXTRA: Duration = Duration::from_millis(1);
+
 pub struct Ledger {
     work: Option<Work>,
     ends: Vec<OnceLock<Instant>>,
@@ -43,17 +46,25 @@ impl Ledger {
     pub async fn run_async(&self, id: usize, padding: &str) {
         self.record(id, padding);
         if let Some(work) = self.work {
-            tokio::time::sleep(work(id)).await;
+            tokio::time::sleep(work(id) - TOKIO_EXTRA).await;
             self.ends[id].get_or_init(Instant::now);
         }
     }
 
     /// How many tasks ran at once on average, from the first start to the last. After that, no queue has work to give out.
     pub fn busy_workers(&self) -> Option<f64> {
-        let runs =
-            self.starts.iter().zip(&self.ends).filter_map(|(start, end)| Some((*start.get()?, *end.get()?)));
+        let runs = self.runs();
         let (first, last) = (runs.clone().min()?.0, runs.clone().max()?.0);
         Some(runs.map(|(start, end)| end.min(last) - start).sum::<Duration>().div_duration_f64(last - first))
+    }
+
+    /// How long a task took on average.
+    pub fn mean_length(&self) -> Option<Duration> {
+        self.runs().map(|(start, end)| end - start).sum::<Duration>().checked_div(self.runs().count() as u32)
+    }
+
+    fn runs(&self) -> impl Iterator<Item = (Instant, Instant)> + Clone {
+        self.starts.iter().zip(&self.ends).filter_map(|(start, end)| Some((*start.get()?, *end.get()?)))
     }
 
     /// The whole body of an empty task.

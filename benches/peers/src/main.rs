@@ -2,10 +2,11 @@
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
 //! src/guide/performance.md, and fails if taskrunner misses a bound in
-//! `bounds.rs`, `work.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
+//! `bounds.rs`, `work.rs`, `short.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
 //! Redis 8.6 or later, which ChasquiMQ needs.
 
 mod bounds;
+mod cpu;
 mod ledger;
 #[path = "../../support/proxy.rs"]
 mod proxy;
@@ -15,6 +16,7 @@ mod rate_limit;
 mod report;
 #[path = "../../../tests/support/server.rs"]
 mod server;
+mod short;
 mod tables;
 mod trial;
 mod work;
@@ -66,9 +68,13 @@ fn main() -> Result<()> {
         order.rotate_left(1);
     }
     tables::print(&results);
-    let misses =
-        [bounds::misses(&results), work::measure(rounds, scale, near)?, rate_limit::measure(rounds, near)?]
-            .concat();
+    let misses = [
+        bounds::misses(&results),
+        work::measure(rounds, scale, near)?,
+        short::measure(rounds, scale, near)?,
+        rate_limit::measure(rounds, near)?,
+    ]
+    .concat();
     ensure!(quick || misses.is_empty(), "out of bounds:\n{}", misses.join("\n"));
     Ok(())
 }

@@ -30,14 +30,14 @@ pub fn print(results: &[Results]) {
     latency_table("lateness, p50 / p99, ms", results, |it| &it.lateness_ms);
 }
 
-pub fn rate_table(title: &str, results: &[Results], figure: fn(&Figures) -> f64) {
+fn rate_table(title: &str, results: &[Results], figure: fn(&Figures) -> f64) {
     header(title);
     for result in results.chunks(1) {
         rate_row(&result[0].scenario.to_string(), &samples(result, figure));
     }
 }
 
-fn header(title: &str) {
+pub fn header(title: &str) {
     report::header(&[&[title][..], &CONTENDERS.map(|(name, _)| name)].concat());
 }
 

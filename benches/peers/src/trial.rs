@@ -12,6 +12,7 @@ use std::{fmt, thread};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cpu::{CpuMeter, seconds_of};
 use crate::ledger::{Ledger, Work};
 use crate::proxy::{self, Proxy};
 use crate::queues::{Payload, Queue};
@@ -69,8 +70,8 @@ impl Sizes {
         }
     }
 
-    pub fn backlog_only(self) -> Self {
-        Self { single: 0, latency: 0, ..self }
+    pub fn backlog_only(tasks: usize) -> Self {
+        Self { single: 0, bulk: tasks.next_multiple_of(BULK), latency: 0 }
     }
 }
 
@@ -83,6 +84,11 @@ pub struct Figures {
     pub drain_rate: f64,
     /// The share of the time for which the workers ran tasks, unless those are empty.
     pub busy_share: f64,
+    /// The mean length of those tasks.
+    pub task_ms: f64,
+    /// How many cores were in use during the drain, and how many of them by Redis.
+    pub cores: f64,
+    pub redis_cores: f64,
     pub pickup_ms: Vec<f64>,
     pub lateness_ms: Vec<f64>,
 }
@@ -119,8 +125,11 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     ensure!(queue.unfinished(&mut admin) == backlog as i64, "Redis does not hold every dispatched task");
 
     let stop = queue.start_workers(&url, scenario.workers, Arc::clone(&ledger))?;
+    let (cpu, redis_before) = (CpuMeter::start()?, seconds_of(server.pid())?);
     let drained =
         wait_for("the backlog to drain", || (queue.unfinished(&mut admin) == 0).then(Instant::now))?;
+    let (cores, redis_seconds) = (cpu.busy_cores()?, seconds_of(server.pid())? - redis_before);
+    let task_ms = ledger.mean_length().unwrap_or_default().as_secs_f64() * 1e3;
     let first_start = (0..backlog).filter_map(|id| ledger.start_of(id)).min().context("no task ran")?;
     let drain_rate = rate(backlog, drained - first_start);
     let busy_share = ledger.busy_workers().unwrap_or_default() / scenario.workers as f64;
@@ -138,6 +147,9 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
         bulk_rate,
         drain_rate,
         busy_share,
+        task_ms,
+        cores,
+        redis_cores: redis_seconds / (drained - first_start).as_secs_f64(),
         pickup_ms,
         lateness_ms,
     })

@@ -1,27 +1,32 @@
 //! Tasks that wait, as if for another service: how much of the ideal rate each queue reaches.
 //!
 //! The ideal is the number of workers divided by a task's measured time. The share of it is thus the share of the time for
-//! which the workers were busy.
+//! which the workers were busy. All queues get the same backlog, and tasks of the same measured length. Tokio's timer cannot
+//! wait much less than 2 ms, so `short.rs` measures shorter tasks without the peers.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::bounds::wrong_round_trip;
+use crate::bounds::{medians, slower_than_a_peer, wrong_round_trip};
 use crate::ledger::Work;
 use crate::queues::CONTENDERS;
-use crate::report::{median, percentile};
+use crate::report::{self, number};
 use crate::tables::{self, Results};
 use crate::trial::{self, Scenario, Sizes};
 
-const LEAST_SHARE: f64 = 0.9;
+pub const LEAST_SHARE: f64 = 0.9;
+/// By how much the measured length of a peer's tasks may differ from that of ours.
+const MOST_LENGTH_ERROR: f64 = 0.1;
+/// How long a backlog takes at the ideal rate.
+const IDEAL_DRAIN: Duration = Duration::from_millis(1500);
 const KINDS: [(&str, Work); 3] = [
-    ("tasks of 1 ms", |_| Duration::from_millis(1)),
+    ("tasks of 2 ms", |_| Duration::from_millis(2)),
     ("tasks of 20 ms", |_| Duration::from_millis(20)),
-    ("1% of 200 ms, the rest 1 ms", |id| Duration::from_millis(if id % 100 == 99 { 200 } else { 1 })),
+    ("1% of 200 ms, the rest 2 ms", |id| Duration::from_millis(if id % 100 == 99 { 200 } else { 2 })),
 ];
 
-/// Prints the tables, and describes each bound that was missed.
+/// Prints the table, and describes each bound that was missed.
 pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
     let mut results = Vec::new();
     for (name, work) in KINDS {
@@ -29,34 +34,48 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<St
             let scenario =
                 Scenario { name, workers, padding: 1000, link_delay: Some(link_delay), work: Some(work) };
             eprintln!("measuring: {scenario}");
-            let sizes = CONTENDERS.iter().map(|(_, queue)| Sizes::fit(*queue, scenario, scale));
-            let sizes = sizes.collect::<Result<Vec<_>>>()?;
+            let sizes = backlog(work, workers, scale);
             let mut result = Results { scenario, trials: Default::default() };
             for round in 0..rounds {
                 for index in (0..CONTENDERS.len()).map(|index| (index + round) % CONTENDERS.len()) {
                     let (name, queue) = CONTENDERS[index];
-                    result.trials[index]
-                        .push(trial::run(queue, scenario, sizes[index].backlog_only()).context(name)?);
+                    result.trials[index].push(trial::run(queue, scenario, sizes).context(name)?);
                 }
             }
             results.push(result);
         }
     }
-    tables::rate_table("share of the ideal rate, %", &results, |it| 100.0 * it.busy_share);
-    tables::rate_table("drain, tasks/s", &results, |it| it.drain_rate);
+    tables::header("tasks/s (share of the ideal, measured length)");
+    results.iter().for_each(print_row);
     Ok(results.iter().flat_map(misses).collect())
 }
 
-fn misses(Results { scenario, trials }: &Results) -> Vec<String> {
-    let round_trip = median(&Vec::from_iter(trials[0].iter().map(|it| it.round_trip_ms)));
-    let mut misses = Vec::from_iter(wrong_round_trip(*scenario, 1.0, round_trip));
-    let [ours, peers @ ..] =
-        trials.each_ref().map(|trials| Vec::from_iter(trials.iter().map(|it| it.busy_share)));
-    if median(&ours) < LEAST_SHARE {
-        misses.push(format!("{scenario}: it reaches {:.2} of the ideal rate", median(&ours)));
+pub fn backlog(work: Work, workers: usize, scale: f64) -> Sizes {
+    let mean = (0..100).map(work).sum::<Duration>() / 100;
+    Sizes::backlog_only((IDEAL_DRAIN.div_duration_f64(mean) * workers as f64 * scale) as usize)
+}
+
+fn print_row(result: &Results) {
+    let rates = medians(result, |it| it.drain_rate).map(number);
+    let shares = medians(result, |it| 100.0 * it.busy_share).map(number);
+    let lengths = medians(result, |it| it.task_ms).map(number);
+    let cells =
+        (0..CONTENDERS.len()).map(|at| format!("{} ({}%, {} ms)", rates[at], shares[at], lengths[at]));
+    report::row(&result.scenario.to_string(), cells);
+}
+
+fn misses(result: &Results) -> Vec<String> {
+    let scenario = result.scenario;
+    let mut misses =
+        Vec::from_iter(wrong_round_trip(scenario, 1.0, medians(result, |it| it.round_trip_ms)[0]));
+    let [ours, peers @ ..] = medians(result, |it| it.task_ms);
+    if peers.iter().any(|peer| (peer / ours - 1.0).abs() > MOST_LENGTH_ERROR) {
+        misses.push(format!("{scenario}: the queues' tasks differ in length, so the row is invalid"));
     }
-    if peers.iter().any(|peer| percentile(peer, 0) > percentile(&ours, 100)) {
-        misses.push(format!("{scenario}: a peer's worst trial is closer to the ideal than its best"));
+    let [share, ..] = medians(result, |it| it.busy_share);
+    if share < LEAST_SHARE {
+        misses.push(format!("{scenario}: it reaches {share:.2} of the ideal rate"));
     }
+    misses.extend(slower_than_a_peer(result));
     misses
 }

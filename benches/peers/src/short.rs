@@ -1,0 +1,77 @@
+//! Tasks of 1 ms, which only taskrunner can run: whether the queue or the machine limits their rate.
+//!
+//! The cores that the ideal rate needs are those in use, divided by the share of that rate. If the machine has fewer, it is
+//! the limit.
+//!
+//! Each sleep costs the kernel a timer and two thread switches. So the table also has plain threads that only sleep, without
+//! any queue, Redis or proxy.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use crate::cpu::{CpuMeter, cores};
+use crate::ledger::Work;
+use crate::queues::CONTENDERS;
+use crate::report::{self, median, number};
+use crate::trial::{self, Scenario};
+use crate::work::{LEAST_SHARE, backlog};
+
+const WORK: Work = |_| Duration::from_millis(1);
+
+/// Prints a table, and describes each bound that was missed.
+pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
+    let mut misses = Vec::new();
+    report::header(&[
+        "tasks of 1 ms",
+        "tasks/s",
+        "share of the ideal, %",
+        "cores that the ideal needs",
+        "of them for Redis",
+        "for sleeping alone",
+    ]);
+    for workers in [10, 100] {
+        let scenario = Scenario {
+            name: "tasks of 1 ms",
+            workers,
+            padding: 1000,
+            link_delay: Some(link_delay),
+            work: Some(WORK),
+        };
+        let mut trials = Vec::new();
+        for _ in 0..rounds {
+            let figures = trial::run(CONTENDERS[0].1, scenario, backlog(WORK, workers, scale))?;
+            let [needed, redis] =
+                [figures.cores, figures.redis_cores].map(|cores| cores / figures.busy_share);
+            trials.push([figures.drain_rate, figures.busy_share, needed, redis, only_sleep(workers, scale)?]);
+        }
+        let [rate, share, needed, redis, sleeping] =
+            [0, 1, 2, 3, 4].map(|at| median(&Vec::from_iter(trials.iter().map(|it| it[at]))));
+        report::row(
+            &format!("{workers} workers"),
+            [rate, 100.0 * share, needed, redis, sleeping].map(number),
+        );
+        if share < LEAST_SHARE && LEAST_SHARE * needed < cores()? {
+            misses.push(format!(
+                "{scenario}: it reaches {share:.2} of the ideal rate, although there are enough cores"
+            ));
+        }
+    }
+    Ok(misses)
+}
+
+/// How many cores this many threads need to sleep again and again.
+fn only_sleep(threads: usize, seconds: f64) -> Result<f64> {
+    let (cpu, until) = (CpuMeter::start()?, Instant::now() + Duration::from_secs_f64(seconds));
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while Instant::now() < until {
+                    thread::sleep(WORK(0));
+                }
+            });
+        }
+    });
+    cpu.busy_cores()
+}
