@@ -49,8 +49,9 @@ fn a_mistake_in_a_source_names_its_file() {
 #[test]
 fn luacheck_accepts_every_script_as_assembled() {
     let Some(luacheck) = luacheck() else { return };
-    // A script may leave a constant of an include unused (211, 231), and include files after its `queue` (431).
-    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 431/queue --read-globals redis cjson cmsgpack KEYS ARGV --";
+    // A script may leave a constant of an include unused (211, 231), and include files after naming its inputs (431).
+    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 431/queue 431/lease 431/term_key 431/caller 431/holder \
+                   --read-globals redis cjson cmsgpack KEYS ARGV --";
     let output = run(Command::new(luacheck).args(options.split(' ')).args(lua_files(Path::new(ASSEMBLED))));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -23,12 +23,12 @@ use crate::election::model::{Rank, Timing};
 
 /// How long after the reply to a release the other followers are notified. Woken together, they would slow the successor.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
-/// How long a better standby has to answer. `standbys.lua` has the same number.
+/// How long a better standby has to answer. `reserve.lua` has the same number.
 pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
 /// When an instance that has given way tries again. `attempt.lua` has the same number.
 pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
 /// How long higher priorities get to return after an outage: the longest pause of a listener that reconnects.
-/// `standbys.lua` has the same number.
+/// `reserve.lua` has the same number.
 pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_secs(5);
 /// `terms.lua` has the same three numbers.
 pub(crate) const UNSTABLE_TERMS: usize = 5;

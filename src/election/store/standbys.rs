@@ -12,7 +12,7 @@
 
 use crate::election::model::{Rank, parse_token};
 
-/// How many standbys a group records. `successors.lua` has the same number.
+/// How many standbys a group records. `slots.lua` has the same number.
 pub(crate) const SLOTS: usize = 32;
 
 pub(crate) struct StandbyEntry<'a> {

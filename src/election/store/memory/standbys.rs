@@ -1,4 +1,4 @@
-//! What `standbys.lua` and `successors.lua` do, for the embedded store and the simulation. Times are Unix times.
+//! What `standbys.lua`, `reserve.lua` and `successors.lua` do, for the embedded store and the simulation. Times are Unix times.
 
 use std::cmp::Reverse;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -36,7 +36,10 @@ impl StoredStandbys {
     pub(super) fn register(&mut self, standby: StoredStandby, after_outage: bool) {
         self.is_ranked |= standby.rank != Rank::DEFAULT;
         let keeps_expired = after_outage && self.is_ranked;
-        self.entries.retain(|it| it.id != standby.id && (keeps_expired || it.is_alive(standby.seen)));
+        let only_refreshes = !self.is_ranked && self.entries.iter().any(|it| it.id == standby.id);
+        self.entries.retain(|it| {
+            it.id != standby.id && (only_refreshes || keeps_expired || it.is_alive(standby.seen))
+        });
         if self.entries.len() == SLOTS
             && let Some(ranked) = self.ranked(standby.seen, keeps_expired)
         {

@@ -11,8 +11,7 @@ local lease, term_key = unpack(KEYS)
 local id, token, notify, reason = unpack(ARGV)
 
 local function wake_successor()
-  local now = server_millis()
-  for _, standby in ipairs(ranked(term_key, read_slots(term_key, now), now) or {}) do
+  for _, standby in ipairs(ranked(term_key, server_millis()) or {}) do
     if wake(lease, standby.id, token) then return true end
   end
 end

@@ -3,6 +3,7 @@
 --#include "data_set.lua"
 --#include "count_replicas.lua"
 --#include "standbys.lua"
+--#include "follow.lua"
 --#include "attempt.lua"
 
 -- Parks the lease if another instance may still lead. Returns the script's reply, or else nil and the data set if the
@@ -37,6 +38,6 @@ local function park(lease, term_key, caller, holder, term, now_ms)
     'replicas', caller.replicas, 'longest', digits(longest))
   redis.call('SET', lease, parked_id, 'PX', digits(parked_for))
   -- Its confirmation can extend the parked lease to the longest ttl.
-  pcall(update_standbys, term_key, caller, longest)
+  pcall(record_standby, term_key, caller, longest)
   return {'parked', parked_id, parked_for, not is_known and data_set or nil}
 end

@@ -5,10 +5,16 @@
 
 -- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
 local function record_instability(term_key, now)
-  local count, since = unstable_terms(term_key, now)
-  if not count then return redis.call('HDEL', term_key, 'unstable') end
-  local first = (redis.call('HMGET', term_key, 'unstable')[1] or ''):match(' (%d+)') or since
-  redis.call('HSET', term_key, 'unstable', table.concat({count, first, now, digits((now - since) / count)}, ' '))
+  local recorded, runs = unpack(redis.call('HMGET', term_key, 'unstable', 'runs'))
+  local count, first, last, lasted = (recorded or ''):match('^(%d+) (%d+) (%d+) (%d+)')
+  -- Another short term changes nothing, so the successor need not wait while dozens of terms are read again.
+  if runs or not last or math.abs(now - last) >= 60e6 then
+    local since
+    count, since = unstable_terms(term_key, now)
+    if not count then return recorded and redis.call('HDEL', term_key, 'unstable') end
+    first, lasted = first or since, digits((now - since) / count)
+  end
+  redis.call('HSET', term_key, 'unstable', table.concat({count, first, now, lasted}, ' '))
 end
 
 local function record_term(term_key, caller, token, since, standbys)

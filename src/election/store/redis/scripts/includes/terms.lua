@@ -4,7 +4,8 @@ local DEFAULT_RANK = '6553509223372036854775808'
 
 -- The term with this number, if it is recorded.
 local function read_term(term_key, number)
-  local entry, more = unpack(redis.call('HMGET', term_key, 'term:' .. number % 50, 'rank:' .. number % 50))
+  local slot = string.format('%d', number % 50)
+  local entry, more = unpack(redis.call('HMGET', term_key, 'term:' .. slot, 'rank:' .. slot))
   local token, since, ended, ending, id = (entry or ''):match('^(%d+) (%d+) (%S+) (%S+) (.*)')
   if not token then return end
   local rank, standbys = (more or ''):match('^' .. token .. ' (%d+) (%d+)')
