@@ -1,7 +1,7 @@
 //! The queue between the driver and the thread of `on_promote` and `on_demote`. It never makes the driver wait.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::handle::ElectionHandle;
@@ -133,8 +133,7 @@ impl CallQueue {
         }
         let (election, leadership) = (Arc::clone(election), leadership.clone());
         let term = TermCall { election, leadership, place: pending.next_place(), queued_at: Instant::now() };
-        pending.calls.insert(term.place, Call::Promote(term.clone(), guard));
-        self.changed.notify_one();
+        self.push(pending, term.place, Call::Promote(term.clone(), guard));
         term
     }
 
@@ -152,8 +151,7 @@ impl CallQueue {
             return false;
         }
         let call = Call::Demote(TermCall { queued_at: Instant::now(), ..term.clone() }, demotion);
-        pending.calls.insert(term.place + 1, call);
-        self.changed.notify_one();
+        self.push(pending, term.place + 1, call);
         true
     }
 
@@ -163,7 +161,13 @@ impl CallQueue {
             pending.calls.retain(|_, call| !matches!(call, Call::NewLeader(..)));
         }
         let place = pending.next_place();
-        pending.calls.insert(place, Call::NewLeader(Arc::clone(election), leader));
+        self.push(pending, place, Call::NewLeader(Arc::clone(election), leader));
+    }
+
+    fn push(&self, mut pending: MutexGuard<'_, PendingCalls>, place: u64, call: Call) {
+        pending.calls.insert(place, call);
+        // Otherwise the thread would wake only to wait for the lock.
+        drop(pending);
         self.changed.notify_one();
     }
 
