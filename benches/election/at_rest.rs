@@ -1,4 +1,4 @@
-//! Commands, CPU and memory while the leader does not change.
+//! Commands, traffic, CPU and memory while the leader does not change.
 //!
 //! Memory is the anonymous memory of the whole process, which excludes shared code. The followers' commands vary by about a
 //! fifth between runs.
@@ -11,11 +11,17 @@ use crate::group::Group;
 use crate::report::{self, field, number};
 use crate::server::Server;
 
+/// By then, every instance has sent its scripts. It ends halfway between two renewals, so that none falls on an edge of the
+/// window.
+pub(crate) const WARM_UP: Duration = Duration::from_millis(TTL.as_millis() as u64 * 9 / 4);
+const MOST_BYTES_PER_SECOND: f64 = 3000.0;
+
 pub(crate) fn measure(quick: bool) {
     let window = if quick { TTL } else { TTL * 3 };
     report::header(&[
         "at rest",
         "followers",
+        "bytes/s sent, whole group",
         "commands/s, whole group",
         "with those inside scripts",
         "CPU per process, µs/s",
@@ -26,33 +32,43 @@ pub(crate) fn measure(quick: bool) {
             Kind::ALL.map(|kind| (kind, followers, scope.spawn(move || observe(kind, followers, window))))
         });
         for (kind, followers, thread) in running.into_iter().flatten() {
-            let figures = thread.join().expect("the group can be observed").map(number);
-            report::row(kind.name(), [followers.to_string()].into_iter().chain(figures));
+            let figures = thread.join().expect("the group can be observed");
+            if kind == Kind::Elector {
+                crate::check_bound("bytes a second at rest", figures[0], MOST_BYTES_PER_SECOND);
+            }
+            report::row(kind.name(), [followers.to_string()].into_iter().chain(figures.map(number)));
         }
     });
 }
 
-fn observe(kind: Kind, followers: usize, window: Duration) -> [f64; 4] {
+fn observe(kind: Kind, followers: usize, window: Duration) -> [f64; 5] {
     const END: &str = "end-of-window";
     let server = Server::start();
     let group = Group::start(&server, kind, followers);
     let pids = group.pids();
     let mean = |read: fn(u32) -> f64| pids.iter().copied().map(read).sum::<f64>() / pids.len() as f64;
-    // Start after the first renewal, and halfway to the next, so that none falls on an edge of the window.
-    thread::sleep(TTL * 3 / 4);
+    thread::sleep(WARM_UP);
 
-    let mut monitor = server.admin();
+    let (mut monitor, mut admin) = (server.admin(), server.admin());
+    let bytes_before = admin.bytes_received();
     assert_eq!(monitor.command(&["MONITOR"]).text(), "OK");
     let cpu_before = mean(cpu_us);
     thread::sleep(window);
     let cpu = mean(cpu_us) - cpu_before;
     server.command(&["ECHO", END]);
+    let bytes = admin.bytes_received() - bytes_before;
 
     let lines = std::iter::repeat_with(|| monitor.read().expect("MONITOR reports every command"));
     let executed: Vec<_> = lines.take_while(|line| !line.text().contains(END)).collect();
     let sent = executed.iter().filter(|line| !line.text().contains("[0 lua]")).count();
     let seconds = window.as_secs_f64();
-    [sent as f64 / seconds, executed.len() as f64 / seconds, cpu / seconds, mean(memory_kb)]
+    [
+        bytes as f64 / seconds,
+        sent as f64 / seconds,
+        executed.len() as f64 / seconds,
+        cpu / seconds,
+        mean(memory_kb),
+    ]
 }
 
 /// The CPU time of the live threads. The 10 ms ticks of `/proc/PID/stat` are too coarse for an idle process.

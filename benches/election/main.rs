@@ -1,13 +1,14 @@
 //! What an election costs and how fast it replaces a leader, beside the last release, etcd and a plain `SET NX PX`
 //! polling loop.
 //!
-//! `cargo bench --bench election` prints the election tables of src/guide/performance.md.
+//! `cargo bench --bench election` prints the election tables of src/guide/performance.md, and fails if a part misses its bound.
 //! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, the git history, and
 //! Redis 7.0 or later.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
 mod at_rest;
+mod attempt;
 mod candidate;
 mod elector;
 mod etcd;
@@ -25,6 +26,7 @@ mod report;
 mod server;
 mod shards;
 
+use std::sync::Mutex;
 use std::{env, process};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -32,13 +34,26 @@ use server::{Admin, Reply, Server};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 5] = [
+const PARTS: [(&str, Measure); 6] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
+    ("attempt", attempt::measure),
     ("shards", shards::measure),
 ];
+
+static MISSES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Makes a full run fail at its end if this figure is above its bound.
+fn check_bound(what: &str, figure: f64, bound: f64) {
+    if figure > bound {
+        MISSES
+            .lock()
+            .expect("no part has failed")
+            .push(format!("{what}: {figure:.3}, but the bound is {bound}"));
+    }
+}
 
 fn main() {
     let args: Vec<_> = env::args().skip(1).collect();
@@ -67,9 +82,11 @@ fn main() {
     // The build must not run beside a measurement.
     candidate::Kind::Released.program();
     report::setup(&Server::start());
-    for (name, measure) in PARTS {
-        if args.is_empty() || args.contains(&name) {
-            measure(quick);
-        }
+    let chosen = PARTS.into_iter().filter(|(name, _)| args.is_empty() || args.contains(name));
+    chosen.for_each(|(_, measure)| measure(quick));
+    let misses = MISSES.lock().expect("no part has failed");
+    if !quick && !misses.is_empty() {
+        eprintln!("out of bounds:\n{}", misses.join("\n"));
+        process::exit(1);
     }
 }

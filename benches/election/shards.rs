@@ -13,6 +13,8 @@ use crate::report::{self, field, number};
 use crate::server::Server;
 
 pub(crate) const FLAG: &str = "--shards-instance";
+/// Per second: a quarter of what a shard needs if each renewal sends its script.
+const MOST_BYTES_PER_SHARD: f64 = 139.0;
 
 pub(crate) fn measure(quick: bool) {
     report::header(&[
@@ -25,6 +27,7 @@ pub(crate) fn measure(quick: bool) {
         "CPU per shard, µs/s",
         "Redis CPU, %",
         "commands/s",
+        "bytes/s sent",
         "stop, ms",
     ]);
     for (count, mode) in [(100, "callbacks"), (1_000, "callbacks"), (10_000, "callbacks"), (100, "lead")] {
@@ -69,11 +72,16 @@ fn observe(count: u32, mode: &str, window: Duration) -> Vec<String> {
     // Start between two rounds of renewals.
     thread::sleep(TTL * 5 / 8);
 
-    let mut counters = || [cpu_us(pid), cpu_us(server.pid()), admin.calls("eval") as f64];
+    let mut counters =
+        || [cpu_us(pid), cpu_us(server.pid()), admin.scripts() as f64, admin.bytes_received() as f64];
     let before = counters();
     thread::sleep(window);
     let after = counters();
-    let [cpu, redis_cpu, commands] = [0, 1, 2].map(|at| (after[at] - before[at]) / window.as_secs_f64());
+    let [cpu, redis_cpu, commands, bytes] =
+        [0, 1, 2, 3].map(|at| (after[at] - before[at]) / window.as_secs_f64());
+    if count >= 1_000 {
+        crate::check_bound("bytes a second for each shard", bytes / f64::from(count), MOST_BYTES_PER_SHARD);
+    }
     let memory = memory_kb(pid) / 1024.0;
     // Neither the main thread nor the benchmark's own connection counts.
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs").count() - 1;
@@ -86,6 +94,8 @@ fn observe(count: u32, mode: &str, window: Duration) -> Vec<String> {
     assert!(child.wait().expect("it can be waited for").success());
     let stop = stopping.elapsed().as_secs_f64() * 1e3;
     let mut cells = vec![number(start.as_secs_f64() * 1e3), threads.to_string(), connections.to_string()];
-    cells.extend([memory, cpu / 1e4, cpu / f64::from(count), redis_cpu / 1e4, commands, stop].map(number));
+    cells.extend(
+        [memory, cpu / 1e4, cpu / f64::from(count), redis_cpu / 1e4, commands, bytes, stop].map(number),
+    );
     cells
 }

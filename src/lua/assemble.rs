@@ -3,7 +3,7 @@
 //! The line `--#include "PATH"` stands for the file at that path, relative to the file that has the line. A script gets
 //! each file once, where it is first named. A file that no other file includes is a script.
 //!
-//! `EVAL` sends the whole script with every call, so indentation, empty lines and whole-line comments are left out. No
+//! Without `EVALSHA` every call sends the whole script, so indentation, empty lines and whole-line comments are left out. No
 //! string or comment may therefore span lines.
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition

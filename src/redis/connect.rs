@@ -6,6 +6,7 @@ use std::{io, mem};
 
 use super::cluster::ClusterMap;
 use super::deadline::Deadline;
+use super::digests::ScriptNumber;
 use super::endpoint::{Endpoint, Topology};
 #[cfg(feature = "tls")]
 use super::error::Misconfigured;
@@ -77,6 +78,10 @@ pub(super) struct Connected {
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
     has_warned_of_name: bool,
+    /// The scripts that were sent in full.
+    pub(super) scripts: Vec<ScriptNumber>,
+    /// Whether the probe for `EVALSHA` was sent behind the latest commands.
+    pub(super) is_probing: bool,
 }
 
 impl Connector {
@@ -172,7 +177,14 @@ impl Connector {
             stream.accept_replies_up_to(self.usage.longest_reply);
             let check_name_at =
                 if address.has_name() { Instant::now() + NAME_CHECK_INTERVAL } else { Instant::NEVER };
-            Ok(Connected { stream, address: address.clone(), check_name_at, has_warned_of_name: false })
+            Ok(Connected {
+                stream,
+                address: address.clone(),
+                check_name_at,
+                has_warned_of_name: false,
+                scripts: Vec::new(),
+                is_probing: false,
+            })
         })
     }
 

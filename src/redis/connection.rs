@@ -8,12 +8,14 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use super::changes::ChangeGuard;
-use super::cluster::{ClusterMap, Redirect, slot};
+use super::cluster::{ClusterMap, Redirect};
 use super::connect::{Connected, Connector};
 use super::deadline::{Deadline, Waker};
+use super::digests::ScriptForm;
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use super::lookup::Lookups;
+use super::request::{Pipeline, Request};
 use super::server::Address;
 use super::server_error::{Usage, classify};
 use super::size_limit::{self, LOWEST_LIMIT};
@@ -30,63 +32,9 @@ const MOVING_PAUSE: Duration = Duration::from_millis(20);
 /// How many servers have a connection at once. Nodes that lie about others can cause no more.
 const MAX_SERVERS: usize = 64;
 
-/// Lets a node that is receiving a slot execute the next command.
-const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
-
 const HALF_MOVED: &str = "the cluster is moving the slot, and its keys stayed at two nodes for all the time allowed; if nobody \
     continues the move, finish it (MIGRATE the rest, then CLUSTER SETSLOT ... NODE at both nodes), or bring the keys \
     back and cancel it (CLUSTER SETSLOT ... STABLE)";
-
-/// Commands that are sent together. In a cluster, all their keys are in one slot.
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
-    slot: u16,
-    bytes: Vec<u8>,
-    /// Where each command ends in `bytes`.
-    ends: Vec<usize>,
-    packed_depth: Option<usize>,
-}
-
-impl Request {
-    /// A request without commands yet. They will use this key, and others of its slot.
-    pub(crate) fn about(key: &str) -> Self {
-        Self { slot: slot(key.as_bytes()), bytes: Vec::new(), ends: Vec::new(), packed_depth: None }
-    }
-
-    /// A single command that uses this key.
-    pub(crate) fn one(key: &str, command: &Cmd) -> Self {
-        let mut request = Self::about(key);
-        request.add(command);
-        request
-    }
-
-    pub(crate) fn add(&mut self, command: &Cmd) {
-        command.write_packed_command(&mut self.bytes);
-        self.ends.push(self.bytes.len());
-    }
-
-    /// Asks for each list that is inside this many others as one string, which saves an allocation for each of its parts.
-    /// That string has all strings in the list, each after its length as a native `usize`. A map counts as a list of pairs.
-    #[cfg(feature = "runner")]
-    pub(crate) fn pack_lists_at(self, depth: usize) -> Self {
-        Self { packed_depth: Some(depth), ..self }
-    }
-
-    #[cfg(feature = "runner")]
-    pub(crate) fn slot(&self) -> u16 {
-        self.slot
-    }
-
-    /// How many commands it has.
-    pub(crate) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    fn command(&self, index: usize) -> &[u8] {
-        let begin = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[begin..self.ends[index]]
-    }
-}
 
 /// The reply to one command. An error reply of the server is an `Err` here, and a [`Value::ServerError`] within this file.
 pub(crate) type Reply = Result<Value, CallError>;
@@ -116,6 +64,8 @@ struct Route {
     is_asking: bool,
     /// Whether a new connection would not do.
     needs_kept: bool,
+    /// Whether scripts must be sent in full.
+    needs_text: bool,
 }
 
 /// What came of sending commands to one server.
@@ -136,7 +86,7 @@ pub(crate) struct SentRequest(Option<Result<Connected, SendError>>);
 struct SendError {
     /// The server, if one was reached.
     address: Option<Address>,
-    /// How many bytes the system took.
+    /// How many commands were sent, wholly or in part.
     sent: usize,
     error: CallError,
 }
@@ -226,30 +176,32 @@ impl Connection {
         wait: Option<&Cmd>,
         deadline: &Deadline,
     ) -> (Vec<Reply>, Option<Reply>) {
+        let mut pending = request.positions();
         let map = match &self.connector.endpoint.topology {
             Topology::Cluster(map) => Arc::clone(map),
             Topology::Server | Topology::Sentinel(_) => {
-                let attempt = self.exchange_all(&Route::default(), request, wait, deadline);
-                let mut attempt = self.follow_primary(attempt, request, wait, deadline);
+                let pipeline = Pipeline { request, pending: &pending, wait };
+                let attempt = self.exchange(&Route::default(), pipeline, deadline);
+                let mut attempt = self.follow_primary(attempt, pipeline, deadline);
                 let wait = attempt.wait.take();
                 return (self.replies(attempt), wait);
             }
         };
+        let slot = request.slot();
         let route_to = |node| Route { node, ..Route::default() };
-        let known_route = || route_to(map.node_of(request.slot));
+        let known_route = || route_to(map.node_of(slot));
         let mut route = known_route();
         let mut replies: Vec<Option<Reply>> = vec![None; request.len()];
         let mut wait_reply = None;
-        let mut pending: Vec<usize> = (0..request.len()).collect();
         let (mut redirects, mut was_elsewhere) = (0, false);
         loop {
             self.was_split = pending.len() < request.len();
-            let attempt = self.exchange(&route, request, &pending, wait, deadline);
+            let attempt = self.exchange(&route, Pipeline { request, pending: &pending, wait }, deadline);
             let redirect =
-                if self.guard.has_refused { None } else { self.learn(&map, &route, request.slot, &attempt) };
+                if self.guard.has_refused { None } else { self.learn(&map, &route, slot, &attempt) };
             let mut redirected = Vec::new();
             for (index, result) in pending.into_iter().zip(attempt.results) {
-                if redirect.is_some() && is_redirected(request.slot, attempt.address.as_ref(), &result) {
+                if redirect.is_some() && is_redirected(slot, attempt.address.as_ref(), &result) {
                     redirected.push(index);
                 }
                 replies[index] = Some(self.reply("it", attempt.address.as_ref(), result));
@@ -305,16 +257,17 @@ impl Connection {
     #[cfg(feature = "runner")]
     pub(crate) fn begin(&mut self, request: &Request, deadline: &Deadline) -> SentRequest {
         let is_cluster = self.connector.endpoint.is_cluster();
-        SentRequest((!is_cluster).then(|| self.send(&Route::default(), &request.bytes, deadline)))
+        let pipeline = Pipeline { request, pending: &request.positions(), wait: None };
+        SentRequest((!is_cluster).then(|| self.send(&Route::default(), pipeline, deadline)))
     }
 
     /// The second half of a [`call`](Self::call): receives the replies.
     #[cfg(feature = "runner")]
     pub(crate) fn finish(&mut self, request: &Request, sent: SentRequest, deadline: &Deadline) -> Vec<Reply> {
         let Some(sent) = sent.0 else { return self.call(request, deadline) };
-        let all: Vec<_> = (0..request.len()).collect();
-        let attempt = self.receive(sent, &Route::default(), request, &all, None, deadline);
-        let attempt = self.follow_primary(attempt, request, None, deadline);
+        let pipeline = Pipeline { request, pending: &request.positions(), wait: None };
+        let attempt = self.receive(sent, &Route::default(), pipeline, deadline);
+        let attempt = self.follow_primary(attempt, pipeline, deadline);
         self.replies(attempt)
     }
 
@@ -322,7 +275,8 @@ impl Connection {
     /// another server. `None` if that connection is not kept.
     pub(crate) fn call_again(&mut self, request: &Request, deadline: &Deadline) -> Option<Vec<Reply>> {
         let route = self.last_route.take()?;
-        let attempt = self.exchange_all(&route, request, None, deadline);
+        let attempt =
+            self.exchange(&route, Pipeline { request, pending: &request.positions(), wait: None }, deadline);
         Some(self.replies(attempt))
     }
 
@@ -332,9 +286,7 @@ impl Connection {
         if self.was_split {
             return None;
         }
-        let mut request: Request = Request::about(key);
-        request.add(command);
-        self.call_again(&request, deadline)?.pop()
+        self.call_again(&Request::one(key, command), deadline)?.pop()
     }
 
     /// The error for a reply that does not fit its command. It names the server that was called last.
@@ -346,17 +298,11 @@ impl Connection {
 
     /// Repeats a request once if its server has become a replica and so refused all of it. A new connection may reach the
     /// new primary, and then a planned failover fails no call.
-    fn follow_primary(
-        &mut self,
-        refused: Attempt,
-        request: &Request,
-        wait: Option<&Cmd>,
-        deadline: &Deadline,
-    ) -> Attempt {
+    fn follow_primary(&mut self, refused: Attempt, pipeline: Pipeline<'_>, deadline: &Deadline) -> Attempt {
         if !refused.results.iter().all(|result| self.is_wrong_node(result)) {
             return refused;
         }
-        let repeated = self.exchange_all(&Route::default(), request, wait, deadline);
+        let repeated = self.exchange(&Route::default(), pipeline, deadline);
         // If no primary was reached, the refusal says more than the failure to connect.
         if repeated.address.is_some() { repeated } else { refused }
     }
@@ -424,41 +370,10 @@ impl Connection {
         }
     }
 
-    /// Sends all commands to one server, and receives the replies.
-    fn exchange_all(
-        &mut self,
-        route: &Route,
-        request: &Request,
-        wait: Option<&Cmd>,
-        deadline: &Deadline,
-    ) -> Attempt {
-        let all: Vec<_> = (0..request.len()).collect();
-        self.exchange(route, request, &all, wait, deadline)
-    }
-
     /// Sends the pending commands to one server, and receives the replies.
-    fn exchange(
-        &mut self,
-        route: &Route,
-        request: &Request,
-        pending: &[usize],
-        wait: Option<&Cmd>,
-        deadline: &Deadline,
-    ) -> Attempt {
-        let asking = asking(route);
-        let mut packed = Vec::new();
-        let bytes = if pending.len() == request.len() && asking.is_empty() && wait.is_none() {
-            &request.bytes
-        } else {
-            for index in pending {
-                packed.extend_from_slice(asking);
-                packed.extend_from_slice(request.command(*index));
-            }
-            wait.iter().for_each(|wait| wait.write_packed_command(&mut packed));
-            &packed
-        };
-        let sent = self.send(route, bytes, deadline);
-        self.receive(sent, route, request, pending, wait, deadline)
+    fn exchange(&mut self, route: &Route, pipeline: Pipeline<'_>, deadline: &Deadline) -> Attempt {
+        let sent = self.send(route, pipeline, deadline);
+        self.receive(sent, route, pipeline, deadline)
     }
 
     /// Receives the replies to the pending commands, if they were sent.
@@ -466,22 +381,22 @@ impl Connection {
         &mut self,
         sent: Result<Connected, SendError>,
         route: &Route,
-        request: &Request,
-        pending: &[usize],
-        wait: Option<&Cmd>,
+        pipeline: Pipeline<'_>,
         deadline: &Deadline,
     ) -> Attempt {
+        let Pipeline { request, pending, wait } = pipeline;
         let mut connected = match sent {
             Ok(connected) => connected,
             Err(SendError { address, sent, error }) => {
-                let mut end = 0;
-                let results = pending.iter().map(|index| {
-                    let outcome = if end < sent { Outcome::Unknown } else { Outcome::NotSent };
-                    end += asking(route).len() + request.command(*index).len();
-                    Err(error.clone().with_outcome(outcome))
+                let results = (0..pending.len()).map(|at| {
+                    Err(error.clone().with_outcome(if at < sent {
+                        Outcome::Unknown
+                    } else {
+                        Outcome::NotSent
+                    }))
                 });
                 let attempt = Attempt { address, results: results.collect(), wait: None };
-                return self.check_size(attempt, request, pending, deadline);
+                return self.check_size(attempt, pipeline, deadline);
             }
         };
         log::trace!("sent {} commands to {}", pending.len(), connected.address);
@@ -491,10 +406,13 @@ impl Connection {
         connected.stream.pack_lists_at(None);
         let address = connected.address.clone();
         if let Some(Err(error)) = results.last() {
+            if connected.is_probing && deadline.remaining().is_some() {
+                self.connector.endpoint.digests.note_probe(None);
+            }
             // The connection is not put back, since what arrives later cannot be matched to a command.
             let wait = wait.map(|_| Err(error.clone()));
             let attempt = Attempt { address: Some(address), results, wait };
-            return self.check_size(attempt, request, pending, deadline);
+            return self.check_size(attempt, pipeline, deadline);
         }
 
         // If nothing was done, waiting for the last reply would take the time that another node needs.
@@ -504,8 +422,9 @@ impl Connection {
             let reply = connected.stream.receive(deadline);
             self.reply("WAIT", Some(&address), reply.map_err(|error| no_reply(error, &address, deadline)))
         });
-        let is_complete =
-            !skips_wait && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown);
+        let is_complete = !skips_wait
+            && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown)
+            && self.receive_probe(&mut connected, !results.iter().any(is_refused), deadline);
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
         let is_closing =
@@ -515,20 +434,64 @@ impl Connection {
             && (is_cluster || !results.iter().any(|result| self.is_wrong_node(result)))
         {
             let node = self.keep(route, connected);
-            self.last_route = Some(Route { node, is_asking: route.is_asking, needs_kept: true });
+            self.last_route =
+                Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
         }
-        Attempt { address: Some(address), results, wait }
+        self.repeat_refused_digests(
+            Attempt { address: Some(address), results, wait },
+            route,
+            pipeline,
+            deadline,
+        )
+    }
+
+    /// Receives the reply to the probe for `EVALSHA`, if one was sent. It counts only if the server has accepted the commands
+    /// before it. Returns whether the connection is still usable.
+    fn receive_probe(&self, connected: &mut Connected, counts: bool, deadline: &Deadline) -> bool {
+        if !connected.is_probing {
+            return true;
+        }
+        let reply = connected.stream.receive(deadline).ok();
+        if counts {
+            self.connector.endpoint.digests.note_probe(reply.as_ref());
+        }
+        reply.is_some()
+    }
+
+    /// Sends the scripts in full whose digests were refused. The first `WAIT` says nothing about them, so it is sent again.
+    fn repeat_refused_digests(
+        &mut self,
+        mut attempt: Attempt,
+        route: &Route,
+        pipeline: Pipeline<'_>,
+        deadline: &Deadline,
+    ) -> Attempt {
+        let digests = &self.connector.endpoint.digests;
+        let commands = pipeline.pending.iter().copied().zip(&mut attempt.results);
+        let (refused, results): (Vec<_>, Vec<_>) = commands
+            .filter(|(_, result)| result.as_ref().is_ok_and(|reply| digests.note_refusal(reply)))
+            .unzip();
+        if refused.is_empty() || route.needs_text {
+            return attempt;
+        }
+        // Once a command has been executed, the rest must reach the same server.
+        let is_all = refused.len() == pipeline.pending.len();
+        let Some(route) = self.last_route.take().or_else(|| is_all.then(|| route.clone())) else {
+            return attempt;
+        };
+        let route = Route { needs_text: true, ..route };
+        let repeated = self.exchange(&route, Pipeline { pending: &refused, ..pipeline }, deadline);
+        results.into_iter().zip(repeated.results).for_each(|(result, new)| *result = new);
+        Attempt {
+            address: repeated.address.or(attempt.address),
+            results: attempt.results,
+            wait: fewer_replicas(attempt.wait, repeated.wait),
+        }
     }
 
     /// After a lost connection, marks the first large command without a reply as refused if the server cannot read it.
-    fn check_size(
-        &mut self,
-        mut attempt: Attempt,
-        request: &Request,
-        pending: &[usize],
-        deadline: &Deadline,
-    ) -> Attempt {
-        let commands = pending.iter().map(|index| request.command(*index));
+    fn check_size(&mut self, mut attempt: Attempt, pipeline: Pipeline<'_>, deadline: &Deadline) -> Attempt {
+        let commands = pipeline.pending.iter().map(|position| pipeline.request.command(*position));
         let suspect = commands.zip(&mut attempt.results).find(|(command, result)| {
             command.len() > LOWEST_LIMIT
                 && result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
@@ -547,9 +510,14 @@ impl Connection {
         attempt
     }
 
-    /// Sends bytes over the kept connection to a server, or over a new one. The connection is kept no longer, unless the caller
+    /// Sends commands over the kept connection to a server, or over a new one. The connection is kept no longer, unless the caller
     /// puts it back.
-    fn send(&mut self, route: &Route, bytes: &[u8], deadline: &Deadline) -> Result<Connected, SendError> {
+    fn send(
+        &mut self,
+        route: &Route,
+        pipeline: Pipeline<'_>,
+        deadline: &Deadline,
+    ) -> Result<Connected, SendError> {
         (self.last_route, self.guard.has_refused) = (None, false);
         if deadline.remaining().is_none() {
             return Err(CallError::not_sent("there was no time left to begin").into());
@@ -577,7 +545,7 @@ impl Connection {
             }
             is_replacement = true;
             let sent = match kept.stream.is_idle(deadline) {
-                true => kept.stream.send(bytes, deadline),
+                true => self.write(&mut kept, route, pipeline, deadline),
                 false => Err((0, io::ErrorKind::BrokenPipe.into())),
             };
             match sent {
@@ -597,10 +565,31 @@ impl Connection {
         if self.guard.refuses() {
             return Err(self.keep_unused(route, connected));
         }
-        match connected.stream.send(bytes, deadline) {
+        match self.write(&mut connected, route, pipeline, deadline) {
             Ok(()) => Ok(connected),
             Err((sent, error)) => Err(SendError::new(sent, error, connected.address, deadline)),
         }
+    }
+
+    /// Sends commands over this connection. An error comes with the number of commands that were sent, wholly or in part.
+    fn write(
+        &self,
+        connected: &mut Connected,
+        route: &Route,
+        pipeline: Pipeline<'_>,
+        deadline: &Deadline,
+    ) -> Result<(), (usize, io::Error)> {
+        if route.needs_text {
+            // The server has probably lost the other scripts too.
+            connected.scripts.clear();
+        }
+        let packed = pipeline.pack(route.is_asking, |text| {
+            let form = self.connector.endpoint.digests.choose(text, &mut connected.scripts);
+            if route.needs_text { ScriptForm::Text } else { form }
+        });
+        connected.is_probing = packed.has_probe;
+        let sent = connected.stream.send(&packed.bytes, deadline);
+        sent.map_err(|(bytes, error)| (packed.starts.partition_point(|start| *start < bytes), error))
     }
 
     /// Returns the key under which it is kept.
@@ -626,11 +615,6 @@ impl Connection {
     }
 }
 
-/// What is sent before each command.
-fn asking(route: &Route) -> &'static [u8] {
-    if route.is_asking { ASKING } else { b"" }
-}
-
 /// Where to send a command of a cluster that was not executed.
 fn redirect(slot: u16, address: Option<&Address>, result: &Result<Value, CallError>) -> Option<Redirect> {
     match result {
@@ -646,7 +630,7 @@ fn is_redirected(slot: u16, address: Option<&Address>, result: &Result<Value, Ca
     redirect(slot, address, result).is_some()
 }
 
-/// Of the replies of two servers to WAIT, the one with fewer replicas: each is about the commands that its server executed.
+/// Of two replies to WAIT, the one with fewer replicas: each is about the commands that were executed before it.
 fn fewer_replicas(one: Option<Reply>, two: Option<Reply>) -> Option<Reply> {
     match (one, two) {
         (Some(Ok(Value::Int(one))), Some(Ok(Value::Int(two)))) => Some(Ok(Value::Int(one.min(two)))),

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::cluster::ClusterMap;
+use super::digests::ScriptDigests;
 use super::lookup::Resolver;
 use super::sentinel::Sentinels;
 use super::server::{Address, Credentials, Server};
@@ -35,6 +36,7 @@ pub(crate) struct Endpoint {
     pub(super) credentials: Option<CredentialSource>,
     /// Whether it was logged that a server does not say if it is a primary.
     pub(super) has_warned_of_role: Arc<AtomicBool>,
+    pub(super) digests: Arc<ScriptDigests>,
 }
 
 #[derive(Clone, Debug)]
@@ -153,6 +155,7 @@ impl Endpoint {
             has_warned_of_opt_out: Arc::default(),
             credentials: None,
             has_warned_of_role: Arc::default(),
+            digests: Arc::default(),
         }
     }
 

@@ -4,7 +4,8 @@
 //! commands and replies, but no lease and no task: nothing in this folder imports from `election` or `runner`.
 //!
 //! [`Connection::call_and_wait`] finds the server for a request, connects if it has to, and follows redirects. A
-//! [`stream`] sends and receives bytes until the deadline, and [`resp`] turns them into values.
+//! [`stream`] sends and receives bytes until the deadline, and [`resp`] turns them into values. Callers run scripts with
+//! `EVAL`, which [`digests`] shortens where it can.
 //!
 //! URLs, commands and values come from the `redis` crate. Its connections are not used: they limit each read instead of
 //! the whole call, send a command again whose outcome is unknown, and never recover from the loss of a cluster node.
@@ -14,12 +15,14 @@ mod cluster;
 mod connect;
 mod connection;
 mod deadline;
+mod digests;
 mod endpoint;
 mod error;
 mod handshake;
 mod lookup;
 mod poller;
 mod primary;
+mod request;
 mod resp;
 mod sentinel;
 mod server;
@@ -36,11 +39,12 @@ mod url;
 #[cfg(feature = "runner")]
 pub(crate) use changes::{Generation, ServerChanges};
 pub(crate) use cluster::slot;
-pub(crate) use connection::{Connection, Reply, Request};
+pub(crate) use connection::{Connection, Reply};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use lookup::{Lookups, Resolver};
+pub(crate) use request::Request;
 pub use server::Credentials;
 pub(crate) use server_error::{Usage, shortened};
 pub(crate) use subscription::{PubSubEvent, Subscription};

@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod digests;
 pub(crate) mod fake;
 mod handshake;
 mod replies;

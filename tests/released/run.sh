@@ -18,7 +18,7 @@ fail() {
 commit=$(git rev-parse --quiet --verify "$1^{commit}") ||
     fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
 commit=${commit:0:8} filters=("${@:2}")
-exceptions=tests/released/exceptions.txt
+exceptions=tests/released/exceptions.txt adaptations=tests/released/digests.sed
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
 
@@ -48,6 +48,7 @@ unpack_release() {
     mkdir -p "$package/release"
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
+    find "$package"/release/tests/{support,server} -name '*.rs' -exec sed -i -f "$adaptations" {} +
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }
@@ -84,7 +85,7 @@ complain() {
     status=1
 }
 
-cmp -s <(listed skip) "$package/left-out" || unpack_release
+[ "$adaptations" -ot "$package/left-out" ] && cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers

@@ -131,8 +131,8 @@ pub(crate) fn take_away_between_attempts(
     // A foreign holder: a follower never believes that a lease of ours has more than its ttl left.
     admin.command(&["SET", key, "foreign", "PX", "60000"]);
     // One attempt may already be due at the end of the old lease; the next one comes a wait later.
-    let attempts = admin.calls("eval") + 2;
-    eventually(CAP, || match admin.calls("eval") {
+    let attempts = admin.scripts() + 2;
+    eventually(CAP, || match admin.scripts() {
         calls if calls >= attempts => Ok(()),
         calls => Err(calls),
     });

@@ -178,6 +178,13 @@ impl Server {
         });
     }
 
+    /// Waits until the server has run this many more scripts.
+    pub(crate) fn runs_scripts(&self, count: u64) {
+        let mut admin = self.admin();
+        let total = admin.scripts() + count;
+        eventually(CAP, || (admin.scripts() >= total).then_some(()).ok_or("too few scripts have run"));
+    }
+
     /// What the server has logged since its first start.
     pub(crate) fn log(&self) -> String {
         let bytes = fs::read(self.log_path()).unwrap_or_default();
@@ -399,9 +406,19 @@ impl Admin {
     #[track_caller]
     pub(crate) fn calls(&mut self, command: &str) -> u64 {
         let info = self.command(&["INFO", "commandstats"]);
-        let prefix = format!("cmdstat_{command}:calls=");
-        let line = info.text().lines().find_map(|line| line.strip_prefix(&prefix));
-        line.and_then(|line| line.split(',').next()).map_or(0, |calls| calls.parse().expect("a number"))
+        counter(info.text(), &format!("cmdstat_{command}:calls="))
+    }
+
+    /// How many scripts the server has run, whether they were sent in full or as digests.
+    pub(crate) fn scripts(&mut self) -> u64 {
+        let info = self.command(&["INFO", "all"]);
+        let count = |prefix| counter(info.text(), prefix);
+        count("cmdstat_eval:calls=") + count("cmdstat_evalsha:calls=") - count("errorstat_NOSCRIPT:count=")
+    }
+
+    /// How many bytes the server has received from all clients.
+    pub(crate) fn bytes_received(&mut self) -> u64 {
+        counter(self.command(&["INFO", "stats"]).text(), "total_net_input_bytes:")
     }
 
     /// Sends a command without waiting for its reply.
@@ -463,4 +480,10 @@ fn read_reply(stream: &mut BufReader<Box<dyn Stream>>) -> io::Result<Reply> {
         }
         _ => Err(bad()),
     }
+}
+
+/// The number after this prefix in the reply to INFO, which leaves out counters that are zero.
+fn counter(info: &str, prefix: &str) -> u64 {
+    let line = info.lines().find_map(|line| line.strip_prefix(prefix));
+    line.and_then(|line| line.split(',').next()).map_or(0, |count| count.parse().expect("a number"))
 }

@@ -1,5 +1,4 @@
-//! The Lua scripts of the task queue, and the commands that run them. They are sent with EVAL, like those of the lease,
-//! unless they are [large and frequent](super::digests).
+//! The Lua scripts of the task queue, and the commands that run them.
 
 use redis::{Cmd, ToRedisArgs};
 

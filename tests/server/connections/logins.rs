@@ -425,9 +425,9 @@ fn a_right_that_is_taken_away_and_given_back_in_time_costs_a_leader_that_retries
         give_rights(&server, &["-pexpire"]);
         let mut admin = server.admin();
         if gives_back {
-            let (renewals, scripts) = (elector.status().counters.renewals, admin.calls("eval"));
+            let (renewals, scripts) = (elector.status().counters.renewals, admin.scripts());
             // The renewal and its first retry are refused.
-            wait_until(|| admin.calls("eval") >= scripts + 2);
+            wait_until(|| admin.scripts() >= scripts + 2);
             assert_eq!(elector.status().counters.renewals, renewals, "it was renewed without the right");
             give_rights(&server, &["+pexpire"]);
             eventually(CAP, || match elector.status().counters.renewals {

@@ -239,9 +239,9 @@ fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
         let line = monitor.next().expect("a renewal comes");
         let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"')).collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
-        match (line.contains("] \"EVAL\""), words.len()) {
+        match (line.contains("] \"EVAL"), words.len()) {
             (true, 14) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
-            (true, _) => return assert!(number(6) > old, "{:?} had been given up", &words[5..]),
+            (true, 8..) => return assert!(number(6) > old, "{:?} had been given up", &words[5..]),
             _ => {}
         }
     }
@@ -303,7 +303,7 @@ fn no_failure_makes_a_hot_loop_and_each_is_recovered_from() {
             ),
             (
                 "a right is missing",
-                |admin, _, _| _ = admin.command(&["ACL", "SETUSER", "default", "-eval"]),
+                |admin, _, _| _ = admin.command(&["ACL", "SETUSER", "default", "-@scripting"]),
                 |admin, _, _| _ = admin.command(&["ACL", "SETUSER", "default", "+@all"]),
             ),
             (
@@ -628,7 +628,7 @@ fn a_lease_without_expiry_is_a_configuration_error_that_names_key_and_holder() {
     let elector = builder(&server.url(), &group).wait(wait).start().expect("good options");
     expect_configuration_errors(&elector, started, wait, 1..=3, &["held by forever without an expiry"]);
     expect_configuration_errors(&elector, started, wait, 4..=5, &[&key]);
-    let sent = admin.calls("eval");
+    let sent = admin.scripts();
     let most = (started.elapsed().as_millis() / wait.as_millis()) as u32 + 2;
     assert!(sent <= most.into(), "{sent} scripts in {:?}: a hot loop", started.elapsed());
     assert!(!elector.is_leader());
@@ -651,7 +651,7 @@ fn a_term_key_of_the_wrong_type_is_a_configuration_error_and_starves_nobody() {
     assert_eq!(admin.command(&["EXISTS", &key]).int(), 0, "a lease was left behind");
     others_elect(&elector, || server.admin());
     // Four commands of the Go instances are counted as well, and one of ours may be on its way.
-    let sent = admin.calls("eval");
+    let sent = admin.scripts();
     let most = (started.elapsed().as_millis() / wait.as_millis()) as u32 + 6;
     assert!(sent <= most.into(), "{sent} scripts in {:?}: a hot loop", started.elapsed());
     expect_configuration_errors(&elector, started, wait, 6..=7, &["WRONGTYPE"]);

@@ -28,7 +28,7 @@ fn in_store(store: &RedisStore, group: &str) -> Builder {
 /// Creates a user with these rights, and makes sure that no other user can elect.
 fn only_svc(server: &Server, rights: &[&str]) {
     set_user(server, "svc", rights);
-    assert_eq!(server.command(&["ACL", "SETUSER", "default", "-eval"]).text(), "OK");
+    assert_eq!(server.command(&["ACL", "SETUSER", "default", "-@scripting"]).text(), "OK");
 }
 
 /// Two nodes, each with half of the slots.

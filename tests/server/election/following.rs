@@ -73,7 +73,7 @@ fn a_plain_elector_has_three_threads_two_connections_and_one_script_per_operatio
         expect_listeners(&mut admin, elector.key(), 1);
         assert_eq!(our_threads(), ["tr-driver", "tr-io", "tr-releases"]);
         elector.stop().expect("a clean stop");
-        assert_eq!((proxy.traffic().connections, admin.calls("eval")), (2, 2));
+        assert_eq!((proxy.traffic().connections, admin.scripts()), (2, 2));
         assert_eq!(admin.command(&["HEXISTS", &term_of(elector.key()), "metadata_by"]).int(), 0);
     });
 }

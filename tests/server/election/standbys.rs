@@ -98,7 +98,7 @@ fn a_standby_sends_one_script_for_each_attempt_and_keeps_one_entry() {
     let standby = follower(instance(&open(&server), "web").wait(10 * MS));
     attempts(&standby, 5);
     standby.stop().expect("it holds nothing");
-    assert_eq!(server.admin().calls("eval"), standby.status().counters.attempts);
+    assert_eq!(server.admin().scripts(), standby.status().counters.attempts);
     // Older releases know the other two fields, and read no field that they do not know.
     assert_eq!(Vec::from_iter(stored(&server, "")), ["kind", "name", "standby:0"]);
 }

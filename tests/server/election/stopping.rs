@@ -36,7 +36,7 @@ fn a_stop_during_a_renewal_releases_the_lease() {
         proxy.wait_for_held_script();
         if held == "reply" {
             proxy.hold_replies();
-            wait_until(|| admin.calls("eval") >= 2);
+            wait_until(|| admin.scripts() >= 2);
         }
         thread::scope(|scope| {
             let stop = scope.spawn(|| elector.stop());

@@ -93,9 +93,9 @@ fn a_bulk_dispatch_replaces_large_tasks_in_several_scripts() -> TaskResult {
         (client_at(&server.url()), Task::new("sync").coalesce_by(|it: &(u32, String)| it.0.to_string()));
     let send = |size| task.dispatch_many(&client, (0..6).map(|key| (key, "x".repeat(size))));
     assert!(send(600_000).iter().all(Result::is_ok));
-    let before = server.admin().calls("eval");
+    let before = server.admin().scripts();
     assert!(send(0).iter().all(Result::is_ok));
-    assert!(server.admin().calls("eval") >= before + 3);
+    assert!(server.admin().scripts() >= before + 3);
     let waiting = payloads(&client, TaskState::Waiting);
     assert_eq!(waiting, Vec::from_iter((0..6).map(|key| format!("[{key},\"\"]"))));
     Ok(())

@@ -79,7 +79,7 @@ fn a_producer_that_has_the_stream_to_itself_needs_few_scripts_and_stays_behind_t
         );
     }
     assert_eq!(admin.calls("xadd"), 500);
-    assert!(admin.calls("eval") < 250);
+    assert!(admin.scripts() < 250);
     Ok(())
 }
 

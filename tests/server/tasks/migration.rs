@@ -357,7 +357,7 @@ fn a_named_queue_the_group_default_and_a_foreign_key_have_nothing_to_migrate() {
 fn an_acl_that_hides_the_old_stream_is_no_error() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 1);
-    let ((builder, runs), (failed, errors)) = (runner(&shop.user("")), unbounded());
+    let ((builder, runs), (failed, errors)) = (runner(&shop.user("+evalsha")), unbounded());
     let runner = builder.on_error(move |error| _ = failed.send(error.clone())).start().expect("it starts");
     wait_for_chores(&runner, &runs);
     assert_eq!(runner.client().legacy_queue().expect("no error"), None);
@@ -375,7 +375,7 @@ fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     let runner = builder.start().expect("it starts");
     wait_for_chores(&runner, &runs);
     // Two regular scripts, which take longer than a migrator that keeps checking would pause.
-    shop.server.executes("eval", 2);
+    shop.server.runs_scripts(2);
     runner.stop(CAP).expect("it stops");
     assert_eq!(shop.run("KEYS *default*").list(), []);
     let lines = lines.take_while(|line| !line.contains("*default*"));

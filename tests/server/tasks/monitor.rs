@@ -127,9 +127,9 @@ fn a_summary_resumes_and_then_reads_only_what_has_changed() {
     client.summarize_dead_letters(summary, Duration::ZERO).expect("one step");
     assert_eq!((summary.is_complete(), summary.total(), summary.others()), (false, 6000, 5750));
     let mut update = |expected: &[&str]| {
-        let before = server.admin().calls("eval");
+        let before = server.admin().scripts();
         assert_eq!(causes(&client, summary), expected);
-        server.admin().calls("eval") - before
+        server.admin().scripts() - before
     };
     let all = update(&["4000 mail: no user *", "2000 mail: HTTP 503"]);
     add_letters(&server, 3, "sms", "'HTTP 503'");

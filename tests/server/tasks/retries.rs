@@ -515,11 +515,11 @@ fn a_task_that_fails_during_a_listing_makes_no_other_appear_twice() {
     let list = || client.failing(10).expect("an answer").into_iter().map(|task| task.id).collect::<Vec<_>>();
     fail("1-0", "2000");
     assert_eq!(list(), ["1-0"]);
-    let scripts = admin.calls("eval");
+    let scripts = admin.scripts();
     proxy.hold_replies();
     thread::scope(|scope| {
         scope.spawn(|| assert_eq!(list(), ["1-0"]));
-        eventually(CAP, || (admin.calls("eval") > scripts).then_some(()).ok_or("no page was read"));
+        eventually(CAP, || (admin.scripts() > scripts).then_some(()).ok_or("no page was read"));
         fail("2-0", "1000");
         proxy.pass();
     });

@@ -103,7 +103,7 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
     runner.dispatch("note", &2).expect("it is dispatched");
     wait_until(|| bench.told(ErrorKind::Overrun).len() == 4);
     // Workers are replaced right after the report, and before the next regular scripts.
-    bench.server.executes("eval", 2);
+    bench.server.runs_scripts(2);
     assert!(notes.is_empty());
     assert_eq!((runner.activity().workers, runner.activity().busy), (2, 4));
 

@@ -294,6 +294,8 @@ fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
 #[test]
 fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending() {
     let bench = Bench::new("looks");
+    // The script is recognized by its text.
+    bench.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     let runners = [(); 5].map(|()| bench.reclaiming().start().expect("it starts"));
     let mut monitor = bench.server.monitor(CAP);
     let (mut asked, mut looked) = (0, 0);

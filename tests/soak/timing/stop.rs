@@ -142,10 +142,10 @@ fn a_thousand_ends_at_random_moments_leave_no_leader_no_lease_no_thread_and_no_c
             });
             expect_no_threads_of_ours();
             expect_no_clients_of_ours(&mut admin);
-            let before = admin.calls("eval");
+            let before = admin.scripts();
             // Longer than any of them would wait before its next attempt or renewal.
             thread::sleep(120 * MS);
-            assert_eq!(admin.calls("eval"), before, "the server was sent something after the end");
+            assert_eq!(admin.scripts(), before, "the server was sent something after the end");
             all.iter().for_each(Rounds::expect_silence);
         }
         let [leading, following, unreleased, by_machine] =

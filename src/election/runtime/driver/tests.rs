@@ -444,5 +444,9 @@ fn traffic(admin: &mut Admin) -> Traffic {
         let digits = line.split(|c: char| !c.is_ascii_digit()).find(|digits| !digits.is_empty());
         digits.and_then(|digits| digits.parse().ok()).expect("a number")
     };
-    Traffic { reads: field("total_reads_processed:"), scripts: field("cmdstat_eval:calls=") }
+    Traffic {
+        reads: field("total_reads_processed:"),
+        scripts: field("cmdstat_eval:calls=") + field("cmdstat_evalsha:calls=")
+            - field("errorstat_NOSCRIPT:count="),
+    }
 }

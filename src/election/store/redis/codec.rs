@@ -39,9 +39,6 @@ fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
 }
 
 /// The command that calls an operation's script.
-///
-/// `EVAL` sends the whole script. So one round trip is enough even after a restart or a failover, when the server has
-/// forgotten its scripts, and the user needs no right to load scripts.
 pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
     let script = script_of(operation, reads_policy);
     #[cfg(test)]

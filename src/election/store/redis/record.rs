@@ -54,7 +54,7 @@ impl RecordSession for RedisRecords {
     ) -> Vec<Result<RawRecord, CallError>> {
         let mut records: Vec<Result<RawRecord, CallError>> = Vec::with_capacity(leases.len());
         for batch in leases.chunks(if self.is_cluster { 1 } else { BATCH }) {
-            let mut request = Request::about(&batch[0]);
+            let mut request = Request::about(&batch[0]).in_any_order();
             for lease in batch {
                 request.add(script(READ, lease).arg(u8::from(for_update)).arg(fields));
             }

@@ -616,3 +616,23 @@ fn an_unconfirmed_win_is_no_leader_and_no_term() {
     let second = a.win();
     assert_eq!(shown(), (Some(second), vec![second, first]));
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_renewal_that_is_repeated_after_script_flush_still_needs_its_replicas() {
+    let (server, [replica]) = primary_with::<1>();
+    let mut a = instance(&server.url(), "a").strict(1);
+    let token = a.win_at_once(&server);
+    (0..3).for_each(|_| a.keeps_term(token));
+    server.command(&["SCRIPT", "FLUSH"]);
+    a.keeps_term(token);
+    assert!(
+        server.command(&["INFO", "errorstats"]).text().contains("NOSCRIPT:count=2"),
+        "the probe and one digest"
+    );
+
+    server.command(&["SCRIPT", "FLUSH"]);
+    // The replica has everything so far, so a WAIT behind the refused digest counts it.
+    replica.freeze();
+    a.renew(token).expect_err("no replica has the renewal");
+}

@@ -439,7 +439,7 @@ fn what_the_dead_refuse_stays_and_holds_up_nothing_behind_it_however_many_they_a
             server.command(&["SET", DEAD, "no stream"]);
         }
         let (began, mut told, mut turns) = (Instant::now(), Vec::new(), 0);
-        let scripts = || server.admin().calls("eval");
+        let scripts = || server.admin().scripts();
         let before = scripts();
         for number in 0..30 {
             add(&server, "2", &member(number, "plain", &number.to_string()));

@@ -1,6 +1,5 @@
 //! One thread's way to the server. Every call has a timeout, and only the store can send commands.
 
-pub(super) mod digests;
 pub(super) mod pool;
 
 use std::borrow::Borrow;
@@ -167,14 +166,7 @@ impl BoundedConnection {
 
     /// Sends a command about this key, and returns its reply.
     pub(in crate::runner::store) fn send(&mut self, key: &str, command: &Cmd) -> Reply {
-        let (pool, limit) = (Arc::clone(&self.pool), self.call_limit);
-        self.as_one_call(|connection| {
-            let short = pool.digests.shorten(command, key, |probe| connection.send_within(limit, key, probe));
-            let reply = short.map(|short| connection.send_within(limit, key, &short));
-            reply
-                .filter(|reply| !pool.digests.needs_text(reply))
-                .unwrap_or_else(|| connection.send_within(limit, key, command))
-        })
+        self.request(&Request::one(key, command))
     }
 
     /// Like [`send`](Self::send), and decodes the reply.

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use super::digests::ScriptDigests;
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::redis::{CallError, Connection, Endpoint, ServerChanges, Usage};
@@ -29,7 +28,6 @@ pub(crate) struct ConnectionPool {
     endpoint: Endpoint,
     usage: &'static Usage,
     state: Mutex<Connections>,
-    pub(super) digests: ScriptDigests,
     pub(crate) changes: Arc<ServerChanges>,
 }
 
@@ -59,7 +57,6 @@ impl ConnectionPool {
             endpoint: endpoint.clone(),
             usage,
             state: Mutex::default(),
-            digests: ScriptDigests::default(),
             changes: ServerChanges::new(endpoint),
         }
     }

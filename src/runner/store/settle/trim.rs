@@ -123,7 +123,7 @@ mod tests {
             // A group that is created again delivers whatever is left.
             (&["XGROUP", "DESTROY", STREAM, "group"], 750, 0),
             (&["ACL", "SETUSER", "default", "-xtrim"], 3000, 0),
-            (&["ACL", "SETUSER", "default", "-eval"], 3000, 0),
+            (&["ACL", "SETUSER", "default", "-@scripting"], 3000, 0),
         ];
         for (command, skipped, trims) in cases {
             for has_trimmed in [false, true] {

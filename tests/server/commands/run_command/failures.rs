@@ -74,7 +74,7 @@ fn a_failed_release_is_reported_once_with_or_without_the_log() {
         let run =
             Process::capture(scene.command(&["--ttl", "1h", "--", "sh", "-c", SERVE]).env("RUST_LOG", level));
         scene.wait_for("leads");
-        scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
+        scene.server.command(&["ACL", "SETUSER", "default", "-@scripting"]);
         run.signal(Signal::TERM);
         let (_, said) = end(run);
         assert_eq!(said.matches("was not released").count(), 1, "{said}");

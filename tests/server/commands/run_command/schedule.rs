@@ -196,10 +196,10 @@ fn a_revoked_permission_is_fatal_at_startup_but_not_for_a_standby() {
     scene.wait_for("leads");
     let standby = scene.start(&[&rarely()[..], &["--wait", "100ms"]].concat(), LOG_DUE);
     standby.prints("waiting for");
-    scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
+    scene.server.command(&["ACL", "SETUSER", "default", "-@scripting"]);
     standby.prints("NOPERM");
     ends_with(scene.start(&rarely(), LOG_DUE), 69, "NOPERM");
-    scene.server.command(&["ACL", "SETUSER", "default", "+eval"]);
+    scene.server.command(&["ACL", "SETUSER", "default", "+@scripting"]);
     leader.signal(Signal::TERM);
     standby.prints("this instance leads");
 }

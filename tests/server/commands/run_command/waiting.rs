@@ -44,7 +44,7 @@ fn a_permission_that_is_revoked_during_the_wait_ends_it() {
     scene.wait_for("leads");
     let waiter = scene.start(&["--wait", "100ms"], "exit 7");
     waiter.prints("waiting for");
-    scene.server.command(&["ACL", "SETUSER", "default", "-eval"]);
+    scene.server.command(&["ACL", "SETUSER", "default", "-@scripting"]);
     ends_with(waiter, 69, "NOPERM");
 }
 

@@ -20,7 +20,7 @@ fn a_redis_client_supplies_the_address_the_login_and_the_database() {
     _ = elects(redis::Client::open(format!("redis://nobody@{}", server.address())).expect("a good URL"));
     set_user(&server, "a/b", &["~*", "&*", "+@all"]);
     let mut admin = server.admin();
-    assert_eq!(admin.command(&["ACL", "SETUSER", "default", "-eval"]).text(), "OK");
+    assert_eq!(admin.command(&["ACL", "SETUSER", "default", "-@scripting"]).text(), "OK");
     admin.command(&["SELECT", "3"]);
     let tcp = format!("redis://a%2Fb:a%2Fb@{}/3?protocol=resp3", server.address());
     let unix = format!("unix://{}?db=3&user=a/b&pass=a/b", server.socket().display());

@@ -16,11 +16,9 @@ impl Shop {
     /// How many scripts a lookup takes. No runner may be running.
     #[track_caller]
     fn steps_to_find(&self, id: &str, state: Option<TaskState>) -> u64 {
-        // Otherwise the client switches to it after a few calls.
-        self.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
-        let before = self.server.admin().calls("eval");
+        let before = self.server.admin().scripts();
         assert_eq!(self.state(id), state, "{id}");
-        self.server.admin().calls("eval") - before
+        self.server.admin().scripts() - before
     }
 
     /// Checks that the tasks at both ends of a list take the same number of steps to find.

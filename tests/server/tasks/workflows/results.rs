@@ -78,13 +78,11 @@ fn waiters_share_one_subscription_do_not_poll_and_learn_of_a_purge() -> TaskResu
     thread::scope(|scope| {
         let waiters = Vec::from_iter(ids.iter().map(|id| scope.spawn(|| echo().wait(client, id, CAP))));
         eventually(CAP, || {
-            let before = admin.calls("eval");
+            let before = admin.scripts();
             // Long enough to see a waiter that polls.
             thread::sleep(Duration::from_millis(300));
-            let seen = (
-                admin.calls("eval") - before,
-                admin.command(&["PUBSUB", "NUMSUB", &channel]).list()[1].int(),
-            );
+            let seen =
+                (admin.scripts() - before, admin.command(&["PUBSUB", "NUMSUB", &channel]).list()[1].int());
             (seen == (0, 2)).then_some(()).ok_or(seen)
         });
         client.inspector().purge("queue", TaskState::QUEUED, |_| ())?;

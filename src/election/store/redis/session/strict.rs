@@ -86,7 +86,7 @@ impl RedisSession {
         let (batch, results): (Vec<_>, Vec<_>) =
             evaluations.iter_mut().filter_map(|it| Some((it.follow_up.take()?, &mut it.result))).unzip();
         let Some(first) = batch.first() else { return };
-        let mut request = Request::about(first.group.lease());
+        let mut request = Request::about(first.group.lease()).in_any_order();
         for operation in &batch {
             self.strict.warn_if_parked_again(operation);
             request.add(&command(operation, false));

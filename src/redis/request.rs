@@ -1,0 +1,183 @@
+//! Commands that are sent together, and their bytes on the wire. No I/O.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use redis::{Arg, Cmd};
+
+use super::cluster::slot;
+use super::digests::{Digest, ScriptForm, probe};
+use super::size_limit::LOWEST_LIMIT;
+
+/// Lets a node that is receiving a slot execute the next command.
+const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
+
+/// Commands that are sent together. In a cluster, all their keys are in one slot.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    key: Box<str>,
+    bytes: Vec<u8>,
+    commands: Vec<CommandSpan>,
+    is_ordered: bool,
+    pub(super) packed_depth: Option<usize>,
+}
+
+/// Where a command is in the bytes of its request.
+#[derive(Clone, Debug)]
+struct CommandSpan {
+    whole: Range<usize>,
+    script: Option<ScriptSpan>,
+}
+
+/// The part of an `EVAL` that a digest replaces.
+#[derive(Clone, Debug)]
+struct ScriptSpan {
+    /// Where the command's name begins.
+    name: usize,
+    text: Range<usize>,
+}
+
+/// What one round trip sends of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Pipeline<'a> {
+    pub(super) request: &'a Request,
+    /// The positions of the commands that are still to be executed.
+    pub(super) pending: &'a [usize],
+    /// Redis' `WAIT`, which is sent behind them.
+    pub(super) wait: Option<&'a Cmd>,
+}
+
+/// A pipeline as it is sent over one connection.
+pub(super) struct PackedPipeline<'a> {
+    pub(super) bytes: Cow<'a, [u8]>,
+    /// Where each pending command begins.
+    pub(super) starts: Vec<usize>,
+    /// Whether it ends with the probe for `EVALSHA`.
+    pub(super) has_probe: bool,
+}
+
+impl Request {
+    /// A request without commands yet. They will use this key, and others of its slot.
+    pub(crate) fn about(key: &str) -> Self {
+        Self {
+            key: key.into(),
+            bytes: Vec::new(),
+            commands: Vec::new(),
+            is_ordered: true,
+            packed_depth: None,
+        }
+    }
+
+    /// A single command that uses this key.
+    pub(crate) fn one(key: &str, command: &Cmd) -> Self {
+        let mut request = Self::about(key);
+        request.add(command);
+        request
+    }
+
+    /// Says that the order of the commands does not matter, so that all scripts can be sent as digests. Otherwise only the
+    /// last command can, because a refused digest is repeated after the commands that followed it.
+    pub(crate) fn in_any_order(self) -> Self {
+        Self { is_ordered: false, ..self }
+    }
+
+    pub(crate) fn add(&mut self, command: &Cmd) {
+        let start = self.bytes.len();
+        command.write_packed_command(&mut self.bytes);
+        let whole = start..self.bytes.len();
+        // For a larger command, the copy would cost more than the digest saves.
+        let script = ScriptSpan::of(command, start).filter(|_| whole.len() <= LOWEST_LIMIT);
+        self.commands.push(CommandSpan { whole, script });
+    }
+
+    /// Asks for each list that is inside this many others as one string, which saves an allocation for each of its parts.
+    /// That string has all strings in the list, each after its length as a native `usize`. A map counts as a list of pairs.
+    #[cfg(feature = "runner")]
+    pub(crate) fn pack_lists_at(self, depth: usize) -> Self {
+        Self { packed_depth: Some(depth), ..self }
+    }
+
+    pub(crate) fn slot(&self) -> u16 {
+        slot(self.key.as_bytes())
+    }
+
+    /// How many commands it has.
+    pub(crate) fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// The positions of all its commands.
+    pub(super) fn positions(&self) -> Vec<usize> {
+        (0..self.len()).collect()
+    }
+
+    pub(super) fn command(&self, position: usize) -> &[u8] {
+        &self.bytes[self.commands[position].whole.clone()]
+    }
+
+    /// The text of this command's script, if a digest may replace it.
+    fn script(&self, position: usize) -> Option<&[u8]> {
+        let script = self.commands[position].script.as_ref()?;
+        (!self.is_ordered || position + 1 == self.len()).then(|| &self.bytes[script.text.clone()])
+    }
+
+    fn write_command(&self, position: usize, digest: Option<Digest>, bytes: &mut Vec<u8>) {
+        let CommandSpan { whole, script } = &self.commands[position];
+        let Some((script, digest)) = script.as_ref().zip(digest) else {
+            return bytes.extend_from_slice(self.command(position));
+        };
+        bytes.extend_from_slice(&self.bytes[whole.start..script.name]);
+        bytes.extend_from_slice(b"$7\r\nEVALSHA\r\n$40\r\n");
+        bytes.extend_from_slice(&digest);
+        bytes.extend_from_slice(&self.bytes[script.text.end..whole.end]);
+    }
+}
+
+impl ScriptSpan {
+    /// `None` unless the command, whose bytes begin at `start`, is an `EVAL`.
+    fn of(command: &Cmd, start: usize) -> Option<Self> {
+        let mut words = command.args_iter();
+        let count = words.len();
+        let (Arg::Simple(b"EVAL"), Arg::Simple(text)) = (words.next()?, words.next()?) else { return None };
+        let name = start + format!("*{count}\r\n").len();
+        let from = name + format!("$4\r\nEVAL\r\n${}\r\n", text.len()).len();
+        Some(Self { name, text: from..from + text.len() })
+    }
+}
+
+impl<'a> Pipeline<'a> {
+    /// `choose` decides the form of each script. With `is_asking`, `ASKING` comes before each command.
+    pub(super) fn pack(
+        self,
+        is_asking: bool,
+        mut choose: impl FnMut(&[u8]) -> ScriptForm,
+    ) -> PackedPipeline<'a> {
+        let Self { request, pending, wait } = self;
+        let (mut digests, mut has_probe) = (vec![None; pending.len()], false);
+        for (position, digest) in pending.iter().zip(&mut digests) {
+            match request.script(*position).map(&mut choose) {
+                Some(ScriptForm::Digest(chosen)) => *digest = Some(chosen),
+                Some(ScriptForm::TextAndProbe) => has_probe = !is_asking,
+                Some(ScriptForm::Text) | None => {}
+            }
+        }
+        let has_additions = is_asking || has_probe || wait.is_some();
+        if pending.len() == request.len() && !has_additions && digests.iter().all(Option::is_none) {
+            let starts = request.commands.iter().map(|command| command.whole.start).collect();
+            return PackedPipeline { bytes: Cow::Borrowed(&request.bytes), starts, has_probe };
+        }
+        let (mut bytes, mut starts) = (Vec::new(), Vec::new());
+        for (position, digest) in pending.iter().zip(digests) {
+            starts.push(bytes.len());
+            if is_asking {
+                bytes.extend_from_slice(ASKING);
+            }
+            request.write_command(*position, digest, &mut bytes);
+        }
+        wait.iter().for_each(|wait| wait.write_packed_command(&mut bytes));
+        if has_probe {
+            probe(&request.key).write_packed_command(&mut bytes);
+        }
+        PackedPipeline { bytes: bytes.into(), starts, has_probe }
+    }
+}
