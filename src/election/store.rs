@@ -13,9 +13,8 @@ pub(crate) mod strict;
 #[cfg(test)]
 mod tests;
 
-use std::io;
-
-use kept::{IdleSessions, LentSession};
+use kept::KeptSessions;
+pub(crate) use kept::LentSession;
 #[cfg(test)]
 pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
@@ -26,8 +25,7 @@ pub(crate) use redis::codec::PLANTED_BUG;
 pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
 
-use super::model::Group;
-use super::model::{Answer, LeaseOperation};
+use super::model::{Answer, Error, Group, LeaseOperation};
 pub use crate::redis::Credentials;
 pub(crate) use crate::redis::{CallError, Deadline, Lookups, Waker};
 
@@ -70,28 +68,20 @@ pub(crate) mod sealed {
     }
 }
 
-/// A store's idle sessions.
-#[derive(Debug, Default)]
-pub struct KeptSessions {
-    leases: IdleSessions<dyn Session>,
-    records: IdleSessions<dyn record::RecordSession>,
-    membership: IdleSessions<dyn membership::MembershipSession>,
-}
-
-pub(crate) fn lend_session(store: &impl LeaseStore) -> io::Result<LentSession<'_, dyn Session>> {
-    LentSession::new(store.kept().map(|kept| &kept.leases), || store.open())
+pub(crate) fn lend_session(store: &impl LeaseStore) -> Result<LentSession<'_, dyn Session>, Error> {
+    LentSession::new(store.kept(), || store.open())
 }
 
 pub(crate) fn lend_records(
     store: &impl LeaseStore,
-) -> io::Result<LentSession<'_, dyn record::RecordSession>> {
-    LentSession::new(store.kept().map(|kept| &kept.records), || store.open_records())
+) -> Result<LentSession<'_, dyn record::RecordSession>, Error> {
+    LentSession::new(store.kept(), || store.open_records())
 }
 
 pub(crate) fn lend_membership(
     store: &impl LeaseStore,
-) -> io::Result<LentSession<'_, dyn membership::MembershipSession>> {
-    LentSession::new(store.kept().map(|kept| &kept.membership), || store.open_membership())
+) -> Result<LentSession<'_, dyn membership::MembershipSession>, Error> {
+    LentSession::new(store.kept(), || store.open_membership())
 }
 
 /// Executes operations for one thread. It may keep its connection from one batch to the next.

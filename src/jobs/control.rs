@@ -52,7 +52,7 @@ pub fn control_job(
         (JobControl::Abort, _) if is_running => vec![fields::ABORT.set(run)],
         _ => return Ok(false),
     };
-    let mut session = lend_records(store).map_err(Error::session)?;
+    let mut session = lend_records(store)?;
     let crontab: Option<(&str, &str)> = group.rsplit_once('/').filter(|_| lease != named.lease());
     if let (JobControl::RunNow, None, Some((crontab, name))) = (control, &status.lease.leader, crontab)
         && let Some(names) = names_of_job(&mut *session, &Group::new(crontab)?, name)

@@ -76,7 +76,7 @@ pub(crate) struct GroupKeyList(LeaseScan);
 impl GroupKeyList {
     /// Also returns how many requests it took: about one for every 1,000 keys.
     pub(crate) fn scan(store: &impl LeaseStore) -> Result<(Self, u32), Error> {
-        let scan = lend_records(store).map_err(Error::session)?.leases().map_err(Error::listing)?;
+        let scan = lend_records(store)?.leases().map_err(Error::listing)?;
         let steps = scan.steps;
         Ok((Self(scan), steps))
     }
@@ -89,7 +89,7 @@ impl GroupKeyList {
 
     /// Reads the groups that still exist, including those whose keys are unreadable.
     pub(crate) fn read(&self, store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-        let (mut session, has_shards) = (lend_records(store).map_err(Error::session)?, &self.0.leases);
+        let (mut session, has_shards) = (lend_records(store)?, &self.0.leases);
         let leases: Vec<_> = has_shards.keys().cloned().collect();
         let mut groups = Vec::from_iter(self.0.missed.iter().map(|(slots, error)| unreadable(slots, error)));
         for (lease, record) in leases.iter().zip(session.read(&leases, &fields::of_status(), false)) {
@@ -182,7 +182,7 @@ pub(crate) fn read(
     fields: &[String],
     action: &str,
 ) -> Result<(String, RawRecord), Error> {
-    let mut session = lend_records(store).map_err(Error::session)?;
+    let mut session = lend_records(store)?;
     let record = session.read_one(group.lease(), fields, false);
     let mut record = record.map_err(|error| Error::reading(action, group.name(), error))?;
     // A user who may read only the lease and the term key still gets an answer.

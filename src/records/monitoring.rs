@@ -48,7 +48,7 @@ pub(crate) fn forget_records(
     name: &str,
     lease: &str,
 ) -> Result<Option<usize>, Error> {
-    let mut session = lend_records(store).map_err(Error::session)?;
+    let mut session = lend_records(store)?;
     let failed = |error| Error::reading("forget", name, error);
     // Only a scan finds the shards that were removed.
     let mut scan = session.leases().map_err(failed)?;
@@ -75,7 +75,7 @@ pub(crate) fn failed_shards(
     group: &str,
     shards: &[ShardInspection],
 ) -> Result<Vec<(String, FailedTerms)>, Error> {
-    let (mut session, mut failed) = (lend_records(store).map_err(Error::session)?, Vec::new());
+    let (mut session, mut failed) = (lend_records(store)?, Vec::new());
     for shards in shards.chunks(BATCH) {
         let keys = Vec::from_iter(shards.iter().map(|shard| format!("{}:term", shard.key)));
         let rows =

@@ -25,7 +25,7 @@ use crate::redis::Deadline;
 pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Inspection, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let mut session = lend_session(store).map_err(Error::session)?;
+    let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
     inspection(&group, session.execute_one(look(&group), &deadline))
 }
@@ -71,7 +71,7 @@ pub fn resign_to(
 ) -> Result<Option<Leader>, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let mut session = lend_session(store).map_err(Error::session)?;
+    let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
     let question = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
     let answer = session.execute_one(question, &deadline);

@@ -78,7 +78,7 @@ pub fn inspect_shards(
 ) -> Result<ShardsInspection, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let mut membership = lend_membership(store).map_err(Error::session)?;
+    let mut membership = lend_membership(store)?;
     let reply = membership.exchange(&group, &MembershipRequest::default(), Instant::now() + INSPECT_LIMIT);
     let reply = reply.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
     drop(membership);
@@ -89,7 +89,7 @@ pub fn inspect_shards(
     let names: BTreeSet<_> =
         members.iter().flat_map(|member| &member.shards).map(|shard| shard.name).collect();
 
-    let mut session = lend_session(store).map_err(Error::session)?;
+    let mut session = lend_session(store)?;
     let mut shards = Vec::with_capacity(names.len());
     for names in Vec::from_iter(names).chunks(BATCH) {
         let looks: Vec<_> = names.iter().map(|name| look(&group.shard(name))).collect();

@@ -1,34 +1,39 @@
 //! Sessions for one-off calls such as `inspect`. A monitor's store keeps them open between calls; others do not.
 
-use crate::panics::locked;
+use std::any::{Any, TypeId};
+use std::collections::HashMap;
+use std::io;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard};
-use std::{fmt, io};
+use std::sync::Mutex;
+
+use crate::election::model::Error;
+use crate::panics::locked;
 
 /// How many idle sessions of each kind stay open.
 const MAX_IDLE: usize = 4;
 
-/// Idle sessions of one kind.
-pub(crate) struct IdleSessions<S: ?Sized>(Mutex<Vec<Box<S>>>);
+/// A store's idle sessions, by their type. The layers above the election keep theirs here, too.
+#[derive(Debug, Default)]
+pub struct KeptSessions(Mutex<HashMap<TypeId, Vec<Box<dyn Any + Send>>>>);
 
 /// Returns its session to the idle ones when it is dropped.
-pub(crate) struct LentSession<'a, S: ?Sized> {
+pub(crate) struct LentSession<'a, S: Any + Send + ?Sized> {
     session: Option<Box<S>>,
-    idle: Option<&'a IdleSessions<S>>,
+    kept: Option<&'a KeptSessions>,
 }
 
-impl<'a, S: ?Sized> LentSession<'a, S> {
+impl<'a, S: Any + Send + ?Sized> LentSession<'a, S> {
     /// Takes an idle session, or opens one.
-    pub(super) fn new(
-        idle: Option<&'a IdleSessions<S>>,
+    pub(crate) fn new(
+        kept: Option<&'a KeptSessions>,
         open: impl FnOnce() -> io::Result<Box<S>>,
-    ) -> io::Result<Self> {
-        let session = idle.and_then(|idle| idle.lock().pop()).map_or_else(open, Ok)?;
-        Ok(Self { session: Some(session), idle })
+    ) -> Result<Self, Error> {
+        let session = kept.and_then(KeptSessions::take).map_or_else(open, Ok).map_err(Error::session)?;
+        Ok(Self { session: Some(session), kept })
     }
 }
 
-impl<S: ?Sized> Deref for LentSession<'_, S> {
+impl<S: Any + Send + ?Sized> Deref for LentSession<'_, S> {
     type Target = S;
 
     fn deref(&self) -> &S {
@@ -36,34 +41,31 @@ impl<S: ?Sized> Deref for LentSession<'_, S> {
     }
 }
 
-impl<S: ?Sized> DerefMut for LentSession<'_, S> {
+impl<S: Any + Send + ?Sized> DerefMut for LentSession<'_, S> {
     fn deref_mut(&mut self) -> &mut S {
         self.session.as_mut().expect("only drop takes the session")
     }
 }
 
-impl<S: ?Sized> Drop for LentSession<'_, S> {
+impl<S: Any + Send + ?Sized> Drop for LentSession<'_, S> {
     fn drop(&mut self) {
-        if let Some(mut idle) = self.idle.map(IdleSessions::lock).filter(|idle| idle.len() < MAX_IDLE) {
-            idle.extend(self.session.take());
+        if let (Some(kept), Some(session)) = (self.kept, self.session.take()) {
+            kept.put(session);
         }
     }
 }
 
-impl<S: ?Sized> IdleSessions<S> {
-    fn lock(&self) -> MutexGuard<'_, Vec<Box<S>>> {
-        locked(&self.0)
+impl KeptSessions {
+    fn take<T: Any>(&self) -> Option<T> {
+        let session = locked(&self.0).get_mut(&TypeId::of::<T>())?.pop()?;
+        Some(*session.downcast().ok()?)
     }
-}
 
-impl<S: ?Sized> Default for IdleSessions<S> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
-
-impl<S: ?Sized> fmt::Debug for IdleSessions<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("IdleSessions").field(&self.lock().len()).finish()
+    fn put<T: Any + Send>(&self, session: T) {
+        let mut sessions = locked(&self.0);
+        let idle = sessions.entry(TypeId::of::<T>()).or_default();
+        if idle.len() < MAX_IDLE {
+            idle.push(Box::new(session));
+        }
     }
 }

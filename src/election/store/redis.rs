@@ -29,10 +29,10 @@ use session::RedisSession;
 #[cfg(feature = "tls")]
 pub use tls::Tls;
 
-use super::kept::IdleSessions;
+use super::kept::KeptSessions;
 use super::membership::MembershipSession;
 use super::record::RecordSession;
-use super::{KeptSessions, LeaseStore, Listener, Session, sealed};
+use super::{LeaseStore, Listener, Session, sealed};
 use crate::election::model::Error;
 use crate::redis::{Credentials, Endpoint, Resolver, Usage};
 
@@ -124,8 +124,7 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 #[derive(Clone, Debug)]
 pub struct RedisStore {
     endpoint: Endpoint,
-    /// The second part is for [`check_settings`](Self::check_settings).
-    kept: Option<Arc<(KeptSessions, IdleSessions<RedisSession>)>>,
+    kept: Option<Arc<KeptSessions>>,
 }
 
 impl RedisStore {
@@ -335,6 +334,6 @@ impl sealed::Open for RedisStore {
     }
 
     fn kept(&self) -> Option<&KeptSessions> {
-        self.kept.as_ref().map(|kept| &kept.0)
+        self.kept.as_deref()
     }
 }

@@ -168,7 +168,7 @@ impl RedisStore {
         let mut infos =
             vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
         if self.is_cluster() {
-            let routes = crate::election::store::lend_records(self).map_err(Error::session)?.routes();
+            let routes = crate::election::store::lend_records(self)?.routes();
             let end = Instant::now() + CHECK_LIMIT;
             let routes = routes.iter().take_while(|_| Instant::now() < end);
             // One node that hangs must leave time for the others.
@@ -209,7 +209,7 @@ impl RedisStore {
 
     fn lend_check_session(&self) -> Result<LentSession<'_, RedisSession>, Error> {
         let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
-        LentSession::new(self.kept.as_ref().map(|kept| &kept.1), open).map_err(Error::session)
+        LentSession::new(self.kept.as_deref(), open)
     }
 }
 
