@@ -77,7 +77,7 @@ pub(crate) fn failed_shards(
 ) -> Result<Vec<(String, FailedTerms)>, Error> {
     let (mut session, mut failed) = (lend_records(store)?, Vec::new());
     for shards in shards.chunks(BATCH) {
-        let keys = Vec::from_iter(shards.iter().map(|shard| format!("{}:term", shard.key)));
+        let keys = Vec::from_iter(shards.iter().map(|shard| Group::term_of(&shard.key)));
         let rows =
             session.read_hashes(&keys, &[&fields::STREAK.name, &fields::SINCE.name, &fields::SCHEDULE.name]);
         let rows = rows.map_err(|error| Error::reading("list the shards of", group, error))?;

@@ -37,7 +37,7 @@ impl Group {
         }
         warn_if_odd("group", name);
         let lease = lease_key(name);
-        let term = format!("{{{lease}}}:term");
+        let term = Self::term_of(&lease);
         Ok(Self {
             name: name.into(),
             lease: lease.into(),
@@ -79,7 +79,7 @@ impl Group {
     /// One shard of this group. All shards are in the group's cluster slot, so their operations can share a pipeline.
     pub(crate) fn shard(&self, shard: &str) -> Self {
         let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
-        let (name, term) = (format!("{}/{shard}", self.name), format!("{lease}:term"));
+        let (name, term) = (format!("{}/{shard}", self.name), Self::term_of(&lease));
         Self {
             name: name.into(),
             lease: lease.into(),
@@ -88,6 +88,11 @@ impl Group {
             candidate: None,
             ..*self
         }
+    }
+
+    /// The term key that belongs to a lease key. A shard's lease key has its hash tag already.
+    pub(crate) fn term_of(lease: &str) -> String {
+        if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
     }
 
     /// The lease key of the record that marks this group as a crontab, whose shards are jobs. No shard has an empty name.

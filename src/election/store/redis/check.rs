@@ -6,8 +6,6 @@ use std::time::Duration;
 use redis::{Cmd, cmd, from_redis_value};
 
 use super::listener::RedisListener;
-#[cfg(feature = "runner")]
-use super::record::term_key;
 use super::session::RedisSession;
 use super::{RedisStore, USAGE};
 use crate::clock::Instant;
@@ -243,7 +241,8 @@ impl RedisSession {
     /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
     #[cfg(feature = "runner")]
     fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
-        let reply = self.call(lease, cmd("HMGET").arg(term_key(lease)).arg("replicas"), deadline).ok()?;
+        let reply =
+            self.call(lease, cmd("HMGET").arg(Group::term_of(lease)).arg("replicas"), deadline).ok()?;
         let (replicas,): (Option<String>,) = from_redis_value(reply).ok()?;
         Some(replicas.is_some())
     }

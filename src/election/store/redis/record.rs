@@ -106,7 +106,7 @@ impl RecordSession for RedisRecords {
     }
 
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
-        self.call(lease, cmd("HSET").arg(term_key(lease)).arg(fields))
+        self.call(lease, cmd("HSET").arg(Group::term_of(lease)).arg(fields))
     }
 
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
@@ -116,7 +116,7 @@ impl RecordSession for RedisRecords {
 
     #[cfg(feature = "runner")]
     fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
-        let mut keys = vec![lease.to_owned(), term_key(lease)];
+        let mut keys = vec![lease.to_owned(), Group::term_of(lease)];
         keys.extend(shard_records(lease).into_iter().filter(|_| !lease.starts_with('{')));
         self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
     }
@@ -223,18 +223,13 @@ impl RedisRecords {
 
 fn script(text: &str, lease: &str) -> Cmd {
     let mut command = cmd("EVAL");
-    command.arg(text).arg(2).arg(lease).arg(term_key(lease));
+    command.arg(text).arg(2).arg(lease).arg(Group::term_of(lease));
     command
 }
 
 /// A group's membership record and its roster.
 fn shard_records(lease: &str) -> [String; 2] {
     [format!("{{{lease}}}:shards"), Group::roster_of(lease)]
-}
-
-/// A shard's lease key has its hash tag already.
-pub(super) fn term_key(lease: &str) -> String {
-    if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
 }
 
 /// The lease keys of the group and the shard, if this is a shard's term key.
