@@ -44,12 +44,13 @@ pub use shards::{
 };
 #[cfg(feature = "tls")]
 pub use store::Tls;
-pub use store::{Credentials, Finding, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
+pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
 pub(crate) use model::{Group, MetricsText, UNUSED, escaped, parse_token};
 
-// Those two build on this folder, and only this file may name them.
+// These build on this folder, and only this file may name them.
+pub use crate::checks::Finding;
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};
 #[cfg(feature = "runner")]
 pub(crate) use crate::records::{

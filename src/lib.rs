@@ -62,6 +62,8 @@ compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux 
 #[cfg(unix)]
 mod causes;
 #[cfg(unix)]
+mod checks;
+#[cfg(unix)]
 mod clock;
 #[cfg(unix)]
 mod deferred;

@@ -18,11 +18,12 @@ pub(crate) use kept::LentSession;
 #[cfg(test)]
 pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
+pub(crate) use redis::Probe;
+pub use redis::RedisStore;
 #[cfg(feature = "tls")]
 pub use redis::Tls;
 #[cfg(test)]
 pub(crate) use redis::codec::PLANTED_BUG;
-pub use redis::{Finding, RedisStore};
 pub use source::IntoLeaseStore;
 
 use super::model::{Answer, Error, Group, LeaseOperation};

@@ -10,7 +10,7 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
 
 /// From the lowest to the highest. All other modules are for everybody, and use none of these.
-const LAYERS: [&str; 6] = ["redis", "election", "records", "jobs", "runner", "cli"];
+const LAYERS: [&str; 7] = ["redis", "election", "records", "checks", "jobs", "runner", "cli"];
 
 /// The layers of `election`, from the lowest to the highest.
 const ELECTION_LAYERS: [&[&str]; 7] = [
@@ -224,9 +224,9 @@ impl Modules {
                 {
                     from.clone_from(other);
                 }
-                // To export what is in a module below is no need. Records and jobs are public as part of `election`.
+                // To export what is in a module below is no need. Records, checks and jobs are public as part of `election`.
                 let is_own = from.starts_with(module)
-                    || *module == ["election"] && ["records", "jobs"].contains(&from[0].as_str());
+                    || *module == ["election"] && ["records", "checks", "jobs"].contains(&from[0].as_str());
                 (from != *module && !(import.is_export && is_own)).then_some(from)
             });
             found.collect()

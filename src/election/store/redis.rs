@@ -7,11 +7,11 @@ macro_rules! script {
     };
 }
 
-mod check;
 pub(super) mod codec;
 mod eviction;
 mod listener;
 mod membership;
+mod probe;
 mod record;
 mod session;
 #[cfg(test)]
@@ -23,8 +23,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use check::Finding;
 use listener::RedisListener;
+pub(crate) use probe::Probe;
 use session::RedisSession;
 #[cfg(feature = "tls")]
 pub use tls::Tls;
@@ -307,7 +307,6 @@ impl RedisStore {
     }
 
     /// Whether keys are spread over several servers.
-    #[cfg(feature = "runner")]
     pub(crate) fn is_cluster(&self) -> bool {
         self.endpoint.is_cluster()
     }

@@ -3,8 +3,8 @@
 mod replicas;
 
 use super::*;
+use crate::election::Finding;
 use crate::election::model::StrictHolder;
-use crate::election::store::Finding;
 use crate::election::store::redis::codec::command;
 use crate::server::wait::wait_until;
 

@@ -1,22 +1,14 @@
-//! Looks for what endangers a lease on its server.
+//! Looks for what endangers a lease on its server. It takes no part in an election, and builds no Redis command.
 
 use std::fmt;
 use std::time::Duration;
 
-use redis::{Cmd, cmd, from_redis_value};
-
-use super::listener::RedisListener;
-use super::session::RedisSession;
-use super::{RedisStore, USAGE};
 use crate::clock::Instant;
 use crate::election::model::{Answer, Error, Group, look, most_replicas};
-use crate::election::store::kept::LentSession;
 use crate::election::store::strict::recount_advice;
-use crate::election::store::{Listener, Session};
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
+use crate::election::store::{Listener, Probe, RedisStore, Session};
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 
-const CHECK: &str = script!("check.lua");
-const INFO: &str = script!("info.lua");
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 
@@ -78,27 +70,22 @@ impl RedisStore {
     /// ```
     pub fn check(&self, group: &str) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
-        let (connection, subscription) =
-            self.endpoint.connection_and_subscription(&USAGE).map_err(Error::session)?;
-        let (mut session, mut listener) = (RedisSession::new(connection), RedisListener::new(subscription));
-        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &session.waker());
+        let (mut probe, mut listener) = Probe::with_listener(self)?;
+        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &probe.session().waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
 
-        let (lacking, can_publish, info): (Vec<String>, bool, String) =
-            match session.try_rights(&group, &deadline) {
-                Ok(reply) => {
-                    from_redis_value(reply).map_err(|_| failed(session.connection.unexpected_reply()))?
-                }
-                Err(error) if is_refused(&error) => {
-                    // The keys that it tries belong to no group. A user can have this group's keys alone.
-                    let may_lead = error.to_string().contains(" key")
-                        && session.execute_one(look(&group), &deadline).is_ok();
-                    let text = "nothing could be tried, because this user may use only some keys";
-                    let finding = Finding::problem("rights", text, "run this as another user");
-                    return Ok(vec![if may_lead { finding } else { explain(&error) }]);
-                }
-                Err(error) => return Err(failed(error)),
-            };
+        let (lacking, can_publish, info) = match probe.try_rights(&group, &deadline) {
+            Ok(rights) => rights,
+            Err(error) if is_refused(&error) => {
+                // The keys that it tries belong to no group. A user can have this group's keys alone.
+                let may_lead = error.to_string().contains(" key")
+                    && probe.session().execute_one(look(&group), &deadline).is_ok();
+                let text = "nothing could be tried, because this user may use only some keys";
+                let finding = Finding::problem("rights", text, "run this as another user");
+                return Ok(vec![if may_lead { finding } else { explain(&error) }]);
+            }
+            Err(error) => return Err(failed(error)),
+        };
         let mut findings = Vec::new();
         let may_listen = match listener.next(&group, &deadline) {
             Ok(_) => true,
@@ -115,7 +102,9 @@ impl RedisStore {
         if !lacking.is_empty() {
             let missing: String = lacking.iter().map(|name| format!(" +{}", name.to_lowercase())).collect();
             findings.push(Finding::problem("rights", "this user can't lead", format!("give it{missing}")));
-        } else if let Answer::Held(held) = session.execute_one(look(&group), &deadline).map_err(failed)? {
+        } else if let Answer::Held(held) =
+            probe.session().execute_one(look(&group), &deadline).map_err(failed)?
+        {
             // The next attempt of a follower repairs a lease that has a token, or is parked.
             if held.remaining.is_none() && held.token.is_none() && !held.is_parked() {
                 let text = "it has no expiry, so nobody else can ever lead";
@@ -129,13 +118,13 @@ impl RedisStore {
         } else if lacking.is_empty() {
             findings.push(Finding::good("rights", "this user has all that an election needs"));
         }
-        if !self.endpoint.is_cluster() && session.refuses_two_slots(&group, &deadline) {
+        if !self.is_cluster() && probe.refuses_two_slots(&group, &deadline) {
             let text =
                 "this server is sharded (CROSSSLOT): elections work, but most of the task queue does not";
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        findings.extend(session.judge_for(&group, &info, &deadline));
+        findings.extend(judge_for(&mut probe, &group, &info, &deadline));
         Ok(findings)
     }
 
@@ -148,21 +137,21 @@ impl RedisStore {
     /// Those of [`check`](Self::check).
     pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
-        let mut session = self.lend_check_session()?;
-        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &session.waker());
-        let info = session.info(group.lease(), &deadline);
+        let mut probe = Probe::lend(self)?;
+        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &probe.session().waker());
+        let info = probe.info(group.lease(), &deadline);
         let info = info.map_err(|error| Error::reading("check the server of", group.name(), error))?;
-        Ok([write_problems(&info), session.judge_for(&group, &info, &deadline)].concat())
+        Ok([write_problems(&info), judge_for(&mut probe, &group, &info, &deadline)].concat())
     }
 
     /// Like [`check_settings`](Self::check_settings), for every primary of a cluster. Only the node of `group` has to
     /// answer. Strict mode counts if all these leases use it.
     #[cfg(feature = "runner")]
     pub(crate) fn check_all_settings(&self, group: &str, leases: &[&str]) -> Result<Vec<Finding>, Error> {
-        let (group, mut session) = (Group::new(group)?, self.lend_check_session()?);
-        let waker = session.waker();
+        let (group, mut probe) = (Group::new(group)?, Probe::lend(self)?);
+        let waker = probe.session().waker();
         let within = |limit| Deadline::new(Instant::now() + limit, &waker);
-        let own = session.info(group.lease(), &within(CHECK_LIMIT));
+        let own = probe.info(group.lease(), &within(CHECK_LIMIT));
         let mut infos =
             vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
         if self.is_cluster() {
@@ -170,11 +159,11 @@ impl RedisStore {
             let end = Instant::now() + CHECK_LIMIT;
             let routes = routes.iter().take_while(|_| Instant::now() < end);
             // One node that hangs must leave time for the others.
-            infos.extend(routes.filter_map(|key| session.info(key, &within(CHECK_LIMIT / 2)).ok()));
+            infos.extend(routes.filter_map(|key| probe.info(key, &within(CHECK_LIMIT / 2)).ok()));
         }
         let deadline = within(CHECK_LIMIT);
         let matters = infos.iter().any(|info| judge(info, true) != judge(info, false));
-        let mut modes = leases.iter().filter_map(|lease| session.uses_strict_mode(lease, &deadline));
+        let mut modes = leases.iter().filter_map(|lease| probe.uses_strict_mode(lease, &deadline));
         let is_strict = matters && modes.next() == Some(true) && modes.all(|is_strict| is_strict);
 
         let mut nodes = infos.iter().map(|info| [write_problems(info), judge(info, is_strict)].concat());
@@ -194,79 +183,28 @@ impl RedisStore {
         &self,
         groups: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Vec<Finding> {
-        let Ok(mut session) = self.lend_check_session() else { return Vec::new() };
-        let deadline: Deadline = Deadline::new(Instant::now() + CHECK_LIMIT / 2, &session.waker());
+        let Ok(mut probe) = Probe::lend(self) else { return Vec::new() };
+        let deadline: Deadline = Deadline::new(Instant::now() + CHECK_LIMIT / 2, &probe.session().waker());
         let check = |(name, shard): (&str, Option<&str>)| -> Option<Finding> {
             let group: Group = Group::new(name).ok()?;
             let group: Group = shard.map(|shard| group.shard(shard)).unwrap_or(group);
-            let (Some(configured), counted) = session.replica_counts(&group, &deadline) else { return None };
-            quorum_problem(&group, &session.info(group.lease(), &deadline).ok()?, configured, counted)
+            let (Some(configured), counted) = probe.replica_counts(&group, &deadline) else { return None };
+            quorum_problem(&group, &probe.info(group.lease(), &deadline).ok()?, configured, counted)
         };
         groups.filter_map(check).collect()
     }
-
-    fn lend_check_session(&self) -> Result<LentSession<'_, RedisSession>, Error> {
-        let open = || Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)));
-        LentSession::new(self.kept.as_deref(), open)
-    }
 }
 
-impl RedisSession {
-    /// The INFO of the server that has this key. Empty if the user may not read it.
-    fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
-        let info = self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)?;
-        from_redis_value(info).map_err(|_| self.connection.unexpected_reply())
+/// What the text of INFO means for this group, given the settings of its last leader.
+fn judge_for(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) -> Vec<Finding> {
+    let (configured, counted): (Option<u32>, Option<u32>) = probe.replica_counts(group, deadline);
+    let mut findings: Vec<Finding> = judge(info, configured.is_some());
+    if let Some(problem) = configured.and_then(|configured| quorum_problem(group, info, configured, counted))
+    {
+        findings.retain(|finding| finding.subject != "replicas");
+        findings.push(problem);
     }
-
-    /// What the text of INFO means for this group, given the settings of its last leader.
-    fn judge_for(&mut self, group: &Group, info: &str, deadline: &Deadline) -> Vec<Finding> {
-        let (configured, counted): (Option<u32>, Option<u32>) = self.replica_counts(group, deadline);
-        let mut findings: Vec<Finding> = judge(info, configured.is_some());
-        if let Some(problem) =
-            configured.and_then(|configured| quorum_problem(group, info, configured, counted))
-        {
-            findings.retain(|finding| finding.subject != "replicas");
-            findings.push(problem);
-        }
-        findings
-    }
-
-    /// The configured and the counted replicas in the term key. `None` for a field that is missing or cannot be read.
-    fn replica_counts(&mut self, group: &Group, deadline: &Deadline) -> (Option<u32>, Option<u32>) {
-        let reply: Reply =
-            self.call(group.lease(), cmd("HMGET").arg(group.term()).arg("replicas").arg("counted"), deadline);
-        reply.ok().and_then(|reply| from_redis_value(reply).ok()).unwrap_or_default()
-    }
-
-    /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
-    #[cfg(feature = "runner")]
-    fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
-        let reply =
-            self.call(lease, cmd("HMGET").arg(Group::term_of(lease)).arg("replicas"), deadline).ok()?;
-        let (replicas,): (Option<String>,) = from_redis_value(reply).ok()?;
-        Some(replicas.is_some())
-    }
-
-    /// Calls the script that tries the rights, on the server that has the group.
-    fn try_rights(&mut self, group: &Group, deadline: &Deadline) -> Reply {
-        // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.
-        let lease = group.lease();
-        let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
-        self.call(group.lease(), cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
-    }
-
-    /// Whether a script may not use keys of two slots, as behind a sharded proxy that calls itself standalone.
-    fn refuses_two_slots(&mut self, group: &Group, deadline: &Deadline) -> bool {
-        let keys = ["a", "b"].map(|tag| format!("{}:check:{{{tag}}}", group.lease()));
-        let reply =
-            self.call(group.lease(), cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys), deadline);
-        reply.is_err_and(|error| error.to_string().contains("CROSSSLOT"))
-    }
-
-    /// Sends one command to the server that has this key.
-    fn call(&mut self, key: &str, command: &Cmd, deadline: &Deadline) -> Reply {
-        self.connection.call(&Request::one(key, command), deadline).pop().expect("one reply for each command")
-    }
+    findings
 }
 
 /// Whether this is the server's answer, and would be the same on another connection.

@@ -1,0 +1,93 @@
+//! Asks a server about its settings and this user's permissions. `checks` judges the answers.
+
+use redis::{Cmd, FromRedisValue, Value, cmd};
+
+use super::listener::RedisListener;
+use super::session::RedisSession;
+use super::{RedisStore, USAGE};
+use crate::election::model::{Error, Group};
+use crate::election::store::{LentSession, Listener, Session};
+use crate::redis::{CallError, Deadline, Request};
+
+const CHECK: &str = script!("check.lua");
+const INFO: &str = script!("info.lua");
+
+/// An election's session that sends other commands, too.
+pub(crate) struct Probe(RedisSession);
+
+impl Probe {
+    /// A new connection and a listener, as an elector opens them.
+    pub(crate) fn with_listener(store: &RedisStore) -> Result<(Self, impl Listener), Error> {
+        let (connection, subscription) =
+            store.endpoint.connection_and_subscription(&USAGE).map_err(Error::session)?;
+        Ok((Self(RedisSession::new(connection)), RedisListener::new(subscription)))
+    }
+
+    pub(crate) fn lend(store: &RedisStore) -> Result<LentSession<'_, Self>, Error> {
+        let open = || Ok(Box::new(Self(RedisSession::new(store.endpoint.connection(&USAGE)?))));
+        LentSession::new(store.kept.as_deref(), open)
+    }
+
+    pub(crate) fn session(&mut self) -> &mut impl Session {
+        &mut self.0
+    }
+
+    /// The INFO of the server that has this key. Empty if the user may not read it.
+    pub(crate) fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
+        self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)
+    }
+
+    /// The configured and the counted replicas in the term key. `None` for a field that is missing or cannot be read.
+    pub(crate) fn replica_counts(
+        &mut self,
+        group: &Group,
+        deadline: &Deadline,
+    ) -> (Option<u32>, Option<u32>) {
+        self.call(group.lease(), cmd("HMGET").arg(group.term()).arg("replicas").arg("counted"), deadline)
+            .unwrap_or_default()
+    }
+
+    /// Whether the last leader used strict mode, even if nobody leads now. `None` if that cannot be read.
+    #[cfg(feature = "runner")]
+    pub(crate) fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
+        let (replicas,): (Option<String>,) =
+            self.call(lease, cmd("HMGET").arg(Group::term_of(lease)).arg("replicas"), deadline).ok()?;
+        Some(replicas.is_some())
+    }
+
+    /// Calls the script that tries the rights, on the server that has the group. Returns the commands that the user
+    /// lacks, whether it can publish, and the text of INFO.
+    pub(crate) fn try_rights(
+        &mut self,
+        group: &Group,
+        deadline: &Deadline,
+    ) -> Result<(Vec<String>, bool, String), CallError> {
+        // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.
+        let lease = group.lease();
+        let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
+        self.call(group.lease(), cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
+    }
+
+    /// Whether a script may not use keys of two slots, as behind a sharded proxy that calls itself standalone.
+    pub(crate) fn refuses_two_slots(&mut self, group: &Group, deadline: &Deadline) -> bool {
+        let keys = ["a", "b"].map(|tag| format!("{}:check:{{{tag}}}", group.lease()));
+        let reply = self.call::<Value>(
+            group.lease(),
+            cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys),
+            deadline,
+        );
+        reply.is_err_and(|error| error.to_string().contains("CROSSSLOT"))
+    }
+
+    /// Sends one command to the server that has this key.
+    fn call<T: FromRedisValue>(
+        &mut self,
+        key: &str,
+        command: &Cmd,
+        deadline: &Deadline,
+    ) -> Result<T, CallError> {
+        let mut replies = self.0.connection.call(&Request::one(key, command), deadline);
+        let reply = replies.pop().expect("one reply for each command")?;
+        T::from_redis_value(reply).map_err(|_| self.0.connection.unexpected_reply())
+    }
+}
