@@ -16,6 +16,7 @@ mod roster;
 mod run_text;
 mod snapshot;
 mod standby;
+pub(crate) mod store;
 mod streak;
 pub(crate) mod value;
 

@@ -48,7 +48,7 @@ pub(crate) use warnings::Warnings;
 
 use super::leadership::CommonState;
 use super::model::{Error, Group, Identity, InstanceId, Options, Timing};
-use super::store::LeaseStore;
+use super::store::{Backend, LeaseStore};
 use crate::panics::locked;
 
 /// What both builders collect.
@@ -109,7 +109,7 @@ impl Runtime {
         let (driver, threads) = Driver::start(owner, session, listener, calls.clone(), reports_open.clone())?;
         let runtime = Arc::new(Self {
             owner,
-            group: group.in_memory(store.is_in_memory()),
+            group: group.in_memory(matches!(store.backend(), Backend::Memory(_))),
             id,
             timing,
             driver,

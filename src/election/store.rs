@@ -15,6 +15,7 @@ mod tests;
 
 use kept::KeptSessions;
 pub(crate) use kept::LentSession;
+pub(crate) use memory::MemoryState;
 #[cfg(test)]
 pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
@@ -47,10 +48,7 @@ pub(crate) mod sealed {
         /// A session and a listener for one elector. They share their name look-ups.
         fn open_with_listener(&self) -> io::Result<(Box<dyn super::Session>, Box<dyn super::Listener>)>;
 
-        /// A session for the records of terms and runs.
-        fn open_records(&self) -> io::Result<Box<dyn super::record::RecordSession>> {
-            Err(io::ErrorKind::Unsupported.into())
-        }
+        fn backend(&self) -> super::Backend<'_>;
 
         /// A session for the membership records of sharded groups.
         fn open_membership(&self) -> io::Result<Box<dyn super::membership::MembershipSession>> {
@@ -61,22 +59,19 @@ pub(crate) mod sealed {
         fn kept(&self) -> Option<&super::KeptSessions> {
             None
         }
-
-        /// Whether the leases are in this process, where no Redis script can check them.
-        fn is_in_memory(&self) -> bool {
-            false
-        }
     }
+}
+
+/// Which of the two stores a [`LeaseStore`] is.
+#[derive(Debug)]
+pub enum Backend<'a> {
+    Redis(&'a RedisStore),
+    /// The leases are in this process, where no Redis script can check them.
+    Memory(&'a MemoryStore),
 }
 
 pub(crate) fn lend_session(store: &impl LeaseStore) -> Result<LentSession<'_, dyn Session>, Error> {
     LentSession::new(store.kept(), || store.open())
-}
-
-pub(crate) fn lend_records(
-    store: &impl LeaseStore,
-) -> Result<LentSession<'_, dyn record::RecordSession>, Error> {
-    LentSession::new(store.kept(), || store.open_records())
 }
 
 pub(crate) fn lend_membership(

@@ -9,13 +9,14 @@ use std::time::SystemTime;
 pub use super::crontab::{CrontabRecord, JobMismatch};
 pub use super::run_log::EndedRun;
 use super::run_log::{RunLog, new_run, next_due_updates};
-use crate::election::store::record::{KEPT, RawRecord};
+use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, Operation};
 pub use crate::records::crontab::{
     CatalogEntry, CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState,
 };
 use crate::records::fields::*;
 pub use crate::records::job_state::JobState;
+use crate::records::store::RawRecord;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};
 

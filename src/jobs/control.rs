@@ -1,8 +1,9 @@
 //! Passes an operator's requests to a scheduled command.
 
-use crate::election::store::{IntoLeaseStore, lend_records};
+use crate::election::store::IntoLeaseStore;
 use crate::election::{Error, Group};
 use crate::records::groups::{names_of_job, read};
+use crate::records::store::lend_records;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, fields};
 

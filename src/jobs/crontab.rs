@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use crate::election::store::lend_records;
-use crate::election::store::record::RawRecord;
 use crate::election::{Group, LeaseStore};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
+use crate::records::store::{RawRecord, lend_records};
 
 /// A machine renews its entry three times as often.
 const ENTRY_LASTS: Duration = Duration::from_secs(30);

@@ -5,9 +5,9 @@ use std::{fmt, thread};
 
 use super::run_log::RunLog;
 use crate::clock::Instant;
-use crate::election::store::record::RawRecord;
 use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
 use crate::log;
+use crate::records::store::RawRecord;
 use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;
 

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use crate::clock::Instant;
-use crate::election::store::record::{KEPT, RawRecord, RecordSession};
-use crate::election::store::sealed::Open;
+use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::panics::locked;
+use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
 use crate::redis::{CallError, ErrorClass};
@@ -80,7 +80,7 @@ impl RunLog {
     pub fn open(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Self, Error> {
         let store = &*store.as_store()?;
         let session = Arc::new(Mutex::new(SharedSession {
-            session: store.open_records().map_err(Error::session)?,
+            session: open_records(store).map_err(Error::session)?,
             timed_out_at: None,
         }));
         Ok(Self { session, group: Group::new(group)? })

@@ -9,7 +9,7 @@ use std::{env, fs, io};
 use assemble::{Files, assemble_all};
 
 /// The folders of `src` that can have Lua files.
-const FOLDERS: [&str; 3] = ["lua", "election/store", "runner/store"];
+const FOLDERS: [&str; 4] = ["lua", "election/store", "records/store", "runner/store"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut files = Files::new();

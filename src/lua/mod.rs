@@ -1,4 +1,4 @@
-//! The Lua scripts of the election and the task queue. This folder knows neither of them.
+//! The Lua scripts of the election, its records and the task queue. This folder knows none of them.
 //!
 //! `build.rs` assembles the scripts at build time, by the rules in `assemble.rs`.
 

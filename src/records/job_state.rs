@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use super::fields;
+use super::store::RawRecord;
 use crate::election::Leader;
-use crate::election::store::record::RawRecord;
 
 /// A standby repeats its disagreement three times as often.
 const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);

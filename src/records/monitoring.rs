@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use super::fields;
 use super::roster::Roster;
 use super::snapshot::GroupStatus;
+use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
 use super::value::Parse;
-use crate::election::store::record::RawRecord;
-use crate::election::store::{LeaseStore, lend_records};
+use crate::election::store::LeaseStore;
 use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.

@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
+use super::store::RecordSession;
 use super::value::Parse;
 use crate::election::Group;
-use crate::election::store::record::RecordSession;
 use crate::redis::CallError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,11 @@ use super::entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 use super::fields::{self, Output};
 use super::job_state::JobState;
 use super::standby::{Standby, live_standbys, standby_metrics};
+use super::store::RawRecord;
 use super::streak::FailedTerms;
 use super::value::Field;
 use crate::election::model::PARKED_PREFIX;
-use crate::election::store::record::{KEPT, RawRecord};
+use crate::election::store::record::KEPT;
 use crate::election::{GroupKind, Inspection, Leader, MetricsText};
 use crate::redis::shortened;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::election::store::record::RawRecord;
+use super::store::RawRecord;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
 use crate::election::{MetricsText, escaped};
 

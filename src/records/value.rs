@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::store::RawRecord;
 use crate::election::parse_token;
-use crate::election::store::record::RawRecord;
 
 /// A field's name, and the type of its value.
 pub(crate) struct Field<T> {

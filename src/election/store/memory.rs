@@ -12,9 +12,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
-use super::record::RecordSession;
 use super::strict::StrictState;
-use super::{LeaseStore, Listener, ListenerEvent, Session, sealed};
+use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::clock::Instant;
 use crate::election::model::{
     Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
@@ -105,6 +104,13 @@ impl MemoryStore {
         (store, switch)
     }
 
+    /// Runs one operation on the state, unless the connection is cut.
+    pub(crate) fn with_state<T>(&self, access: impl FnOnce(&mut MemoryState) -> T) -> Result<T, CallError> {
+        let mut state = self.lock();
+        self.connection.check()?;
+        Ok(access(&mut state))
+    }
+
     fn lock(&self) -> MutexGuard<'_, MemoryState> {
         // Nothing panics under this lock, so a poisoned one holds consistent data.
         locked(&self.state)
@@ -126,8 +132,8 @@ impl sealed::Open for MemoryStore {
         Ok(Box::new(MemorySession { store: self.clone(), strict_state: StrictState::default() }))
     }
 
-    fn open_records(&self) -> io::Result<Box<dyn RecordSession>> {
-        Ok(Box::new(record::MemoryRecordSession(self.clone())))
+    fn backend(&self) -> Backend<'_> {
+        Backend::Memory(self)
     }
 
     fn open_with_listener(&self) -> io::Result<(Box<dyn Session>, Box<dyn Listener>)> {
@@ -136,10 +142,6 @@ impl sealed::Open for MemoryStore {
 
     fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {
         Ok(Box::new(MemoryMembership(self.clone())))
-    }
-
-    fn is_in_memory(&self) -> bool {
-        true
     }
 }
 
@@ -205,12 +207,12 @@ impl MemoryConnection {
 
 /// The leases of all groups, and who listens for their releases.
 #[derive(Default)]
-struct MemoryState {
+pub(crate) struct MemoryState {
     /// By lease key.
-    groups: HashMap<String, GroupKeys>,
-    records: record::MemoryRecords,
+    pub(crate) groups: HashMap<String, GroupKeys>,
+    pub(crate) records: record::MemoryRecords,
     /// By group name.
-    memberships: HashMap<String, MembershipRecord>,
+    pub(crate) memberships: HashMap<String, MembershipRecord>,
     listeners: Vec<ReleaseQueue>,
     /// The time of a store with a manual clock.
     manual_clock: Option<Duration>,
@@ -218,7 +220,7 @@ struct MemoryState {
 
 impl MemoryState {
     /// The time by which leases expire.
-    fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.manual_clock.unwrap_or_else(|| Duration::from_nanos(Instant::now().as_nanos()))
     }
 

@@ -12,7 +12,6 @@ mod eviction;
 mod listener;
 mod membership;
 mod probe;
-mod record;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -31,8 +30,7 @@ pub use tls::Tls;
 
 use super::kept::KeptSessions;
 use super::membership::MembershipSession;
-use super::record::RecordSession;
-use super::{LeaseStore, Listener, Session, sealed};
+use super::{Backend, LeaseStore, Listener, Session, sealed};
 use crate::election::model::Error;
 use crate::redis::{Credentials, Endpoint, Resolver, Usage};
 
@@ -301,7 +299,6 @@ impl RedisStore {
     }
 
     /// The servers that the leases are on.
-    #[cfg(feature = "runner")]
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -324,8 +321,8 @@ impl sealed::Open for RedisStore {
         Ok((Box::new(RedisSession::new(connection)), Box::new(RedisListener::new(subscription))))
     }
 
-    fn open_records(&self) -> io::Result<Box<dyn RecordSession>> {
-        record::open(&self.endpoint)
+    fn backend(&self) -> Backend<'_> {
+        Backend::Redis(self)
     }
 
     fn open_membership(&self) -> io::Result<Box<dyn MembershipSession>> {

@@ -178,8 +178,7 @@ fn a_write_gives_up_in_an_outage_and_can_be_repeated_afterwards() {
 
 #[test]
 fn the_server_rejects_a_write_that_arrives_after_a_newer_one_or_in_another_term() {
-    const WRITE: &str =
-        include_str!(concat!(env!("OUT_DIR"), "/lua/election/store/redis/scripts/write_record.lua"));
+    const WRITE: &str = include_str!(concat!(env!("OUT_DIR"), "/lua/records/store/scripts/write_record.lua"));
     let server = Server::start();
     let elector = leader(&open(&server.url()), "job");
     let (token, lease) = (leads(&elector).token(), elector.key());

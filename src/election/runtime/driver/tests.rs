@@ -14,7 +14,7 @@ use crate::election::leadership::Event;
 use crate::election::model::{Group, Options};
 use crate::election::runtime::{ElectionHandle, EventReceivers, EventSenders, Runtime, Settings, Started};
 use crate::election::store::sealed::Open;
-use crate::election::store::{LeaseStore, Listener, ListenerEvent, RedisStore};
+use crate::election::store::{Backend, LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
 use crate::panics::locked;
 use crate::rounds::rounds;
@@ -75,6 +75,10 @@ impl Rigged {
 impl LeaseStore for Rigged {}
 
 impl Open for Rigged {
+    fn backend(&self) -> Backend<'_> {
+        self.memory.backend()
+    }
+
     fn open(&self) -> std::io::Result<Box<dyn Session>> {
         let waker = Waker::new()?;
         Ok(Box::new(RiggedSession { store: self.clone(), memory: self.memory.open()?, waker }))

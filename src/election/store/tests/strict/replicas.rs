@@ -67,7 +67,7 @@ fn replicas_that_share_an_address_count_separately() {
 
     // `problems` may advise forgetting a group without a leader.
     a.end(&server);
-    let forget = crate::lua::lua!("election/store/redis/scripts/forget.lua");
+    let forget = crate::lua::lua!("records/store/scripts/forget.lua");
     assert_eq!(server.command(&["EVAL", forget, "2", a.group.lease(), a.group.term()]).int(), 1);
     assert!(expect_refused(a.acquire_above(0), ErrorClass::Transient).contains("2 of the 3 replicas"));
 }

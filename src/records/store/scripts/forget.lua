@@ -2,7 +2,7 @@
 -- and the longest ttl and the counted replicas of strict mode.
 -- KEYS: lease, term; for a group, also its membership record and its roster.
 -- Returns 1, or 0 if it is in use.
---#include "includes/check_write.lua"
+--#include "../../../election/store/redis/scripts/includes/check_write.lua"
 
 local lease, term_key, membership, roster = unpack(KEYS)
 

@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
+use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::clock::Instant;
 use crate::election::model::Group;
-use crate::election::store::record::{LeaseScan, RawRecord, RecordSession};
+use crate::lua::lua;
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 
-const READ: &str = script!("read_record.lua");
-const WRITE: &str = script!("write_record.lua");
-const WRITE_AS_HOLDER: &str = script!("write_as_holder.lua");
+const READ: &str = lua!("records/store/scripts/read_record.lua");
+const WRITE: &str = lua!("records/store/scripts/write_record.lua");
+const WRITE_AS_HOLDER: &str = lua!("records/store/scripts/write_as_holder.lua");
 #[cfg(feature = "runner")]
-const FORGET: &str = script!("forget.lua");
+const FORGET: &str = lua!("records/store/scripts/forget.lua");
 
 const LEASE_PREFIX: &str = "taskrunner:leader:";
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -121,6 +122,7 @@ impl RecordSession for RedisRecords {
         self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
     }
 
+    #[cfg(feature = "runner")]
     fn routes(&mut self) -> Vec<String> {
         self.key_on_each_node().into_iter().flatten().map(|(key, _)| key).collect()
     }

@@ -2,7 +2,7 @@
 -- KEYS: lease, term.
 -- ARGV: token, the field and its value, the field for the holder.
 -- Returns 1, or 0 if that term has ended.
---#include "includes/check_write.lua"
+--#include "../../../election/store/redis/scripts/includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)
 local token, field, value, holder_field = unpack(ARGV)

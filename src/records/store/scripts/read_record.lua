@@ -1,9 +1,9 @@
 -- Reads the server's time, the lease and fields of the term key. A user without the right to TIME gets no time.
 -- KEYS: lease, term.
 -- ARGV: whether to refuse a replica (1 or 0), then the fields.
---#include "../../../../lua/time.lua"
---#include "includes/check_write.lua"
---#include "includes/unconfirmed.lua"
+--#include "../../../lua/time.lua"
+--#include "../../../election/store/redis/scripts/includes/check_write.lua"
+--#include "../../../election/store/redis/scripts/includes/unconfirmed.lua"
 
 local lease, term_key = unpack(KEYS)
 local refuses_replica, fields = ARGV[1] == '1', {unpack(ARGV, 2)}

@@ -1,0 +1,95 @@
+//! The operations on a group's record, which both stores have.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use crate::redis::CallError;
+
+/// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
+pub(crate) trait RecordSession: Send {
+    /// Reads these fields of each group. With `for_update`, a replica is an error, because its data may be stale.
+    fn read(
+        &mut self,
+        leases: &[String],
+        fields: &[String],
+        for_update: bool,
+    ) -> Vec<Result<RawRecord, CallError>>;
+
+    /// Reads a single group.
+    fn read_one(&mut self, lease: &str, fields: &[String], for_update: bool) -> Result<RawRecord, CallError> {
+        self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")
+    }
+
+    /// Reads these fields of hashes in one slot, in one round trip. Only a monitor needs it, so the embedded store has no rows.
+    fn read_hashes(
+        &mut self,
+        _keys: &[String],
+        _fields: &[&str],
+    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+        Ok(Vec::new())
+    }
+
+    /// Sets fields, if no term has begun after this token's and the field `revision` has this value. Returns whether
+    /// it did. On a server, the token 0 stands for a record without terms.
+    fn write(
+        &mut self,
+        lease: &str,
+        token: u64,
+        revision: &str,
+        fields: &[(String, String)],
+    ) -> Result<bool, CallError>;
+
+    /// Sets a field, and another to the holder's id, if this token's term has the lease. Returns whether it did. It needs no
+    /// read, so it takes effect even while replies are lost.
+    fn write_as_holder(
+        &mut self,
+        lease: &str,
+        token: u64,
+        field: &(String, String),
+        holder_field: &str,
+    ) -> Result<bool, CallError>;
+
+    /// Sets fields, whoever leads.
+    fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError>;
+
+    /// The group's name, if it has shards, unless its last member has stopped cleanly.
+    fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError>;
+
+    /// Deletes a record except for its token, unless it is in use. Returns whether it did, which only a server does.
+    #[cfg(feature = "runner")]
+    fn forget(&mut self, _lease: &str) -> Result<bool, CallError> {
+        Ok(false)
+    }
+
+    /// A key on each primary. Empty if they cannot be listed.
+    #[cfg(feature = "runner")]
+    fn routes(&mut self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn leases(&mut self) -> Result<LeaseScan, CallError>;
+}
+
+/// The groups that a scan has found.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LeaseScan {
+    /// The lease key of each group, and whether the group has shards.
+    pub(crate) leases: BTreeMap<String, bool>,
+    /// The lease keys of the shards of each sharded group.
+    pub(crate) shards: BTreeMap<String, BTreeSet<String>>,
+    /// The slots of each cluster node that could not be scanned, in words, and why.
+    pub(crate) missed: Vec<(String, CallError)>,
+    /// How many requests it took: about one for every 1,000 keys.
+    pub(crate) steps: u32,
+}
+
+/// A lease and fields of its term key, read atomically.
+#[derive(Debug, Default)]
+pub(crate) struct RawRecord {
+    /// The store's clock in µs, if the user may read it.
+    pub(crate) time: Option<u64>,
+    /// The lease's value.
+    pub(crate) holder: Option<String>,
+    pub(crate) remaining: Option<Duration>,
+    pub(crate) fields: HashMap<String, String>,
+}
