@@ -28,6 +28,7 @@ pub(crate) mod store;
 mod simulation;
 
 pub use crate::clock::Instant;
+pub use crate::metrics::join_metrics;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use elector::{Builder, Elector, Observer, inspect, resign, resign_to};
@@ -36,7 +37,7 @@ pub use leadership::{Event, Fence, Leadership, ReleaseGuard};
 pub(crate) use model::InstanceId;
 pub use model::{
     Counters, Demotion, Error, ErrorKind, GroupKind, Inspection, Leader, Operation, Reason, RenewErrorPolicy,
-    Role, Status, Strict, join_metrics,
+    Role, Status, Strict,
 };
 pub use runtime::WorkResult;
 pub use shards::{
@@ -47,7 +48,7 @@ pub use store::Tls;
 pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
-pub(crate) use model::{Group, MetricsText, UNUSED, escaped, parse_token};
+pub(crate) use model::{Group, UNUSED, parse_token};
 
 // These build on this folder, and only this file may name them.
 pub use crate::checks::Finding;

@@ -78,6 +78,8 @@ mod log;
 #[cfg(unix)]
 mod lua;
 #[cfg(unix)]
+mod metrics;
+#[cfg(unix)]
 mod panics;
 #[cfg(unix)]
 mod records;

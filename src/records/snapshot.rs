@@ -11,7 +11,8 @@ use super::streak::FailedTerms;
 use super::value::Field;
 use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::KEPT;
-use crate::election::{GroupKind, Inspection, Leader, MetricsText};
+use crate::election::{GroupKind, Inspection, Leader};
+use crate::metrics::MetricsText;
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);

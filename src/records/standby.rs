@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::store::RawRecord;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
-use crate::election::{MetricsText, escaped};
+use crate::metrics::{MetricsText, escaped};
 
 /// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
 ///

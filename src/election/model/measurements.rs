@@ -1,10 +1,10 @@
 //! What an election counts and measures, and how Prometheus reads it.
 
-use std::fmt::{self, Write};
 use std::time::Duration;
 
 use super::status::Status;
 use crate::log;
+use crate::metrics::{Histogram, MetricsText};
 use crate::redis::ErrorClass;
 
 /// The upper bounds of the round trips, in seconds.
@@ -127,81 +127,6 @@ impl Measurements {
         text.histogram("leader_election_lease_left_ratio", help, &self.lease_left);
         text.text
     }
-}
-
-/// Counts values by their size.
-#[derive(Clone, Debug)]
-struct Histogram<const N: usize> {
-    bounds: [f64; N],
-    /// How many values were at most as large as each bound, and larger than the one before.
-    counts: [u64; N],
-    count: u64,
-    sum: f64,
-}
-
-impl<const N: usize> Histogram<N> {
-    fn new(bounds: [f64; N]) -> Self {
-        Self { bounds, counts: [0; N], count: 0, sum: 0.0 }
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(count, other)| *count += other);
-        self.count += other.count;
-        self.sum += other.sum;
-    }
-
-    fn observe(&mut self, value: f64) {
-        if let Some(bucket) = self.bounds.iter().position(|bound| value <= *bound) {
-            self.counts[bucket] += 1;
-        }
-        self.count += 1;
-        self.sum += value;
-    }
-}
-
-/// A group's metrics in the text format of Prometheus.
-pub(crate) struct MetricsText {
-    pub(crate) text: String,
-    /// As the value of a label.
-    group: String,
-}
-
-impl MetricsText {
-    pub(crate) fn new(group: &str) -> Self {
-        Self { text: String::new(), group: escaped(group) }
-    }
-
-    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl fmt::Display) {
-        self.family(name, "gauge", help);
-        self.sample(name, "", value);
-    }
-
-    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
-        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a String takes everything");
-    }
-
-    pub(crate) fn sample(&mut self, name: &str, more_labels: &str, value: impl fmt::Display) {
-        let group = &self.group;
-        writeln!(self.text, "{name}{{name=\"{group}\"{more_labels}}} {value}")
-            .expect("a String takes everything");
-    }
-
-    fn histogram<const N: usize>(&mut self, name: &str, help: &str, histogram: &Histogram<N>) {
-        self.family(name, "histogram", help);
-        let (bucket, mut count) = (format!("{name}_bucket"), 0);
-        for (bound, further) in histogram.bounds.iter().zip(histogram.counts) {
-            count += further;
-            self.sample(&bucket, &format!(",le=\"{bound}\""), count);
-        }
-        self.sample(&bucket, ",le=\"+Inf\"", histogram.count);
-        self.sample(&format!("{name}_sum"), "", histogram.sum);
-        self.sample(&format!("{name}_count"), "", histogram.count);
-    }
-}
-
-/// A label's value may have any character, but three of them need a backslash.
-pub(crate) fn escaped(value: &str) -> String {
-    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 #[cfg(test)]
