@@ -27,13 +27,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::calls::{CallProgress, CallQueue, CallbackWait};
 use super::commands::{Command, Commands, ElectionId};
-use super::election::{Election, StoreOrder};
+use super::election::{Election, Purpose, QueuedOperation, StoreOrder};
 use super::inbox::{Inbox, Messages, inbox};
 use super::listener::ListenerThread;
 use super::reports::ReportsOpen;
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
-use crate::election::model::{Action, Answer, Error, Group, Inspection, LeaseOperation};
+use crate::election::model::{Action, Answer, Error, Group, LeaseOperation, inspection};
 use crate::election::rules::machine::{Input, Moment};
 use crate::election::store::{Listener, ListenerEvent, Session};
 use crate::log;
@@ -195,23 +195,6 @@ impl Drop for CrashReport {
     }
 }
 
-/// An operation for the store, and who wants its result.
-struct QueuedOperation {
-    election: ElectionId,
-    purpose: Purpose,
-    operation: LeaseOperation,
-    until: Instant,
-}
-
-enum Purpose {
-    /// The election's rules.
-    Machine { op: u64 },
-    /// Nobody: it records a failed term.
-    Record,
-    /// A user who asked who leads.
-    Look { done: Sender<Result<Inspection, Error>> },
-}
-
 /// The driver's thread.
 struct Loop {
     messages: Messages<Message>,
@@ -331,13 +314,7 @@ impl Loop {
             Message::Command(number, Command::Look { done }) => {
                 // If it has stopped, dropping the sender says so.
                 if let Some(election) = self.elections.get(&number) {
-                    let (operation, until) = election.look();
-                    self.waiting.push(QueuedOperation {
-                        election: number,
-                        purpose: Purpose::Look { done },
-                        operation,
-                        until,
-                    });
+                    self.waiting.push(election.look(done));
                 }
             }
             // If the election has stopped, dropping the command says so to whoever waits for an answer.
@@ -402,7 +379,7 @@ impl Loop {
             Purpose::Look { done } => {
                 if let Some(election) = self.elections.get(&operation.election) {
                     // Who has stopped waiting needs no answer.
-                    done.try_send(election.inspection(result)).ok();
+                    done.try_send(inspection(election.group(), result)).ok();
                 }
             }
         }
@@ -440,20 +417,7 @@ impl Loop {
         }
         for order in orders {
             match order {
-                StoreOrder::Send { op, until, operation } => self.waiting.push(QueuedOperation {
-                    election: number,
-                    purpose: Purpose::Machine { op },
-                    operation,
-                    until,
-                }),
-                StoreOrder::Record { until, operation } => {
-                    self.waiting.push(QueuedOperation {
-                        election: number,
-                        purpose: Purpose::Record,
-                        operation,
-                        until,
-                    });
-                }
+                StoreOrder::Send(operation) => self.waiting.push(operation),
                 StoreOrder::Shorten { op, until } => self.shorten(number, op, until),
                 StoreOrder::Resubscribe => self.listener.reconnect(),
             }

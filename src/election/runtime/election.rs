@@ -14,7 +14,7 @@ use crate::clock::Instant;
 use crate::election::leadership::{Event, Leadership, SharedState};
 use crate::election::model::{
     Action, Answer, Demotion, EndReason, Error, ErrorKind, Group, Inspection, InstanceId, Leader,
-    LeaseOperation, Operation, Reason, RenewErrorPolicy, Role, Strictness, Timing, inspection, look,
+    LeaseOperation, Operation, Reason, RenewErrorPolicy, Role, Strictness, Timing, look,
 };
 use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
 use crate::election::store::CallError;
@@ -62,24 +62,31 @@ pub(crate) struct Election {
 type ActivityReport = dyn Fn(ElectionActivity) + Send;
 
 /// What an election asks of the threads that talk to the store.
+#[allow(clippy::large_enum_variant, reason = "nearly every order is the large one")]
 pub(super) enum StoreOrder {
-    Send {
-        op: u64,
-        until: Instant,
-        operation: LeaseOperation,
-    },
+    /// Send this operation with the next batch.
+    Send(QueuedOperation),
     /// End this operation by `until` at the latest.
-    Shorten {
-        op: u64,
-        until: Instant,
-    },
-    /// Record why a term has failed. The machine does not wait for the answer.
-    Record {
-        until: Instant,
-        operation: LeaseOperation,
-    },
+    Shorten { op: u64, until: Instant },
     /// Open a new connection for release notifications.
     Resubscribe,
+}
+
+/// An operation for the store, and who wants its result.
+pub(super) struct QueuedOperation {
+    pub(super) election: ElectionId,
+    pub(super) purpose: Purpose,
+    pub(super) operation: LeaseOperation,
+    pub(super) until: Instant,
+}
+
+pub(super) enum Purpose {
+    /// The election's rules.
+    Machine { op: u64 },
+    /// Nobody: it records a failed term.
+    Record,
+    /// A user who asked who leads.
+    Look { done: Sender<Result<Inspection, Error>> },
 }
 
 impl Election {
@@ -149,14 +156,10 @@ impl Election {
         self.timing.wait
     }
 
-    /// The operation that reads who leads, and its deadline.
-    pub(super) fn look(&self) -> (LeaseOperation, Instant) {
-        (look(&self.handle.group), Instant::now() + self.timing.look_limit())
-    }
-
-    /// Reads the answer to [`look`](Self::look).
-    pub(super) fn inspection(&self, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
-        inspection(&self.handle.group, result)
+    /// The operation that reads who leads.
+    pub(super) fn look(&self, done: Sender<Result<Inspection, Error>>) -> QueuedOperation {
+        let until = Instant::now() + self.timing.look_limit();
+        self.queued(Purpose::Look { done }, look(&self.handle.group), until)
     }
 
     pub(super) fn subscribe_failed(&mut self, error: CallError) {
@@ -411,7 +414,8 @@ impl Election {
                 let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
                 let reason =
                     ended.map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() });
-                orders.push(StoreOrder::Send { op, until, operation: self.operation(action, reason) });
+                let operation = self.operation(action, reason);
+                orders.push(StoreOrder::Send(self.queued(Purpose::Machine { op }, operation, until)));
             }
             Effect::Shorten { op, until } => orders.push(StoreOrder::Shorten { op, until }),
             Effect::Promoted { token, sent_at, deadline } => {
@@ -497,16 +501,12 @@ impl Election {
     }
 
     fn operation(&self, action: Action, reason: Option<EndReason>) -> LeaseOperation {
-        let (group, id) = (self.handle.group.clone(), self.id.clone());
-        LeaseOperation {
-            group,
-            id,
-            ttl: self.timing.ttl,
-            action,
-            strict: self.timing.strict,
-            reason,
-            data_set: None,
-        }
+        let Timing { ttl, strict, .. } = self.timing;
+        LeaseOperation { id: self.id.clone(), ttl, action, strict, reason, ..look(&self.handle.group) }
+    }
+
+    fn queued(&self, purpose: Purpose, operation: LeaseOperation, until: Instant) -> QueuedOperation {
+        QueuedOperation { election: self.number(), purpose, operation, until }
     }
 
     /// If the job has ended this term, counts that and returns the order that records it. The release cannot do so,
@@ -519,7 +519,8 @@ impl Election {
         self.shared.measure(|it| it.term_failed(reason == Reason::Silent));
         let reason = EndReason { name: reason.as_str(), error: shortened(&error.to_string()).into_owned() };
         let operation = self.operation(Action::RecordFailure { token }, Some(reason));
-        Some(StoreOrder::Record { until: Instant::now() + self.timing.look_limit(), operation })
+        let until = Instant::now() + self.timing.look_limit();
+        Some(StoreOrder::Send(self.queued(Purpose::Record, operation, until)))
     }
 
     /// Starts the leader work of a new term. If that fails, the term ends.
