@@ -8,11 +8,12 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
+use crate::panics::locked;
 
 /// A process has one logger, so it has one queue for it.
 static MESSAGES: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-log"));
@@ -100,6 +101,28 @@ pub(crate) fn escape_controls(text: &str) -> String {
         }
     }
     line
+}
+
+/// The names that a warning has been logged for.
+pub(crate) struct WarnOnce(Mutex<Vec<String>>);
+
+impl WarnOnce {
+    /// How many names are remembered. Further ones are reported every time.
+    const REMEMBERED: usize = 256;
+
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// Remembers a name, and returns whether it is new.
+    pub(crate) fn is_first(&self, name: &str) -> bool {
+        let mut reported = locked(&self.0);
+        let is_first = !reported.iter().any(|it| it == name);
+        if is_first && reported.len() < Self::REMEMBERED {
+            reported.push(name.to_owned());
+        }
+        is_first
+    }
 }
 
 /// Decides which errors are logged as warnings. If they repeat themselves: at once, and then once a minute with the count.

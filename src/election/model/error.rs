@@ -129,6 +129,13 @@ impl Error {
         self.with_cause(Cause::Ours(Box::new(source)))
     }
 
+    fn with_optional_source(self, source: Option<impl StdError + Send + Sync + 'static>) -> Self {
+        match source {
+            Some(source) => self.with_source(source),
+            None => self,
+        }
+    }
+
     fn with_cause(self, cause: Cause) -> Self {
         Self {
             message: with_causes(&self.message, cause.error()).into(),
@@ -284,7 +291,7 @@ impl Error {
     pub(crate) fn not_ready(group: &str, waited: Duration, cause: Option<Self>) -> Self {
         let message =
             format!("this instance has not joined group {group:?} and acquired its shards within {waited:?}");
-        cause.into_iter().fold(Self::new(ErrorKind::Timeout, message), Self::with_source)
+        Self::new(ErrorKind::Timeout, message).with_optional_source(cause)
     }
 
     /// `on_promote` still runs. `next` says what happens only after it.
@@ -346,11 +353,7 @@ impl Error {
             running.len(),
             kinds.join(", "),
         );
-        let error = Self::new(ErrorKind::Overrun, message);
-        match stop_error {
-            Some(source) => error.with_source(source),
-            None => error,
-        }
+        Self::new(ErrorKind::Overrun, message).with_optional_source(stop_error)
     }
 
     /// A lease is left to expire. Without a token, an unanswered acquire may or may not have won it. `error` is why the
@@ -381,11 +384,7 @@ impl Error {
                  it would expire within {expires_in:?}",
             ),
         };
-        let unreleased = Self::new(kind, message).with_operation(Operation::Release);
-        match error {
-            Some(error) => unreleased.with_source(error),
-            None => unreleased,
-        }
+        Self::new(kind, message).with_operation(Operation::Release).with_optional_source(error)
     }
 
     /// An operation on the lease of this group failed.
@@ -401,22 +400,20 @@ impl Error {
             Operation::Record => "record the run of",
             Operation::Register => "update the membership of",
         };
-        Self::new(error.class().into(), format!("could not {action} group {group:?}"))
-            .with_operation(operation)
-            .with_source(error)
+        Self::call_failed(operation, format!("could not {action} group {group:?}"), error)
     }
 
     /// Reading something other than the leader failed. `action` is followed by the group.
     pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
-        Self::new(error.class().into(), format!("could not {action} group {group:?}"))
-            .with_operation(Operation::Look)
-            .with_source(error)
+        Self::call_failed(Operation::Look, format!("could not {action} group {group:?}"), error)
     }
 
     pub(crate) fn listing(error: CallError) -> Self {
-        Self::new(error.class().into(), "could not list the groups")
-            .with_operation(Operation::Look)
-            .with_source(error)
+        Self::call_failed(Operation::Look, "could not list the groups", error)
+    }
+
+    fn call_failed(operation: Operation, message: impl Into<Arc<str>>, error: CallError) -> Self {
+        Self::new(error.class().into(), message).with_operation(operation).with_source(error)
     }
 
     /// The store answered, but somebody has to change what the answer shows.

@@ -1,27 +1,13 @@
 //! Warns about names that look like another name.
 
-use std::sync::Mutex;
-
-use crate::log;
-use crate::panics::locked;
-
-/// How many names are remembered as reported. Further ones are reported on every use.
-const REMEMBERED: usize = 256;
+use crate::log::{self, WarnOnce};
 
 /// Logs a warning, once, if a name seems to carry stray characters from an env file or the clipboard.
 ///
 /// The name is not cleaned up: running instances may already use it, and a different key would elect a second leader.
 pub(crate) fn warn_if_odd(what: &str, name: &str) {
-    static REPORTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let Some(oddity) = oddity(name) else { return };
-    let mut reported = locked(&REPORTED);
-    if reported.iter().any(|it| it == name) {
-        return;
-    }
-    if reported.len() < REMEMBERED {
-        reported.push(name.to_owned());
-    }
-    drop(reported);
+    static REPORTED: WarnOnce = WarnOnce::new();
+    let Some(oddity) = oddity(name).filter(|_| REPORTED.is_first(name)) else { return };
     log::warn!(
         "the {what} name {name:?} {oddity}; it is used as is, so instances that spell it differently use a separate {what}"
     );

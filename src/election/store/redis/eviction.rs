@@ -1,20 +1,18 @@
 //! Warns at the start if the server's eviction policy can delete leases or tasks.
 
-use std::sync::Mutex;
-
 use redis::{FromRedisValue, Value};
 
-use crate::log;
-use crate::panics::locked;
+use crate::log::{self, WarnOnce};
 use crate::redis::shortened;
 
 /// Takes the policy out of the reply to an acquire that has read it, and logs the warning.
 pub(super) fn take_policy(group: &str, reply: &mut Value) {
+    static REPORTED: WarnOnce = WarnOnce::new();
     if let Ok((word, policy, server, own)) = <(String, String, String, Value)>::from_redis_value_ref(reply)
         && word == "evicts"
     {
         *reply = own;
-        if is_first_report(server) {
+        if REPORTED.is_first(&server) {
             log::warn!(
                 "the Redis server of group {group:?} has maxmemory-policy {}: when its memory is full it can evict \
                  {}; set maxmemory-policy to noeviction",
@@ -33,15 +31,4 @@ fn endangered(policy: &str) -> &'static str {
         }
         false => "leases, which allows two leaders at once, and queued or delayed tasks, which are then lost",
     }
-}
-
-fn is_first_report(server: String) -> bool {
-    const REMEMBERED: usize = 256;
-    static REPORTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let mut reported = locked(&REPORTED);
-    let is_first = !reported.contains(&server);
-    if is_first && reported.len() < REMEMBERED {
-        reported.push(server);
-    }
-    is_first
 }
