@@ -53,10 +53,6 @@ pub(crate) use model::{Group, UNUSED, parse_token};
 // These build on this folder, and only this file may name them.
 pub use crate::checks::Finding;
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};
-#[cfg(feature = "runner")]
-pub(crate) use crate::records::{
-    FailedTerms, GroupKeyList, Roster, failed_shards, forget_records, has_shards, read_roster,
-};
 pub use crate::records::{
     GroupStatus, History, RunOutcome, RunRecord, Standby, TermEnd, TermFailure, TermRecord, group_status,
     groups, history,

@@ -2,6 +2,7 @@
 
 use super::monitor::Monitor;
 use crate::election::{self, GroupKind};
+use crate::records;
 use crate::runner::diagnosis::GroupSnapshot;
 use crate::runner::error::Error;
 use crate::runner::text::{counted, queue_options, shell_option};
@@ -35,7 +36,7 @@ impl Monitor {
                 return Err(in_use("a line in the crontab of a live instance"));
             }
         }
-        let shards = election::forget_records(self.store(), name, lease);
+        let shards = records::forget_records(self.store(), name, lease);
         let shards =
             shards.map_err(Error::looked_up)?.ok_or_else(|| in_use("a lease that has yet to expire"))?;
         if has_queues {

@@ -12,6 +12,7 @@ use crate::election::{
 };
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::panics::locked;
+use crate::records;
 use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
 use crate::runner::error::Error;
 use crate::runner::store::note_if_idle;
@@ -58,14 +59,12 @@ impl Monitor {
     pub fn snapshot_of(&self, group: &str) -> Result<Snapshot, election::Error> {
         let mut status = group_status(self.store(), group)?;
         // A sharded group that has stopped cleanly is in no list, but the caller expects it to run.
-        if !status.exists && election::read_roster(self.store(), &status.lease.key).is_some() {
+        if !status.exists && records::read_roster(self.store(), &status.lease.key).is_some() {
             status = status.as_sharded();
         }
         let mut groups = Vec::new();
         // An election of the same name is a separate group.
-        if status.exists
-            && status.kind != Some(GroupKind::Shards)
-            && election::has_shards(self.store(), group)
+        if status.exists && status.kind != Some(GroupKind::Shards) && records::has_shards(self.store(), group)
         {
             groups.push(self.read_group(status.as_sharded(), Instant::NEVER));
         }
@@ -104,9 +103,9 @@ impl Monitor {
         if group.status.kind == Some(GroupKind::Shards) {
             let found = inspect_shards(self.store(), name)?;
             group.unheld_since = locked(&self.unheld).note(name, &found, group.status.now);
-            group.failed_shards = election::failed_shards(self.store(), name, &found.shards)?;
+            group.failed_shards = records::failed_shards(self.store(), name, &found.shards)?;
             if found.members.is_empty() {
-                group.roster = election::read_roster(self.store(), &group.status.lease.key);
+                group.roster = records::read_roster(self.store(), &group.status.lease.key);
             }
             group.crontab = read_crontab(self.store(), &group.status.lease.key);
             if found.members.len() > 1 {

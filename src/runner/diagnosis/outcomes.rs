@@ -8,7 +8,8 @@ mod tests;
 use std::time::{Duration, SystemTime};
 
 use super::problem::{Problem, ProblemKind};
-use crate::election::{FailedTerms, RunOutcome, RunRecord};
+use crate::election::{RunOutcome, RunRecord};
+use crate::records::FailedTerms;
 use crate::runner::model::{Streak, commonest_error};
 use crate::runner::text::{counted, number, relative};
 

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{
-    self, FailedTerms, Finding, GroupStatus, Roster, RunRecord, ShardsInspection, TermRecord,
-};
+use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
 use crate::jobs::crontab::CrontabRecord;
+use crate::records::{FailedTerms, Roster};
 use crate::runner::error::Error;
 use crate::runner::model::{
     BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo, TaskStreaks,
