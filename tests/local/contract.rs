@@ -69,7 +69,9 @@ fn for_both(waits: &[Option<bool>], test: impl Fn(Program) + Sync) {
                 is_sharded,
                 store: MemoryStore::new(),
                 ttl: HOUR,
-                wait: 10 * MS,
+                // The balancer withdraws from a shard that pauses. If the pause were as short as one of its rounds, that
+                // could end the next term.
+                wait: if is_sharded { 200 * MS } else { 10 * MS },
                 grace_period: CAP,
                 heartbeat: HOUR,
                 waits,

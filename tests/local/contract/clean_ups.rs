@@ -99,7 +99,7 @@ fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns(
             let two = program.start();
             two.promoted();
             two.handle.stop().expect("a clean stop");
-            thread::sleep(10 * program.wait);
+            thread::sleep(program.wait + 100 * MS);
             assert_eq!(program.lease(), None);
 
             drop(unblock);

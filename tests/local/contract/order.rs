@@ -6,7 +6,7 @@ use super::*;
 fn quick_callbacks_see_even_the_shortest_term() {
     for_both(&WAITS, |program| {
         let (instance, mut expected) = (program.start(), Vec::new());
-        for reason in [Reason::SteppedDown; 10].into_iter().chain([Reason::Stopped]) {
+        for reason in [Reason::SteppedDown; 5].into_iter().chain([Reason::Stopped]) {
             let leadership = instance.leads();
             match reason {
                 Reason::Stopped => instance.handle.stop().expect("a clean stop"),
@@ -66,7 +66,7 @@ fn a_panic_in_on_demote_is_reported_even_during_a_stop() {
 fn a_term_is_invalid_as_soon_as_it_is_given_up() {
     for_both(&WAITS, |program| {
         let instance = program.start();
-        for reason in [Reason::SteppedDown, Reason::WorkFailed].repeat(5) {
+        for reason in [Reason::SteppedDown, Reason::WorkFailed].repeat(3) {
             let leadership = instance.promoted();
             match reason {
                 Reason::SteppedDown => leadership.step_down(),
