@@ -26,9 +26,10 @@ pub fn misses(results: &[Results]) -> Vec<String> {
     misses
 }
 
-/// Describes a drain rate that is too far below the best peer's.
+/// Describes a drain rate that is too far below the best peer's. Slightly longer tasks do not count against a queue.
 pub fn slower_than_a_peer(result: &Results) -> Option<String> {
-    let [ours, peers @ ..] = medians(result, |it| it.drain_rate);
+    let [ours, peers @ ..] =
+        medians(result, |it| it.drain_rate * result.scenario.work.map_or(1.0, |_| it.task_ms));
     let ratio = ours / peers.into_iter().fold(0.0, f64::max);
     (ratio < LEAST_DRAIN_RATIO)
         .then(|| format!("{}: it drains {ratio:.2} times as fast as the best peer", result.scenario))

@@ -1,7 +1,7 @@
 //! How busy the whole machine is.
 
+use std::fs;
 use std::time::Instant;
-use std::{fs, thread};
 
 use anyhow::{Context, Result};
 
@@ -22,7 +22,7 @@ impl CpuMeter {
 }
 
 pub fn cores() -> Result<f64> {
-    Ok(thread::available_parallelism()?.get() as f64)
+    Ok(fs::read_to_string("/proc/stat")?.matches("\ncpu").count() as f64)
 }
 
 /// The CPU time that a process's main thread has used.

@@ -19,6 +19,8 @@ use crate::trial::{self, Scenario};
 use crate::work::{LEAST_SHARE, backlog};
 
 const WORK: Work = |_| Duration::from_millis(1);
+/// A row has a bound only if the machine has a core for this many workers. Each task takes up to 35 µs of CPU time in all.
+const WORKERS_PER_CORE: f64 = 25.0;
 
 /// Prints a table, and describes each bound that was missed.
 pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
@@ -31,14 +33,8 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<St
         "of them for Redis",
         "for sleeping alone",
     ]);
-    for workers in [10, 100] {
-        let scenario = Scenario {
-            name: "tasks of 1 ms",
-            workers,
-            padding: 1000,
-            link_delay: Some(link_delay),
-            work: Some(WORK),
-        };
+    for (name, padding, workers) in [("1 kB", 1000, 10), ("1 kB", 1000, 100), ("small", 0, 100)] {
+        let scenario = Scenario { name, workers, padding, link_delay: Some(link_delay), work: Some(WORK) };
         let mut trials = Vec::new();
         for _ in 0..rounds {
             let figures = trial::run(CONTENDERS[0].1, scenario, backlog(WORK, workers, scale))?;
@@ -48,13 +44,10 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<St
         }
         let [rate, share, needed, redis, sleeping] =
             [0, 1, 2, 3, 4].map(|at| median(&Vec::from_iter(trials.iter().map(|it| it[at]))));
-        report::row(
-            &format!("{workers} workers"),
-            [rate, 100.0 * share, needed, redis, sleeping].map(number),
-        );
-        if share < LEAST_SHARE && LEAST_SHARE * needed < cores()? {
+        report::row(&scenario.to_string(), [rate, 100.0 * share, needed, redis, sleeping].map(number));
+        if share < LEAST_SHARE && workers as f64 <= WORKERS_PER_CORE * cores()? {
             misses.push(format!(
-                "{scenario}: it reaches {share:.2} of the ideal rate, although there are enough cores"
+                "tasks of 1 ms, {scenario}: it reaches {share:.2} of the ideal rate, which needs {needed:.1} of {} cores", cores()?
             ));
         }
     }
