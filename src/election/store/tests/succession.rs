@@ -118,3 +118,17 @@ fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
     execute(&mut *fleet.caller.session, &[release]).remove(0).expect("the server answers");
     expect_event(&mut *listener, &group, ListenerEvent::Named(token));
 }
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_clean_term_ends_the_report_of_failures_but_not_that_of_a_restart_loop() {
+    for (ending, terms, is_still_reported) in [("lead_ended", 6, false), ("stopped", 15, true)] {
+        let mut fleet = Fleet::new();
+        let is_reported =
+            |it: &Fleet| it.server.command(&["HEXISTS", it.caller.group.term(), "unstable"]).int() == 1;
+        (0..terms).for_each(|_| fleet.term(0, 10, ending));
+        assert!(is_reported(&fleet), "{ending}");
+        (0..2).for_each(|_| fleet.term(0, 10, "stopped"));
+        assert_eq!(is_reported(&fleet), is_still_reported, "{ending}");
+    }
+}

@@ -9,5 +9,6 @@ local caller = new_caller(unpack(ARGV))
 local reply, holder = follow(lease, term_key, caller)
 if reply then return reply end
 
+-- Included only here, so that a follower does not pay for these definitions.
 --#include "includes/attempt.lua"
 return acquire(lease, term_key, caller, holder)

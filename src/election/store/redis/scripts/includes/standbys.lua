@@ -30,7 +30,8 @@ local function record_standby(term_key, caller, left)
   local own, free = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
   local keeps_expired = is_ranked and caller.after_outage
-  -- Among equals, expired entries do no harm until a slot is needed. With ranks, they are waited for after an outage.
+  -- Among equals, expired entries do no harm until a slot is needed. With ranks they must go now, or the group
+  -- would wait for them after an outage.
   if is_ranked or not own then
     local expired = drop_expired(entries, now, keeps_expired)
     clear_slots(term_key, expired)

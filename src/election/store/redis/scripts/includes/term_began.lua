@@ -4,11 +4,13 @@
 --#include "terms.lua"
 
 -- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
-local function record_instability(term_key, now)
-  local recorded, runs = unpack(redis.call('HMGET', term_key, 'unstable', 'runs'))
+local function record_instability(term_key, now, standbys)
+  local recorded, runs, has_ranks = unpack(redis.call('HMGET', term_key, 'unstable', 'runs', 'ranked'))
   local count, first, last, lasted = (recorded or ''):match('^(%d+) (%d+) (%d+) (%d+)')
-  -- Another short term changes nothing, so the successor need not wait while dozens of terms are read again.
-  if runs or not last or math.abs(now - last) >= 60e6 then
+  -- Equals that have had more such terms than a deploy explains stay unstable with each further short term. Their
+  -- successor then need not wait while dozens of terms are read again.
+  local continues = count and tonumber(count) > standbys + 2 and math.abs(now - last) < 60e6
+  if runs or has_ranks or not continues then
     local since
     count, since = unstable_terms(term_key, now)
     if not count then return recorded and redis.call('HDEL', term_key, 'unstable') end
@@ -19,7 +21,7 @@ end
 
 local function record_term(term_key, caller, token, since, standbys)
   if caller.kind == 'shards' then return end
-  pcall(record_instability, term_key, since)
+  pcall(record_instability, term_key, since, standbys)
   redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
   local last = redis.call('HMGET', term_key, 'terms', 'token', 'since', 'holder')
   local count = last[1] and #last[1] < 15 and tonumber(last[1]:match('^%d+$') or '') or 0
