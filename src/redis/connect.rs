@@ -6,7 +6,7 @@ use std::{io, mem};
 
 use super::cluster::ClusterMap;
 use super::deadline::Deadline;
-use super::digests::ScriptNumber;
+use super::digests::SentScripts;
 use super::endpoint::{Endpoint, Topology};
 #[cfg(feature = "tls")]
 use super::error::Misconfigured;
@@ -78,10 +78,7 @@ pub(super) struct Connected {
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
     has_warned_of_name: bool,
-    /// The scripts that were sent in full.
-    pub(super) scripts: Vec<ScriptNumber>,
-    /// Whether the probe for `EVALSHA` was sent behind the latest commands.
-    pub(super) is_probing: bool,
+    pub(super) scripts: SentScripts,
 }
 
 impl Connector {
@@ -182,8 +179,7 @@ impl Connector {
                 address: address.clone(),
                 check_name_at,
                 has_warned_of_name: false,
-                scripts: Vec::new(),
-                is_probing: false,
+                scripts: SentScripts::new(&self.endpoint.digests),
             })
         })
     }

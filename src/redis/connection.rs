@@ -11,7 +11,7 @@ use super::changes::ChangeGuard;
 use super::cluster::{ClusterMap, Redirect};
 use super::connect::{Connected, Connector};
 use super::deadline::{Deadline, Waker};
-use super::digests::ScriptForm;
+use super::digests::refuses_digest;
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use super::lookup::Lookups;
@@ -169,7 +169,7 @@ impl Connection {
     /// `wait` is sent behind the commands: Redis' WAIT, which is about what came before it on the connection. Its reply is the
     /// second result, unless the server refused all others.
     ///
-    /// Without a cluster this is a single exchange. The nodes of a cluster redirect commands that they do not serve.
+    /// This is usually a single exchange. Commands are sent again if a cluster redirects them or their digest is refused.
     pub(crate) fn call_and_wait(
         &mut self,
         request: &Request,
@@ -405,10 +405,8 @@ impl Connection {
         let results = receive_all(&mut connected, pending.len(), route.is_asking, deadline);
         connected.stream.pack_lists_at(None);
         let address = connected.address.clone();
+        connected.scripts.note_results(&results);
         if let Some(Err(error)) = results.last() {
-            if connected.is_probing && deadline.remaining().is_some() {
-                self.connector.endpoint.digests.note_probe(None);
-            }
             // The connection is not put back, since what arrives later cannot be matched to a command.
             let wait = wait.map(|_| Err(error.clone()));
             let attempt = Attempt { address: Some(address), results, wait };
@@ -416,7 +414,7 @@ impl Connection {
         }
 
         // If nothing was done, waiting for the last reply would take the time that another node needs.
-        let is_refused = |result: &Result<Value, CallError>| matches!(result, Ok(Value::ServerError(_)));
+        let is_refused = |result: &Result<Value, CallError>| matches!(result, Ok(reply @ Value::ServerError(_)) if !refuses_digest(reply));
         let skips_wait = wait.is_some() && results.iter().all(is_refused);
         let wait = wait.filter(|_| !skips_wait).map(|_| {
             let reply = connected.stream.receive(deadline);
@@ -424,7 +422,8 @@ impl Connection {
         });
         let is_complete = !skips_wait
             && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown)
-            && self.receive_probe(&mut connected, !results.iter().any(is_refused), deadline);
+            && (route.is_asking
+                || connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok());
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
         let is_closing =
@@ -437,56 +436,26 @@ impl Connection {
             self.last_route =
                 Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
         }
-        self.repeat_refused_digests(
-            Attempt { address: Some(address), results, wait },
-            route,
-            pipeline,
-            deadline,
-        )
+        let attempt = Attempt { address: Some(address), results, wait };
+        if route.needs_text { attempt } else { self.repeat_refused_digests(attempt, pipeline, deadline) }
     }
 
-    /// Receives the reply to the probe for `EVALSHA`, if one was sent. It counts only if the server has accepted the commands
-    /// before it. Returns whether the connection is still usable.
-    fn receive_probe(&self, connected: &mut Connected, counts: bool, deadline: &Deadline) -> bool {
-        if !connected.is_probing {
-            return true;
-        }
-        let reply = connected.stream.receive(deadline).ok();
-        if counts {
-            self.connector.endpoint.digests.note_probe(reply.as_ref());
-        }
-        reply.is_some()
-    }
-
-    /// Sends the scripts in full whose digests were refused. The first `WAIT` says nothing about them, so it is sent again.
+    /// Sends the scripts in full whose digests were refused, over the same connection. The first `WAIT` says nothing
+    /// about them, so it is sent again.
     fn repeat_refused_digests(
         &mut self,
         mut attempt: Attempt,
-        route: &Route,
         pipeline: Pipeline<'_>,
         deadline: &Deadline,
     ) -> Attempt {
-        let digests = &self.connector.endpoint.digests;
         let commands = pipeline.pending.iter().copied().zip(&mut attempt.results);
-        let (refused, results): (Vec<_>, Vec<_>) = commands
-            .filter(|(_, result)| result.as_ref().is_ok_and(|reply| digests.note_refusal(reply)))
-            .unzip();
-        if refused.is_empty() || route.needs_text {
-            return attempt;
-        }
-        // Once a command has been executed, the rest must reach the same server.
-        let is_all = refused.len() == pipeline.pending.len();
-        let Some(route) = self.last_route.take().or_else(|| is_all.then(|| route.clone())) else {
-            return attempt;
-        };
+        let (refused, results): (Vec<_>, Vec<_>) =
+            commands.filter(|(_, result)| result.as_ref().is_ok_and(refuses_digest)).unzip();
+        let Some(route) = self.last_route.take_if(|_| !refused.is_empty()) else { return attempt };
         let route = Route { needs_text: true, ..route };
         let repeated = self.exchange(&route, Pipeline { pending: &refused, ..pipeline }, deadline);
         results.into_iter().zip(repeated.results).for_each(|(result, new)| *result = new);
-        Attempt {
-            address: repeated.address.or(attempt.address),
-            results: attempt.results,
-            wait: fewer_replicas(attempt.wait, repeated.wait),
-        }
+        Attempt { wait: fewer_replicas(attempt.wait, repeated.wait), ..attempt }
     }
 
     /// After a lost connection, marks the first large command without a reply as refused if the server cannot read it.
@@ -544,8 +513,8 @@ impl Connection {
                 return Err(self.keep_unused(route, kept));
             }
             is_replacement = true;
-            let sent = match kept.stream.is_idle(deadline) {
-                true => self.write(&mut kept, route, pipeline, deadline),
+            let sent = match kept.scripts.is_usable(&mut kept.stream, deadline) {
+                true => write(&mut kept, route, pipeline, deadline),
                 false => Err((0, io::ErrorKind::BrokenPipe.into())),
             };
             match sent {
@@ -565,31 +534,10 @@ impl Connection {
         if self.guard.refuses() {
             return Err(self.keep_unused(route, connected));
         }
-        match self.write(&mut connected, route, pipeline, deadline) {
+        match write(&mut connected, route, pipeline, deadline) {
             Ok(()) => Ok(connected),
             Err((sent, error)) => Err(SendError::new(sent, error, connected.address, deadline)),
         }
-    }
-
-    /// Sends commands over this connection. An error comes with the number of commands that were sent, wholly or in part.
-    fn write(
-        &self,
-        connected: &mut Connected,
-        route: &Route,
-        pipeline: Pipeline<'_>,
-        deadline: &Deadline,
-    ) -> Result<(), (usize, io::Error)> {
-        if route.needs_text {
-            // The server has probably lost the other scripts too.
-            connected.scripts.clear();
-        }
-        let packed = pipeline.pack(route.is_asking, |text| {
-            let form = self.connector.endpoint.digests.choose(text, &mut connected.scripts);
-            if route.needs_text { ScriptForm::Text } else { form }
-        });
-        connected.is_probing = packed.has_probe;
-        let sent = connected.stream.send(&packed.bytes, deadline);
-        sent.map_err(|(bytes, error)| (packed.starts.partition_point(|start| *start < bytes), error))
     }
 
     /// Returns the key under which it is kept.
@@ -643,6 +591,19 @@ fn no_reply(error: io::Error, address: &Address, deadline: &Deadline) -> CallErr
     failed(Outcome::Unknown, "waiting for the reply of", address, error, deadline)
 }
 
+/// Sends commands over this connection. An error comes with the number of commands that were sent, wholly or in part.
+fn write(
+    connected: &mut Connected,
+    route: &Route,
+    pipeline: Pipeline<'_>,
+    deadline: &Deadline,
+) -> Result<(), (usize, io::Error)> {
+    let packed = pipeline
+        .pack(route.is_asking, |text| if route.needs_text { None } else { connected.scripts.shorten(text) });
+    let sent = connected.stream.send(&packed.bytes, deadline);
+    sent.map_err(|(bytes, error)| (packed.starts.partition_point(|start| *start < bytes), error))
+}
+
 /// Receives this many replies. After an error there are no others: what arrives later cannot be matched to a command.
 fn receive_all(
     connected: &mut Connected,
@@ -650,6 +611,9 @@ fn receive_all(
     is_asking: bool,
     deadline: &Deadline,
 ) -> Vec<Result<Value, CallError>> {
+    if let Err(error) = connected.scripts.receive_probe(&mut connected.stream, deadline) {
+        return vec![Err(no_reply(error, &connected.address, deadline)); count];
+    }
     let mut results = Vec::with_capacity(count);
     while results.len() < count {
         match receive(&mut connected.stream, is_asking, deadline) {

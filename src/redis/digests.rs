@@ -3,32 +3,53 @@
 //! So a restart or a failover costs no extra round trip, and the user needs no permission to load scripts.
 //!
 //! `EVALSHA` is optional: the minimal ACL and some proxies refuse it, each in its own way. So the first script that is
-//! repeated goes in full once more, with a harmless probe behind it. Digests are used only if that is answered with `NOSCRIPT`.
+//! repeated goes in full once more, and a harmless probe follows its reply. Digests are used once a probe is answered with
+//! `NOSCRIPT`. If a call with a digest fails for any other reason, scripts go in full until the next probe is answered.
 
-use std::fmt;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io, mem};
 
-use redis::{Cmd, ServerError, Value, cmd};
+use redis::{Value, cmd};
 use sha1::{Digest as _, Sha1};
 
+use super::deadline::Deadline;
+use super::error::CallError;
 use super::server_error::is_unknown_command;
+use super::stream::Stream;
 use crate::log;
 use crate::panics::locked;
 
 /// How many scripts get a digest. Further ones are always sent in full.
 const MAX_SCRIPTS: usize = 256;
+/// After this many probes in a row without a clear answer, `EVALSHA` counts as refused. One could be an outage.
+const MAX_PROBES: u32 = 3;
+const PROBE_WAIT: Duration = Duration::from_millis(20);
 
 /// A script's SHA-1 in hexadecimal digits.
 pub(super) type Digest = [u8; 40];
 
 /// A script's position among those that its endpoint knows.
-pub(super) type ScriptNumber = usize;
+type ScriptNumber = usize;
 
-/// How a call names its script.
-pub(super) enum ScriptForm {
-    Text,
-    TextAndProbe,
-    Digest(Digest),
+/// What one connection knows about scripts.
+#[derive(Debug)]
+pub(super) struct SentScripts {
+    shared: Arc<ScriptDigests>,
+    /// Those that it has sent in full.
+    numbers: Vec<ScriptNumber>,
+    /// Whether the call in progress has a digest.
+    has_digest: bool,
+    probe: ProbeState,
+}
+
+#[derive(Debug, PartialEq)]
+enum ProbeState {
+    None,
+    /// It follows the call in progress, if that succeeds.
+    Due,
+    /// Its reply is the next one in the stream.
+    Sent,
 }
 
 /// What the connections of one endpoint know about scripts.
@@ -39,48 +60,108 @@ pub(super) struct ScriptDigests(Mutex<KnownScripts>);
 struct KnownScripts {
     /// Comparing a text is much faster than hashing it again. A script is hashed when its digest is first sent.
     scripts: Vec<(Box<[u8]>, Option<Digest>)>,
-    /// `None` until a probe has been answered.
-    is_supported: Option<bool>,
+    is_supported: bool,
+    failed_probes: u32,
+}
+
+impl SentScripts {
+    pub(super) fn new(shared: &Arc<ScriptDigests>) -> Self {
+        Self { shared: Arc::clone(shared), numbers: Vec::new(), has_digest: false, probe: ProbeState::None }
+    }
+
+    /// The digest to send in place of this script. With `None`, the script must be sent in full.
+    pub(super) fn shorten(&mut self, text: &[u8]) -> Option<Digest> {
+        let mut known = locked(&self.shared.0);
+        (known.failed_probes < MAX_PROBES).then_some(())?;
+        let number = known.number_of(text)?;
+        if !self.numbers.contains(&number) {
+            self.numbers.push(number);
+        } else if known.is_supported {
+            self.has_digest = true;
+            return Some(*known.scripts[number].1.get_or_insert_with(|| digest_of(text)));
+        } else if self.probe == ProbeState::None {
+            self.probe = ProbeState::Due;
+        }
+        None
+    }
+
+    /// Learns from the results of the call in progress.
+    pub(super) fn note_results(&mut self, results: &[Result<Value, CallError>]) {
+        let has_digest = mem::take(&mut self.has_digest);
+        for failure in results.iter().filter(|result| matches!(result, Ok(Value::ServerError(_)) | Err(_))) {
+            // A probe would probably fail in the same way.
+            self.probe = ProbeState::None;
+            if has_digest {
+                self.shared.note_failure(failure.as_ref().ok());
+            }
+        }
+    }
+
+    /// Sends the probe if it is due, and does not wait for the reply. Proxies need the key to choose a server.
+    pub(super) fn send_probe(
+        &mut self,
+        stream: &mut Stream,
+        key: &str,
+        deadline: &Deadline,
+    ) -> io::Result<()> {
+        if self.probe != ProbeState::Due {
+            return Ok(());
+        }
+        self.probe = ProbeState::Sent;
+        // No script has this digest.
+        let probe = cmd("EVALSHA").arg("0".repeat(40)).arg(1).arg(key).get_packed_command();
+        stream.send(&probe, deadline).map_err(|(_, error)| error)
+    }
+
+    /// Whether the stream can take the next call. It has usually received the reply to its probe by then. The call waits
+    /// only a moment for that, so that it is not lost if a proxy closes the connection instead.
+    pub(super) fn is_usable(&mut self, stream: &mut Stream, deadline: &Deadline) -> bool {
+        if self.probe == ProbeState::Sent {
+            let reply = stream.receive(&deadline.share(4).at_most(PROBE_WAIT));
+            if reply.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                return true;
+            }
+            if self.end_probe(reply).is_err() {
+                return false;
+            }
+        }
+        stream.is_idle(deadline)
+    }
+
+    /// Receives the reply to the probe, if that is still to come.
+    pub(super) fn receive_probe(&mut self, stream: &mut Stream, deadline: &Deadline) -> io::Result<()> {
+        if self.probe == ProbeState::Sent { self.end_probe(stream.receive(deadline)) } else { Ok(()) }
+    }
+
+    fn end_probe(&mut self, reply: io::Result<Value>) -> io::Result<()> {
+        self.probe = ProbeState::None;
+        self.shared.note_probe(reply.as_ref().ok());
+        reply.map(drop)
+    }
 }
 
 impl ScriptDigests {
-    /// Chooses the form for a connection that has sent these scripts, and adds this one to them.
-    pub(super) fn choose(&self, text: &[u8], sent: &mut Vec<ScriptNumber>) -> ScriptForm {
-        let mut known = locked(&self.0);
-        if known.is_supported == Some(false) {
-            return ScriptForm::Text;
-        }
-        let Some(number) = known.number_of(text) else { return ScriptForm::Text };
-        if !sent.contains(&number) {
-            sent.push(number);
-            ScriptForm::Text
-        } else if known.is_supported.is_none() {
-            ScriptForm::TextAndProbe
-        } else {
-            ScriptForm::Digest(*known.scripts[number].1.get_or_insert_with(|| digest_of(text)))
-        }
-    }
-
     /// Notes the reply to a probe. Without one, the server may have closed the connection because of it.
-    pub(super) fn note_probe(&self, reply: Option<&Value>) {
-        self.set_supported(matches!(reply, Some(Value::ServerError(error)) if error.code() == "NOSCRIPT"));
-    }
-
-    /// Whether this reply refuses a digest, because the server has lost the script or the user the permission. Nothing has
-    /// run then. The loss of the permission is remembered.
-    pub(super) fn note_refusal(&self, reply: &Value) -> bool {
-        let Value::ServerError(error) = reply else { return false };
-        let is_denied = denies_evalsha(error);
-        if is_denied {
-            self.set_supported(false);
-        }
-        is_denied || error.code() == "NOSCRIPT"
-    }
-
-    fn set_supported(&self, is_supported: bool) {
-        let before = locked(&self.0).is_supported.replace(is_supported);
-        if !is_supported && before != Some(false) {
+    fn note_probe(&self, reply: Option<&Value>) {
+        let mut known = locked(&self.0);
+        known.is_supported = reply.is_some_and(lacks_script);
+        known.failed_probes = match reply {
+            _ if known.is_supported => 0,
+            Some(reply) if denies_evalsha(reply) => MAX_PROBES,
+            _ => known.failed_probes + 1,
+        };
+        if known.failed_probes == MAX_PROBES {
+            drop(known);
             log::debug!("the server does not accept EVALSHA, so scripts are sent in full");
+        }
+    }
+
+    /// Notes the error reply to a call that had a digest, or that no reply came.
+    fn note_failure(&self, reply: Option<&Value>) {
+        match reply {
+            Some(reply) if denies_evalsha(reply) => self.note_probe(Some(reply)),
+            Some(reply) if lacks_script(reply) => {}
+            _ => locked(&self.0).is_supported = false,
         }
     }
 }
@@ -103,18 +184,23 @@ impl fmt::Debug for ScriptDigests {
     }
 }
 
-/// Calls a digest that no script has. Proxies need the key to choose a server.
-pub(super) fn probe(key: &str) -> Cmd {
-    cmd("EVALSHA").arg("0".repeat(40)).arg(1).arg(key).take()
-}
-
 fn digest_of(text: &[u8]) -> Digest {
     let digits: String = Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
     std::array::from_fn(|at| digits.as_bytes()[at])
 }
 
-/// An error within a script has neither of these forms.
-fn denies_evalsha(error: &ServerError) -> bool {
+/// Whether this reply refuses a digest, because the server has lost the script or the user the permission. Nothing has run
+/// then: an error within a script has other forms.
+pub(super) fn refuses_digest(reply: &Value) -> bool {
+    lacks_script(reply) || denies_evalsha(reply)
+}
+
+fn lacks_script(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if error.code() == "NOSCRIPT")
+}
+
+fn denies_evalsha(reply: &Value) -> bool {
+    let Value::ServerError(error) = reply else { return false };
     (error.code() == "NOPERM" || is_unknown_command(error))
         && error.details().is_some_and(|text| text.to_lowercase().contains("evalsha"))
 }

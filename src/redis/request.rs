@@ -6,7 +6,7 @@ use std::ops::Range;
 use redis::{Arg, Cmd};
 
 use super::cluster::slot;
-use super::digests::{Digest, ScriptForm, probe};
+use super::digests::Digest;
 use super::size_limit::LOWEST_LIMIT;
 
 /// Lets a node that is receiving a slot execute the next command.
@@ -15,7 +15,7 @@ const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 /// Commands that are sent together. In a cluster, all their keys are in one slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    key: Box<str>,
+    pub(super) key: Box<str>,
     bytes: Vec<u8>,
     commands: Vec<CommandSpan>,
     is_ordered: bool,
@@ -52,8 +52,6 @@ pub(super) struct PackedPipeline<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     /// Where each pending command begins.
     pub(super) starts: Vec<usize>,
-    /// Whether it ends with the probe for `EVALSHA`.
-    pub(super) has_probe: bool,
 }
 
 impl Request {
@@ -146,25 +144,18 @@ impl ScriptSpan {
 }
 
 impl<'a> Pipeline<'a> {
-    /// `choose` decides the form of each script. With `is_asking`, `ASKING` comes before each command.
+    /// `shorten` may return a digest for a script. With `is_asking`, `ASKING` comes before each command.
     pub(super) fn pack(
         self,
         is_asking: bool,
-        mut choose: impl FnMut(&[u8]) -> ScriptForm,
+        mut shorten: impl FnMut(&[u8]) -> Option<Digest>,
     ) -> PackedPipeline<'a> {
         let Self { request, pending, wait } = self;
-        let (mut digests, mut has_probe) = (vec![None; pending.len()], false);
-        for (position, digest) in pending.iter().zip(&mut digests) {
-            match request.script(*position).map(&mut choose) {
-                Some(ScriptForm::Digest(chosen)) => *digest = Some(chosen),
-                Some(ScriptForm::TextAndProbe) => has_probe = !is_asking,
-                Some(ScriptForm::Text) | None => {}
-            }
-        }
-        let has_additions = is_asking || has_probe || wait.is_some();
+        let digests = Vec::from_iter(pending.iter().map(|position| shorten(request.script(*position)?)));
+        let has_additions = is_asking || wait.is_some();
         if pending.len() == request.len() && !has_additions && digests.iter().all(Option::is_none) {
             let starts = request.commands.iter().map(|command| command.whole.start).collect();
-            return PackedPipeline { bytes: Cow::Borrowed(&request.bytes), starts, has_probe };
+            return PackedPipeline { bytes: Cow::Borrowed(&request.bytes), starts };
         }
         let (mut bytes, mut starts) = (Vec::new(), Vec::new());
         for (position, digest) in pending.iter().zip(digests) {
@@ -175,9 +166,6 @@ impl<'a> Pipeline<'a> {
             request.write_command(*position, digest, &mut bytes);
         }
         wait.iter().for_each(|wait| wait.write_packed_command(&mut bytes));
-        if has_probe {
-            probe(&request.key).write_packed_command(&mut bytes);
-        }
-        PackedPipeline { bytes: bytes.into(), starts, has_probe }
+        PackedPipeline { bytes: bytes.into(), starts }
     }
 }

@@ -431,10 +431,10 @@ fn a_batch_is_one_write_and_the_next_one_uses_the_same_connection() {
         }
     });
     let mut connection = connection(&url);
-    for writes in [2, 3] {
+    for writes in [2, 4] {
         let results = run(&mut connection, 10, LONG);
         assert!(results.iter().all(|result| matches!(result, Ok(()))), "{results:?}");
-        // One for the handshake, and one for each batch.
+        // One for the handshake, one for each batch, and the probe for EVALSHA after the second.
         assert_eq!(connection.writes()[0], writes);
     }
     drop(connection);

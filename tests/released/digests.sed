@@ -1,4 +1,4 @@
-# The tests up to aed8c8dc expect scripts to arrive as EVAL. These edits make them count and forbid EVALSHA as well.
+# The tests up to aed8c8dc expect scripts to arrive as EVAL. These edits make them count, forbid and hold EVALSHA as well.
 
 /fn calls(&mut self, command: &str)/a\
 if command == "eval" {\
@@ -8,3 +8,4 @@ if command == "eval" {\
 }
 
 s/"default", "\([-+]\)eval"/"default", "\1@scripting"/
+s/traffic().held > 1000/traffic().held > 200/

@@ -148,8 +148,8 @@ impl Proxy {
     /// Waits until a command with a script is held.
     #[track_caller]
     pub(crate) fn wait_for_held_script(&self) {
-        // Handshakes are far shorter than any script.
-        wait_until(|| self.traffic().held > 1000);
+        // A handshake and the probe for EVALSHA are shorter than any call on a lease, even with a digest.
+        wait_until(|| self.traffic().held > 200);
     }
 
     /// Forwards commands, which are executed, and holds their replies.

@@ -287,6 +287,7 @@ fn invalid_limits_are_refused_by_producers_and_workers() {
 #[test]
 fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() {
     let (fleet, task, (work, runs)) = (Fleet::new(), per_key(1), super::noting::<u8>());
+    fleet.bench.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     let runner = fleet.start_with(fleet.bench.builder().task("free", work), &task);
     fleet.send(&task, "a1 a2");
     let _running = fleet.starts(["a1"]);

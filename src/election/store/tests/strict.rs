@@ -623,7 +623,7 @@ fn a_renewal_that_is_repeated_after_script_flush_still_needs_its_replicas() {
     let (server, [replica]) = primary_with::<1>();
     let mut a = instance(&server.url(), "a").strict(1);
     let token = a.win_at_once(&server);
-    (0..3).for_each(|_| a.keeps_term(token));
+    (0..4).for_each(|_| a.keeps_term(token));
     server.command(&["SCRIPT", "FLUSH"]);
     a.keeps_term(token);
     assert!(

@@ -60,6 +60,8 @@ const CONTENT: &str = r#"local lines, released = {}, {}
 #[test]
 fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused() {
     let server = Server::start();
+    // The scripts are recognized by their text.
+    server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     COMMANDS
         .split(' ')
         .for_each(|command| set_user(&server, command, &["+@all", "~*", "&*", &format!("-{command}")]));

@@ -85,7 +85,7 @@ fn check_commands(server: &Server, url: &str) {
         assert!(command.len() < 3000, "{} arguments: {:?}", command.len(), &command[..2]);
         if command[0].starts_with("EVAL") {
             script = command[1];
-            scripts.insert(script);
+            scripts.extend((command[0] == "EVAL").then_some(script));
             declared = command[3..][..command[2].parse().expect("a number")].iter().copied().collect();
         } else if client.ends_with(" lua")
             && let Reply::List(keys) = admin.command(&[&["COMMAND", "GETKEYS"], &command[..]].concat())
