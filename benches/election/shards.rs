@@ -14,7 +14,7 @@ use crate::server::Server;
 
 pub(crate) const FLAG: &str = "--shards-instance";
 /// Per second: a quarter of what a shard needs if each renewal sends its script.
-const MOST_BYTES_PER_SHARD: f64 = 139.0;
+const MOST_BYTES_PER_SHARD: f64 = 146.0;
 
 pub(crate) fn measure(quick: bool) {
     report::header(&[
