@@ -200,8 +200,8 @@ impl Inspector {
     /// Moves a queue's [stranded tasks](crate::guide::upgrading#stranded-tasks) to where Go instances and older releases can
     /// see them, and returns how many. No delayed task runs early.
     ///
-    /// It always enqueues stranded delayed tasks that are due, and forwards the outbox. If only Go instances or releases before
-    /// `9215a0f` are running, it also does what [`admit_all`](Self::admit_all) does, gives the main queue's later delayed tasks to
+    /// It always enqueues stranded delayed tasks that are due, and forwards the outbox. If only Go instances or releases without
+    /// limits are running, it also does what [`admit_all`](Self::admit_all) does, gives the main queue's later delayed tasks to
     /// the leader that is left, and without any Rust instance retries the failing tasks at once.
     ///
     /// # Errors

@@ -632,7 +632,6 @@ fn a_renewal_that_is_repeated_after_script_flush_still_needs_its_replicas() {
     );
 
     server.command(&["SCRIPT", "FLUSH"]);
-    // The replica has everything so far, so a WAIT behind the refused digest counts it.
     replica.freeze();
     a.renew(token).expect_err("no replica has the renewal");
 }
