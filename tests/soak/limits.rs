@@ -145,7 +145,13 @@ fn through_graceful_stops_and_planned_failovers_1000_keys_keep_their_order_and_n
             let replica = cluster.node((cluster.master_of(cluster.slot("shop:queue")) + 3) % 9);
             assert_eq!(replica.command(&["CLUSTER", "FAILOVER"]).text(), "OK");
             fleet.stop_oldest();
+            let mut asked_at = std::time::Instant::now();
             eventually(4 * CAP, || {
+                // A primary that was just promoted can ignore the request, which its replica then drops after 5 s.
+                if asked_at.elapsed() > 6 * SECOND {
+                    replica.command(&["CLUSTER", "FAILOVER"]);
+                    asked_at = std::time::Instant::now();
+                }
                 (primary_of_queue(&cluster).port() == replica.port()).then_some(()).ok_or("a replica")
             });
             cluster.wait_until_whole();
