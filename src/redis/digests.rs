@@ -22,8 +22,9 @@ use crate::panics::locked;
 
 /// How many scripts get a digest. Further ones are always sent in full.
 const MAX_SCRIPTS: usize = 256;
-/// After this many probes in a row without a clear answer, `EVALSHA` counts as refused. One could be an outage.
+/// After this many probes in a row without a clear answer, `EVALSHA` counts as refused. A single one may have met an outage.
 const MAX_PROBES: u32 = 3;
+/// How long the next call waits for the reply to a probe before it is sent anyway.
 const PROBE_WAIT: Duration = Duration::from_millis(20);
 
 /// A script's SHA-1 in hexadecimal digits.
@@ -113,8 +114,8 @@ impl SentScripts {
         stream.send(&probe, deadline).map_err(|(_, error)| error)
     }
 
-    /// Whether the stream can take the next call. It has usually received the reply to its probe by then. The call waits
-    /// only a moment for that, so that it is not lost if a proxy closes the connection instead.
+    /// Whether the stream can take the next call. It first waits briefly for the reply to a probe: a proxy may close the
+    /// connection instead of answering, and a call that was already sent would then fail.
     pub(super) fn is_usable(&mut self, stream: &mut Stream, deadline: &Deadline) -> bool {
         if self.probe == ProbeState::Sent {
             let reply = stream.receive(&deadline.share(4).at_most(PROBE_WAIT));
