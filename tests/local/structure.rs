@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use syn::visit::{self, Visit};
-use syn::{Attribute, Item, ItemMod, ItemUse, Meta, UseTree, Visibility};
+use syn::{Attribute, Item, ItemImpl, ItemMod, ItemUse, Meta, Type, UseTree, Visibility};
 
 /// From the lowest to the highest. All other modules are for everybody, and use none of these.
 const LAYERS: [&str; 7] = ["redis", "election", "records", "checks", "jobs", "runner", "cli"];
@@ -45,6 +45,10 @@ struct Modules {
     files: BTreeMap<ModulePath, Vec<Import>>,
     /// The identifiers in each file, and the words in its macro calls.
     names: BTreeMap<ModulePath, BTreeSet<String>>,
+    /// The structs and enums that each file defines.
+    types: BTreeMap<ModulePath, BTreeSet<String>>,
+    /// The types to which each file adds methods.
+    extended: BTreeMap<ModulePath, BTreeSet<String>>,
     /// Which module a name that another one exports again comes from.
     exports: BTreeMap<(ModulePath, String), ModulePath>,
 }
@@ -127,6 +131,20 @@ fn is_for_tests(attributes: &[Attribute]) -> bool {
     })
 }
 
+fn defined_type(item: &Item) -> Option<String> {
+    match item {
+        Item::Struct(item) => Some(item.ident.to_string()),
+        Item::Enum(item) => Some(item.ident.to_string()),
+        _ => None,
+    }
+}
+
+fn extended_type(item: &Item) -> Option<String> {
+    let Item::Impl(ItemImpl { trait_: None, self_ty, .. }) = item else { return None };
+    let Type::Path(name) = &**self_ty else { return None };
+    Some(name.path.segments.last()?.ident.to_string())
+}
+
 impl Modules {
     fn read(root: &Path) -> Self {
         let mut modules = Self::default();
@@ -149,6 +167,8 @@ impl Modules {
         collector.visit_file(&syntax);
         self.names.insert(module.clone(), collector.names);
         self.files.insert(collector.module, collector.imports);
+        self.types.insert(module.clone(), syntax.items.iter().filter_map(defined_type).collect());
+        self.extended.insert(module.clone(), syntax.items.iter().filter_map(extended_type).collect());
         for item in &syntax.items {
             if let Item::Mod(child) = item
                 && child.content.is_none()
@@ -279,6 +299,18 @@ fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
 #[test]
 fn imports_in_the_election_follow_its_layers() {
     check_layers("election", &ELECTION_LAYERS);
+}
+
+/// A lower layer could call such a method without an import that shows it.
+#[test]
+fn no_layer_of_the_election_adds_methods_to_a_type_of_another() {
+    let modules = Modules::of_library();
+    for (module, extended) in &modules.extended {
+        let Some(part) = part_of("election", module).filter(|part| *part != "deprecated") else { continue };
+        let in_layer = modules.types.iter().filter(|(other, _)| part_of("election", other) == Some(part));
+        let own = BTreeSet::from_iter(in_layer.flat_map(|(_, types)| types).cloned());
+        assert!(extended.is_subset(&own), "{module:?} adds methods to {:?}", Vec::from_iter(extended - &own));
+    }
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::answer::Answer;
+use super::answer::{Answer, HeldLease};
 use super::error::{Error, ErrorKind, Operation};
-use super::key::Group;
+use super::key::{Group, InstanceId};
 use crate::clock::Instant;
 use crate::redis::CallError;
 
@@ -97,6 +97,16 @@ impl Leader {
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.id.rsplit_once('/').map(|(name, _)| name)
+    }
+
+    pub(crate) fn new(id: &InstanceId, token: Option<u64>) -> Self {
+        Self { id: id.as_str().to_owned(), token, metadata: id.metadata().map(str::to_owned) }
+    }
+}
+
+impl HeldLease {
+    pub(crate) fn leader(&self) -> Leader {
+        Leader::new(&self.holder, self.token)
     }
 }
 

@@ -285,7 +285,7 @@ struct InFlight {
 }
 
 impl Machine {
-    /// An election that begins with an attempt at once.
+    /// An election that begins with an attempt, within the jitter.
     pub(crate) fn new(id: InstanceId, timing: Timing, now: Moment) -> Self {
         Self {
             id,
@@ -1204,18 +1204,6 @@ impl Machine {
     fn soon_after_release(&self, now: Moment) -> Instant {
         let pause = if now.at < self.contends_from() { SHORT_PAUSE } else { Duration::ZERO };
         now.at + pause + self.timing.jitter.mul_f64(now.dice * now.dice)
-    }
-}
-
-impl Leader {
-    pub(crate) fn new(id: &InstanceId, token: Option<u64>) -> Self {
-        Self { id: id.as_str().to_owned(), token, metadata: id.metadata().map(str::to_owned) }
-    }
-}
-
-impl HeldLease {
-    pub(crate) fn leader(&self) -> Leader {
-        Leader::new(&self.holder, self.token)
     }
 }
 
