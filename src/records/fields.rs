@@ -82,6 +82,13 @@ fields! { of_catalog:
     LOADS: Loads = "loads",
 }
 
+// The roster is a hash of its own, which `membership.lua` writes. It has `NAME`, too.
+fields! { of_roster:
+    SEEN: SystemTime = "seen",
+    STOPPED: bool = "stopped",
+    SHARDS: Vec<String> = "shards",
+}
+
 /// It begins with the number of its run, since older versions overwrite only the run.
 pub(super) type Output = (u64, String);
 /// The start time of the run that the field refers to. The field is ignored once a later run has started.

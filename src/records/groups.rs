@@ -116,11 +116,11 @@ impl GroupKeyList {
             let shards = Vec::from_iter(shards.iter().cloned());
             // If these cannot be read, the group is listed as unreadable.
             let roster = Roster::read(&mut *session, lease).unwrap_or_default();
-            let members =
-                session.read_hashes(&[format!("{{{lease}}}:shards")], &["name"]).unwrap_or_default();
+            let members = session.read_hashes(&[format!("{{{lease}}}:shards")], &[fields::NAME.name.into()]);
+            let has_members = members.is_ok_and(|members| members.iter().any(RawRecord::exists));
             let orphans = orphaned_jobs(&mut *session, lease).unwrap_or_default();
             // While a crontab has instances, they hold all the jobs of their files.
-            let is_removed = |job: &GroupStatus| match members.iter().flatten().any(Option::is_some) {
+            let is_removed = |job: &GroupStatus| match has_members {
                 true => {
                     !has_just_failed(job)
                         && !job.label().rsplit_once('/').is_some_and(|it| orphans.contains(it.1))

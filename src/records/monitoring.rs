@@ -7,7 +7,6 @@ use super::roster::Roster;
 use super::snapshot::GroupStatus;
 use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
-use super::value::Parse;
 use crate::election::store::LeaseStore;
 use crate::election::{Error, Group, ShardInspection};
 
@@ -76,16 +75,15 @@ pub(crate) fn failed_shards(
     shards: &[ShardInspection],
 ) -> Result<Vec<(String, FailedTerms)>, Error> {
     let (mut session, mut failed) = (lend_records(store)?, Vec::new());
+    let names = [fields::STREAK.name.into(), fields::SINCE.name.into(), fields::SCHEDULE.name.into()];
     for shards in shards.chunks(BATCH) {
         let keys = Vec::from_iter(shards.iter().map(|shard| Group::term_of(&shard.key)));
-        let rows =
-            session.read_hashes(&keys, &[&fields::STREAK.name, &fields::SINCE.name, &fields::SCHEDULE.name]);
-        let rows = rows.map_err(|error| Error::reading("list the shards of", group, error))?;
-        for (shard, row) in shards.iter().zip(rows) {
-            if let [Some(streak), since, None] = &row[..] {
-                let leader_since = shard.leader.as_ref().and(since.as_deref()).and_then(SystemTime::parse);
-                let terms = FailedTerms::parse(streak).map(|terms| FailedTerms { leader_since, ..terms });
-                failed.extend(terms.map(|terms| (shard.name.clone(), terms)));
+        let records = session.read_hashes(&keys, &names);
+        let records = records.map_err(|error| Error::reading("list the shards of", group, error))?;
+        for (shard, record) in shards.iter().zip(records) {
+            if let (Some(terms), None) = (record.get(fields::STREAK), record.text(fields::SCHEDULE)) {
+                let leader_since = shard.leader.as_ref().and(record.get(fields::SINCE));
+                failed.push((shard.name.clone(), FailedTerms { leader_since, ..terms }));
             }
         }
     }

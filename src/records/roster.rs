@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use super::store::RecordSession;
-use super::value::Parse;
+use super::fields;
+use super::store::{RawRecord, RecordSession};
 use crate::election::Group;
 use crate::redis::CallError;
 
@@ -18,10 +18,14 @@ pub(crate) struct Roster {
 
 impl Roster {
     pub(super) fn read(session: &mut dyn RecordSession, lease: &str) -> Result<Option<Self>, CallError> {
-        let row = session.read_hashes(&[Group::roster_of(lease)], &["seen", "stopped", "shards"])?.pop();
-        let Some([Some(seen), Some(stopped), Some(shards)]) = row.as_deref() else { return Ok(None) };
-        let shards = shards.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect();
-        Ok(SystemTime::parse(seen).map(|seen| Self { seen, is_stopped: stopped == "1", shards }))
+        let records = session.read_hashes(&[Group::roster_of(lease)], &fields::of_roster())?;
+        Ok(records.first().and_then(Self::parse))
+    }
+
+    fn parse(record: &RawRecord) -> Option<Self> {
+        let mut shards = record.get(fields::SHARDS)?;
+        shards.retain(|name| !name.is_empty());
+        Some(Self { seen: record.get(fields::SEEN)?, is_stopped: record.get(fields::STOPPED)?, shards })
     }
 
     /// Whether it has the job `GROUP/JOB`.

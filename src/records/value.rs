@@ -59,6 +59,12 @@ impl Encode for u64 {
     }
 }
 
+impl Parse for bool {
+    fn parse(text: &str) -> Option<Self> {
+        Some(text == "1")
+    }
+}
+
 impl Parse for String {
     fn parse(text: &str) -> Option<Self> {
         Some(text.to_owned())

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::election::Group;
 use crate::election::store::{MemoryState, MemoryStore};
+use crate::records::fields::{HOLDER, REVISION, TOKEN};
 use crate::redis::CallError;
 
 impl RecordSession for MemoryStore {
@@ -27,7 +28,7 @@ impl RecordSession for MemoryStore {
             let term = state.groups.get(lease).and_then(|keys| keys.term.as_ref());
             let Some(stored) = state.records.0.get_mut(lease) else { return false };
             let is_current = term.is_some_and(|term| term.token == token)
-                && stored.get("revision").map_or("", String::as_str) == revision;
+                && stored.get(&*REVISION.name).map_or("", String::as_str) == revision;
             if is_current {
                 stored.extend(fields.iter().cloned());
             }
@@ -44,8 +45,8 @@ impl RecordSession for MemoryStore {
     ) -> Result<bool, CallError> {
         self.with_state(|state| {
             let record = read(state, lease);
-            let is_latest = record.fields.get("token") == Some(&token.to_string());
-            let holder = record.holder.filter(|it| is_latest && record.fields.get("holder") == Some(it));
+            let is_latest = record.has(TOKEN, Some(token));
+            let holder = record.get(HOLDER).filter(|it| is_latest && record.holder.as_ref() == Some(it));
             let Some((holder, stored)) = holder.zip(state.records.0.get_mut(lease)) else { return false };
             stored.extend([field.clone(), (holder_field.to_owned(), holder)]);
             true
@@ -83,7 +84,7 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
     fields.extend(keys.standbys.fields());
     if let Some(term) = keys.term {
-        fields.extend([("token".into(), term.token.to_string()), ("holder".into(), term.holder.to_string())]);
+        fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
     let time = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).ok();

@@ -11,6 +11,7 @@ use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::clock::Instant;
 use crate::election::model::Group;
 use crate::lua::lua;
+use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
 
 const READ: &str = lua!("records/store/scripts/read_record.lua");
@@ -74,16 +75,13 @@ impl RecordSession for RedisRecords {
         records
     }
 
-    fn read_hashes(
-        &mut self,
-        keys: &[String],
-        fields: &[&str],
-    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+    fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
         let mut request = Request::about(&keys[0]);
         for key in keys {
             request.add(cmd("HMGET").arg(key).arg(fields));
         }
-        self.send(&request).into_iter().map(|reply| self.parse(reply)).collect()
+        let replies = self.send(&request).into_iter();
+        replies.map(|reply| Ok(record_of(fields, self.parse(reply)?))).collect()
     }
 
     fn write(
@@ -111,8 +109,8 @@ impl RecordSession for RedisRecords {
     }
 
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
-        let mut rows = self.read_hashes(&shard_records(lease), &["name", "stopped"])?.into_iter();
-        Ok(rows.find_map(|row| row.first()?.clone().filter(|_| row.last() != Some(&Some("1".to_owned())))))
+        let records = self.read_hashes(&shard_records(lease), &[NAME.name.into(), STOPPED.name.into()])?;
+        Ok(records.iter().filter(|it| it.get(STOPPED) != Some(true)).find_map(|it| it.get(NAME)))
     }
 
     #[cfg(feature = "runner")]
@@ -203,9 +201,9 @@ impl RedisRecords {
         type Bytes = Option<Vec<u8>>;
         let (time, holder, left, values): (Option<u64>, Bytes, i64, Vec<Bytes>) = self.parse(reply)?;
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let fields = names.iter().zip(values).filter_map(|(name, value)| Some((name.clone(), text(value?))));
+        let values = values.into_iter().map(|value| value.map(text)).collect();
         let remaining = u64::try_from(left).ok().map(Duration::from_millis);
-        Ok(RawRecord { time, holder: holder.map(text), remaining, fields: fields.collect() })
+        Ok(RawRecord { time, holder: holder.map(text), remaining, ..record_of(names, values) })
     }
 
     fn call<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
@@ -221,6 +219,12 @@ impl RedisRecords {
     fn parse<T: FromRedisValue>(&self, reply: Reply) -> Result<T, CallError> {
         T::from_redis_value(reply?).map_err(|_| self.connection.unexpected_reply())
     }
+}
+
+/// A record with the fields that have a value.
+fn record_of(names: &[String], values: Vec<Option<String>>) -> RawRecord {
+    let fields = names.iter().zip(values).filter_map(|(name, value)| Some((name.clone(), value?)));
+    RawRecord { fields: fields.collect(), ..RawRecord::default() }
 }
 
 fn script(text: &str, lease: &str) -> Cmd {

@@ -20,12 +20,9 @@ pub(crate) trait RecordSession: Send {
         self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")
     }
 
-    /// Reads these fields of hashes in one slot, in one round trip. Only a monitor needs it, so the embedded store has no rows.
-    fn read_hashes(
-        &mut self,
-        _keys: &[String],
-        _fields: &[&str],
-    ) -> Result<Vec<Vec<Option<String>>>, CallError> {
+    /// Reads these fields of hashes in one slot, in one round trip, without a lease or the time. Only a monitor needs it,
+    /// so the embedded store returns no records.
+    fn read_hashes(&mut self, _keys: &[String], _fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
         Ok(Vec::new())
     }
 
