@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use crate::election::model::name_in;
 use crate::election::{Group, LeaseStore};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
@@ -93,10 +94,8 @@ impl CrontabRecord {
         // The entry of a stopped machine stays for a while.
         let [old, new] = [old, new].map(|side| {
             let ids = side.filter(|it| it.seen_at >= since + DEPLOY).map(|it| &*it.id);
-            Vec::from_iter(BTreeSet::from_iter(
-                ids.map(|id| id.rsplit_once('/').map_or(id, |(name, _)| name)),
-            ))
-            .join(", ")
+            let names = BTreeSet::from_iter(ids.map(|id| name_in(id).unwrap_or(id)));
+            Vec::from_iter(names).join(", ")
         });
         (!old.is_empty() && !new.is_empty())
             .then(|| (since, format!("the crontab on {old} has differed from the one loaded later on {new}")))

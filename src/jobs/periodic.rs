@@ -5,6 +5,7 @@ use std::{fmt, thread};
 
 use super::run_log::RunLog;
 use crate::clock::Instant;
+use crate::election::model::name_in;
 use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
 use crate::log;
 use crate::records::store::RawRecord;
@@ -128,7 +129,7 @@ impl PastRun {
     /// The name that the instance was given: the part of its id before the last slash. Without a name, the id.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.by.rsplit_once('/').map_or(&self.by, |(name, _)| name)
+        name_in(&self.by).unwrap_or(&self.by)
     }
 }
 

@@ -116,7 +116,7 @@ impl GroupKeyList {
             let shards = Vec::from_iter(shards.iter().cloned());
             // If these cannot be read, the group is listed as unreadable.
             let roster = Roster::read(&mut *session, lease).unwrap_or_default();
-            let members = session.read_hashes(&[format!("{{{lease}}}:shards")], &[fields::NAME.name.into()]);
+            let members = session.read_hashes(&[Group::membership_of(lease)], &[fields::NAME.name.into()]);
             let has_members = members.is_ok_and(|members| members.iter().any(RawRecord::exists));
             let orphans = orphaned_jobs(&mut *session, lease).unwrap_or_default();
             // While a crontab has instances, they hold all the jobs of their files.

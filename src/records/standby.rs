@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::store::RawRecord;
+use crate::election::model::name_in;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
 use crate::metrics::{MetricsText, escaped};
 
@@ -57,7 +58,7 @@ impl Standby {
     /// The name that the instance was given: the part of its id before the last slash.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.id.rsplit_once('/').map(|(name, _)| name)
+        name_in(&self.id)
     }
 }
 

@@ -12,6 +12,8 @@ use super::error::Error;
 use super::kind::GroupKind;
 use super::names::warn_if_odd;
 
+pub(crate) const LEASE_PREFIX: &str = "taskrunner:leader:";
+
 /// A group's name, and the two keys of its lease.
 ///
 /// The term key has the lease key in braces, so both hash to the same cluster slot.
@@ -100,6 +102,11 @@ impl Group {
         format!("{{{lease}}}:shard:{}", digest(""))
     }
 
+    /// The key of the record of the instances that share a group's shards.
+    pub(crate) fn membership_of(lease: &str) -> String {
+        format!("{{{lease}}}:shards")
+    }
+
     /// The key of what remains known of a sharded group after its last member.
     pub(crate) fn roster_of(lease: &str) -> String {
         format!("{{{lease}}}:roster")
@@ -109,15 +116,10 @@ impl Group {
         self.kind == GroupKind::Shards
     }
 
-    /// The key of the record of the instances that share this group's shards.
-    pub(crate) fn membership(&self) -> String {
-        format!("{{{}}}:shards", self.lease)
-    }
-
     /// A group without a lease, whose notification channel announces changes of the membership record. The hash tag
     /// keeps a listener on the cluster node that has the shards.
     pub(crate) fn membership_changes(&self) -> Self {
-        Self { lease: format!("taskrunner:leader:{}", self.membership()).into(), ..self.clone() }
+        Self { lease: format!("{LEASE_PREFIX}{}", Self::membership_of(&self.lease)).into(), ..self.clone() }
     }
 
     /// The key of the lease. Its value is the id of the instance that holds it.
@@ -137,7 +139,7 @@ impl Group {
 }
 
 fn lease_key(group: &str) -> String {
-    format!("taskrunner:leader:{}", digest(group))
+    format!("{LEASE_PREFIX}{}", digest(group))
 }
 
 /// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding.
@@ -180,6 +182,11 @@ impl InstanceId {
     pub(crate) fn as_str(&self) -> &str {
         &self.id
     }
+}
+
+/// The name that an instance was given: the part of its id before the last slash.
+pub(crate) fn name_in(id: &str) -> Option<&str> {
+    id.rsplit_once('/').map(|(name, _)| name)
 }
 
 impl PartialEq for InstanceId {

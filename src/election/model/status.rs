@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::answer::{Answer, HeldLease};
 use super::error::{Error, ErrorKind, Operation};
-use super::key::{Group, InstanceId};
+use super::key::{Group, InstanceId, name_in};
 use crate::clock::Instant;
 use crate::redis::CallError;
 
@@ -96,7 +96,7 @@ impl Leader {
     /// The name that the instance was given: the part of its id before the last slash.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.id.rsplit_once('/').map(|(name, _)| name)
+        name_in(&self.id)
     }
 
     pub(crate) fn new(id: &InstanceId, token: Option<u64>) -> Self {

@@ -9,7 +9,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::clock::Instant;
-use crate::election::model::Group;
+use crate::election::model::{Group, LEASE_PREFIX};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
@@ -20,7 +20,6 @@ const WRITE_AS_HOLDER: &str = lua!("records/store/scripts/write_as_holder.lua");
 #[cfg(feature = "runner")]
 const FORGET: &str = lua!("records/store/scripts/forget.lua");
 
-const LEASE_PREFIX: &str = "taskrunner:leader:";
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// How many groups are read in one round trip.
 const BATCH: usize = 100;
@@ -235,7 +234,7 @@ fn script(text: &str, lease: &str) -> Cmd {
 
 /// A group's membership record and its roster.
 fn shard_records(lease: &str) -> [String; 2] {
-    [format!("{{{lease}}}:shards"), Group::roster_of(lease)]
+    [Group::membership_of(lease), Group::roster_of(lease)]
 }
 
 /// The lease keys of the group and the shard, if this is a shard's term key.

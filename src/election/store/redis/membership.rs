@@ -20,7 +20,7 @@ impl MembershipSession for RedisMembership {
         request: &MembershipRequest,
         until: Instant,
     ) -> Result<MembershipReply, CallError> {
-        let key = group.membership();
+        let key = Group::membership_of(group.lease());
         let mut command = redis::cmd("EVAL");
         let roster = request.entry.as_ref().map(|_| Group::roster_of(group.lease()));
         command.arg(SCRIPT).arg(1 + roster.iter().len()).arg(&key).arg(roster).arg(request.known.join(" "));
