@@ -79,20 +79,22 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
 pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Result<ScriptReply, CallError>> {
     match reply {
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
-        Err(error) => Some(Err(explain_wrong_type(operation, error))),
+        Err(error) => {
+            let (lease, term) = (operation.group.lease(), operation.group.term());
+            let advice = format!(
+                "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
+            );
+            Some(Err(explain_wrong_type(error, advice)))
+        }
     }
 }
 
-/// If a key has the wrong type, says which one must be deleted.
-fn explain_wrong_type(operation: &LeaseOperation, error: CallError) -> CallError {
+/// If a key has the wrong type, puts the advice before the error.
+pub(super) fn explain_wrong_type(error: CallError, advice: String) -> CallError {
     if !error.to_string().contains("WRONGTYPE") {
         return error;
     }
-    let (lease, term) = (operation.group.lease(), operation.group.term());
-    let message = format!(
-        "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
-    );
-    CallError::new(error.outcome(), error.class(), message).with_source(error)
+    CallError::new(error.outcome(), error.class(), advice).with_source(error)
 }
 
 /// Parses the reply to a script call. `None` if the script never replies that.

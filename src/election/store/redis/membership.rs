@@ -2,6 +2,7 @@
 
 use redis::Value;
 
+use super::codec::explain_wrong_type;
 use crate::clock::Instant;
 use crate::election::model::Group;
 use crate::election::store::membership::{
@@ -32,7 +33,8 @@ impl MembershipSession for RedisMembership {
             }
         }
         let mut replies = self.0.call(&Request::one(&key, &command), &Deadline::new(until, &self.0.waker()));
-        let reply = replies.pop().transpose().map_err(|error| explain_wrong_type(&key, error))?;
+        let explain = |error| explain_wrong_type(error, format!("the key {key} must be a hash; delete it"));
+        let reply = replies.pop().transpose().map_err(explain)?;
         reply.as_ref().and_then(parse_reply).ok_or_else(|| {
             self.0.disconnect();
             self.0.unexpected_reply()
@@ -42,14 +44,6 @@ impl MembershipSession for RedisMembership {
     fn lookups(&self) -> Lookups {
         self.0.lookups()
     }
-}
-
-fn explain_wrong_type(key: &str, error: CallError) -> CallError {
-    if !error.to_string().contains("WRONGTYPE") {
-        return error;
-    }
-    CallError::new(error.outcome(), error.class(), format!("the key {key} must be a hash; delete it"))
-        .with_source(error)
 }
 
 fn parse_reply(reply: &Value) -> Option<MembershipReply> {
