@@ -2,8 +2,6 @@
 //!
 //! This folder reaches a store only through its record session, and takes no part in an election.
 
-// Only `cli` exports these types.
-#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 pub(crate) mod crontab;
 mod entries;
 pub(crate) mod fields;

@@ -1,10 +1,15 @@
 //! The entries of a crontab's record: its machines, and the catalog of its jobs' names.
 
+// Only `cli` exports and writes them. The others parse whole entries, and use some of their fields.
+#![cfg_attr(not(feature = "cli"), allow(unreachable_pub, dead_code))]
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::value::{Encode, Parse, words};
+#[cfg(feature = "cli")]
+use super::value::Encode;
+use super::value::{Parse, words};
 
-#[cfg(feature = "runner")]
+#[cfg(feature = "cli")]
 const MAX_LOADS: usize = 1000;
 
 /// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
@@ -89,7 +94,7 @@ impl Loads {
         self.0.iter().any(|(it, name)| it == file && self.last_file(name) != Some(file))
     }
 
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "a monitor only reads"))]
+    #[cfg(feature = "cli")]
     pub fn add(&mut self, name: &str, file: &str) {
         let load = (file.to_owned(), name.to_owned());
         self.0.retain(|it| *it != load);
@@ -104,6 +109,7 @@ impl Parse for Loads {
     }
 }
 
+#[cfg(feature = "cli")]
 impl Encode for Loads {
     fn encode(&self) -> String {
         self.0.encode()
@@ -132,6 +138,7 @@ impl Parse for Edition {
     }
 }
 
+#[cfg(feature = "cli")]
 impl Encode for Edition {
     fn encode(&self) -> String {
         // Without that time, it must stay as an older release wrote it.
@@ -148,6 +155,7 @@ impl Parse for CrontabMachine {
     }
 }
 
+#[cfg(feature = "cli")]
 impl Encode for CrontabMachine {
     fn encode(&self) -> String {
         let Self { id, file, loaded_at, seen_at, state } = self;
@@ -163,6 +171,7 @@ impl Parse for MachineFailure {
     }
 }
 
+#[cfg(feature = "cli")]
 impl Encode for MachineFailure {
     fn encode(&self) -> String {
         format!("{} {} {}\t{}", self.since.encode(), self.job, self.machine, self.error)
@@ -178,6 +187,7 @@ impl Parse for CatalogEntry {
     }
 }
 
+#[cfg(feature = "cli")]
 impl Encode for CatalogEntry {
     fn encode(&self) -> String {
         let millis = |time: SystemTime| Some(time.duration_since(UNIX_EPOCH).ok()?.as_millis().to_string());
