@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use redis::cmd;
 
+use super::connection::BoundedConnection;
 use super::connection::pool::{Borrower, ConnectionPool};
-use super::connection::{BoundedConnection, USAGE};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use super::settle::trim::Trimmer;
@@ -50,7 +50,7 @@ pub(crate) struct ServerConnections {
 
 impl ServerConnections {
     pub(crate) fn new(redis: RedisStore) -> Self {
-        Self { pool: Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE)), redis }
+        Self { pool: Arc::new(ConnectionPool::new(redis.endpoint())), redis }
     }
 
     pub(crate) fn queue(&self, group: &str, queue: &Queue) -> Result<QueueStore, Error> {
@@ -67,7 +67,7 @@ impl QueueStore {
         if keys.is_cluster {
             keys.check_slots()?;
         }
-        let pool = Arc::new(ConnectionPool::new(redis.endpoint(), &USAGE));
+        let pool = Arc::new(ConnectionPool::new(redis.endpoint()));
         Ok(Self {
             redis,
             keys,
@@ -180,7 +180,7 @@ impl QueueStore {
             name: Arc::clone(&self.name),
             ids: Mutex::default(),
             trimmer: Trimmer::default(),
-            pool: Arc::new(ConnectionPool::new(self.redis.endpoint(), &USAGE)),
+            pool: Arc::new(ConnectionPool::new(self.redis.endpoint())),
         }
     }
 }

@@ -209,20 +209,10 @@ impl BoundedConnection {
         key: &str,
         commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
     ) -> Vec<Reply> {
-        self.send_all_within(self.call_limit, key, commands)
-    }
-
-    /// Like [`send_all`](Self::send_all), with another time limit.
-    pub(in crate::runner::store) fn send_all_within(
-        &mut self,
-        limit: Duration,
-        key: &str,
-        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
-    ) -> Vec<Reply> {
         let mut request = Request::about(key);
         commands.into_iter().for_each(|command| request.add(command.borrow()));
         let stop = Arc::clone(&self.stop);
-        self.call(&stop, limit, &request)
+        self.call(&stop, self.call_limit, &request)
     }
 
     /// Sends a request, and does something else while the server works. The call limit does not count that time.
@@ -248,11 +238,11 @@ impl BoundedConnection {
     /// turns the replies into one for each write, where a nil means that nothing was written.
     pub(in crate::runner::store) fn send_durably(
         &mut self,
-        limit: Duration,
         request: &Request,
         replicas: u32,
         split: impl FnOnce(Vec<Reply>) -> Vec<Reply>,
     ) -> Vec<Reply> {
+        let limit = self.call_limit;
         let mut confirmed = None;
         let mut replies =
             split(self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {

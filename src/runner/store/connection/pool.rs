@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use super::USAGE;
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::redis::{CallError, Connection, Endpoint, ServerChanges, Usage};
+use crate::redis::{CallError, Connection, Endpoint, ServerChanges};
 use crate::runner::threads::StopSignal;
 
 /// How often a waiting caller checks its stop signal.
@@ -26,7 +27,6 @@ pub(crate) enum Borrower {
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
     endpoint: Endpoint,
-    usage: &'static Usage,
     state: Mutex<Connections>,
     pub(crate) changes: Arc<ServerChanges>,
 }
@@ -52,18 +52,13 @@ pub(crate) struct Loan<'a> {
 struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
 
 impl ConnectionPool {
-    pub(crate) fn new(endpoint: &Endpoint, usage: &'static Usage) -> Self {
-        Self {
-            endpoint: endpoint.clone(),
-            usage,
-            state: Mutex::default(),
-            changes: ServerChanges::new(endpoint),
-        }
+    pub(crate) fn new(endpoint: &Endpoint) -> Self {
+        Self { endpoint: endpoint.clone(), state: Mutex::default(), changes: ServerChanges::new(endpoint) }
     }
 
     /// An empty pool that counts the server's changes together with this one.
     pub(crate) fn sibling(&self) -> Self {
-        Self { changes: Arc::clone(&self.changes), ..Self::new(&self.endpoint, self.usage) }
+        Self { changes: Arc::clone(&self.changes), ..Self::new(&self.endpoint) }
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -117,10 +112,9 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Connection, CallError> {
-        let mut connection =
-            idle.map_or_else(|| self.endpoint.connection(self.usage), Ok).map_err(|error| {
-                CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
-            })?;
+        let mut connection = idle.map_or_else(|| self.endpoint.connection(&USAGE), Ok).map_err(|error| {
+            CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
+        })?;
         connection.guard.changes.get_or_insert_with(|| Arc::clone(&self.changes));
         if is_additional && !connection.is_open() {
             let deadline = stop.deadline(end.saturating_duration_since(Instant::now()), &connection.waker());

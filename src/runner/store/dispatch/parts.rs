@@ -143,7 +143,7 @@ impl<'a> PartSender<'a> {
         };
         match self.replicas {
             0 => split(self.connection.send_and(&request, || self.meanwhile.iter_mut().for_each(|it| it()))),
-            replicas => self.connection.send_durably(self.connection.call_limit(), &request, replicas, split),
+            replicas => self.connection.send_durably(&request, replicas, split),
         }
     }
 }

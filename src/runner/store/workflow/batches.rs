@@ -48,12 +48,12 @@ impl QueueStore {
         others.retain(|name| *name != *self.name);
         let mut eval = self.eval_ending(CHANGE_BATCH, &[]);
         eval.arg(action).arg(id).arg(value).arg(self.keys.cancel_channel()).arg(&others);
-        let (key, limit) = (&self.keys.stream, connection.call_limit());
+        let key = &self.keys.stream;
         let reply = match replicas {
             0 => connection.send(key, &eval),
-            _ => connection
-                .send_durably(limit, &Request::one(key, &eval), replicas, |replies| replies)
-                .swap_remove(0),
+            _ => {
+                connection.send_durably(&Request::one(key, &eval), replicas, |replies| replies).swap_remove(0)
+            }
         };
         let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
         if text(&reply) == Some("cancelled") {
