@@ -118,6 +118,19 @@ pub(super) fn pairs(value: Value) -> Option<Vec<(Value, Value)>> {
     }
 }
 
+/// The fields and values of a hash. Pairs that are not text are left out.
+pub(super) fn text_pairs(hash: Value) -> Option<Vec<(String, String)>> {
+    let owned = |(field, value): &(Value, Value)| Some((text(field)?.to_owned(), text(value)?.to_owned()));
+    Some(pairs(hash)?.iter().filter_map(owned).collect())
+}
+
+/// The replies to TIME and HGETALL: the server's time in Unix ms, and the hash's [`text_pairs`].
+pub(super) fn time_and_hash(replies: Vec<Value>) -> Option<(u64, Vec<(String, String)>)> {
+    let [Value::Array(time), hash] = <[Value; 2]>::try_from(replies).ok()? else { return None };
+    let now_ms = unsigned(time.first()?)? * 1000 + unsigned(time.get(1)?)? / 1000;
+    Some((now_ms, text_pairs(hash)?))
+}
+
 /// The two numbers of an entry's id.
 pub(super) fn parse_id(id: &str) -> Option<(u64, u64)> {
     let (ms, number) = id.split_once('-')?;

@@ -11,7 +11,7 @@ use crate::runner::error::Error;
 use crate::runner::model::millis;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
-use crate::runner::store::reply::{malformed, pairs, text, unsigned};
+use crate::runner::store::reply::{malformed, time_and_hash};
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
 const RECORD_INSTANCE: Script = script!("registry/record_instance");
@@ -80,20 +80,8 @@ pub(crate) fn instances_commands(keys: &QueueKeys) -> Vec<Cmd> {
 }
 
 pub(crate) fn parse_instances(replies: Vec<Value>) -> Option<Vec<InstanceRecord>> {
-    let [time, records] = <[Value; 2]>::try_from(replies).ok()?;
-    let now_ms = parse_time(&time)?;
-    Some(
-        pairs(records)?
-            .iter()
-            .filter_map(|(id, record)| parse_record(text(id)?, text(record)?, now_ms))
-            .collect(),
-    )
-}
-
-/// Reads the reply to TIME, in ms.
-pub(crate) fn parse_time(time: &Value) -> Option<u64> {
-    let Value::Array(parts) = time else { return None };
-    Some(unsigned(parts.first()?)? * 1000 + unsigned(parts.get(1)?)? / 1000)
+    let (now_ms, records) = time_and_hash(replies)?;
+    Some(records.iter().filter_map(|(id, record)| parse_record(id, record, now_ms)).collect())
 }
 
 /// Reads `<unix ms> <workers> <host>[<tab><stream>]...[<tab>stalled=<seconds>]`, unless it is outdated.

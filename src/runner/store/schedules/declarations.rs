@@ -20,7 +20,7 @@ use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::{DeclaredSchedule, millis};
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
-use crate::runner::store::reply::{pairs, text};
+use crate::runner::store::reply::{text, text_pairs};
 use crate::runner::store::{BoundedConnection, FencedStore, QueueStore, Script, script};
 
 const DECLARE_SCHEDULES: Script = script!("schedules/declare");
@@ -79,9 +79,9 @@ impl QueueStore {
     /// their node is down, so an error only makes them unknown. Renewing the record reports it.
     fn remote_records(&self, connection: &mut BoundedConnection) -> Option<String> {
         let key = self.keys.is_cluster.then_some(&self.keys.instances)?;
-        let records = pairs(connection.send(key, cmd("HGETALL").arg(key)).ok()?)?;
-        let records = records.iter().filter_map(|(id, record)| Some([text(id)?, text(record)?]));
-        Some(json!(records.flatten().collect::<Vec<_>>()).to_string())
+        let records = text_pairs(connection.send(key, cmd("HGETALL").arg(key)).ok()?)?;
+        let records = Vec::from_iter(records.iter().flat_map(|(id, record)| [id, record]));
+        Some(json!(records).to_string())
     }
 
     /// Runs the script. It needs no fence, since the result does not depend on who leads.

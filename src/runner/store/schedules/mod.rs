@@ -17,7 +17,7 @@ use std::time::Duration;
 use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
-use super::reply::{int, malformed, pairs, text};
+use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 use crate::redis::{CallError, Outcome};
@@ -63,7 +63,7 @@ impl QueueStore {
         let mut read = || {
             let fields = match names {
                 Some(names) => self.read_fields(connection, names, &FIELDS)?,
-                None => texts_of(connection.send(key, cmd("HGETALL").arg(key))?)?,
+                None => text_pairs(connection.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?,
             };
             Ok(parse_schedules(fields))
         };
@@ -86,7 +86,7 @@ impl QueueStore {
                 }
                 reply => reply.map_err(failed)?,
             };
-            fields.extend(texts_of(step).map_err(failed)?);
+            fields.extend(text_pairs(step).ok_or_else(|| failed(malformed()))?);
             if cursor == "0" {
                 return Ok(parse_schedules(fields));
             }
@@ -242,10 +242,4 @@ fn parse_schedules(fields: Vec<(String, String)>) -> Vec<StoredSchedule> {
         })
     });
     schedules.collect()
-}
-
-/// The fields and values of a hash. What is not text there belongs to no schedule.
-fn texts_of(hash: Value) -> Result<Vec<(String, String)>, CallError> {
-    let texts = |(field, value): &(Value, Value)| Some((text(field)?.to_owned(), text(value)?.to_owned()));
-    Ok(pairs(hash).ok_or_else(malformed)?.iter().filter_map(texts).collect())
 }

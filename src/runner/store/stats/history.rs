@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use redis::{Value, cmd};
+use redis::cmd;
 
 use super::backlog_arguments;
 use super::streaks::{from_unix_seconds, parse_streaks};
@@ -24,8 +24,8 @@ use crate::runner::model::{
     HistoryPoint, HistorySpan, LongRun, OutcomeReport, QueueHistory, RunReport, Streak, TaskHistory,
     TaskInfo, TaskState, TaskStreaks, from_unix_ms,
 };
-use crate::runner::store::registry::instances::{INSTANCE_LASTS, parse_time};
-use crate::runner::store::reply::{malformed, pairs, text};
+use crate::runner::store::registry::instances::INSTANCE_LASTS;
+use crate::runner::store::reply::{malformed, time_and_hash};
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 
 const RECORD_RUNS: Script = script!("stats/record_runs");
@@ -44,7 +44,6 @@ pub(crate) struct EndedRuns {
 }
 
 /// The fields of a history.
-#[derive(Default)]
 pub(in crate::runner::store) struct StoredHistory {
     now_ms: u64,
     fields: HashMap<String, String>,
@@ -84,9 +83,10 @@ impl QueueStore {
     ) -> Result<StoredHistory, Error> {
         let key = self.keys.history();
         let replies = connection.send_all(&key, [cmd("TIME"), cmd("HGETALL").arg(&key).take()]);
-        Result::from_iter(replies)
-            .and_then(|replies| StoredHistory::parse(replies).ok_or_else(malformed))
-            .map_err(|error| Error::call(format!("read the history in {key:?}"), error))
+        let (now_ms, fields) = Result::from_iter(replies)
+            .and_then(|replies| time_and_hash(replies).ok_or_else(malformed))
+            .map_err(|error| Error::call(format!("read the history in {key:?}"), error))?;
+        Ok(StoredHistory { now_ms, fields: HashMap::from_iter(fields) })
     }
 
     /// Says when the running ones among these tasks began, unless the user may not read that.
@@ -130,17 +130,6 @@ impl FencedStore<'_> {
 }
 
 impl StoredHistory {
-    /// Reads the server's time and the hash.
-    fn parse(replies: Vec<Value>) -> Option<Self> {
-        let [time, hash] = <[Value; 2]>::try_from(replies).ok()?;
-        let owned =
-            |(field, value): (Value, Value)| Some((text(&field)?.to_owned(), text(&value)?.to_owned()));
-        Some(Self {
-            now_ms: parse_time(&time)?,
-            fields: pairs(hash)?.into_iter().filter_map(owned).collect(),
-        })
-    }
-
     pub(in crate::runner::store) fn over(&self, span: HistorySpan) -> QueueHistory {
         let (ring, step, length) = match span {
             HistorySpan::Hour => ("hour", 60, 60),
