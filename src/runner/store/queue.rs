@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redis::cmd;
+use redis::{Value, cmd};
 
 use super::connection::BoundedConnection;
 use super::connection::pool::{Borrower, ConnectionPool};
@@ -183,4 +183,9 @@ impl QueueStore {
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint())),
         }
     }
+}
+
+pub(super) fn key_exists(connection: &mut BoundedConnection, key: &str) -> Result<bool, Error> {
+    let reply = connection.send(key, cmd("EXISTS").arg(key));
+    Ok(reply.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
 }

@@ -1,8 +1,9 @@
 //! Pausing a queue for its group.
 
-use redis::{Value, cmd};
+use redis::Value;
 
 use crate::runner::error::Error;
+use crate::runner::store::queue::key_exists;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const PAUSE: Script = script!("fetch/pause");
@@ -21,8 +22,6 @@ impl QueueStore {
     }
 
     pub(crate) fn is_queue_paused(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let key = self.keys.paused();
-        let reply = connection.send(&key, cmd("EXISTS").arg(&key));
-        Ok(reply.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
+        key_exists(connection, &self.keys.paused())
     }
 }

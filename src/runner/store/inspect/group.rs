@@ -3,8 +3,6 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use redis::{Value, cmd};
-
 use super::queue::InspectedQueue;
 use crate::election::Leader;
 use crate::log;
@@ -12,6 +10,7 @@ use crate::runner::diagnosis::QueueSnapshot;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
+use crate::runner::store::queue::key_exists;
 use crate::runner::store::registry::Registry;
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::{BoundedConnection, QueueStore};
@@ -36,8 +35,7 @@ impl QueueStore {
             &paused,
             &retries,
         ] {
-            let reply = connection.send(key, cmd("EXISTS").arg(key));
-            if reply.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1) {
+            if key_exists(connection, key)? {
                 return Ok(true);
             }
         }

@@ -5,11 +5,12 @@ pub(super) mod now;
 
 use std::time::Duration;
 
-use redis::{Value, cmd};
+use redis::Value;
 
 use self::cluster::extend_locks;
 use super::keys::unique_lock;
 use super::pack::Packer;
+use super::queue::key_exists;
 use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
@@ -72,9 +73,7 @@ pub(crate) fn retries_per_call<'a>(entries: impl Iterator<Item = &'a Entry>) -> 
 impl QueueStore {
     /// Whether any failed task waits for its next attempt.
     pub(crate) fn has_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let key = self.keys.retries();
-        let exists = connection.send(&key, cmd("EXISTS").arg(&key));
-        Ok(exists.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
+        key_exists(connection, &self.keys.retries())
     }
 
     /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that had been
