@@ -6,7 +6,7 @@ use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::reply::{lossy, malformed, text};
+use crate::runner::store::reply::{lossy, text};
 use crate::runner::store::settle::cancel::scan_for;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -85,10 +85,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         id: &str,
     ) -> Result<Option<BatchInfo>, Error> {
-        self.read_record(connection, RecordName::Batch(id))
-            .and_then(|json| {
-                json.map(|json| BatchInfo::parse(json.as_bytes()).ok_or_else(malformed)).transpose()
-            })
+        self.read_record(connection, RecordName::Batch(id), |json| BatchInfo::parse(json.as_bytes()))
             .map_err(|error| Error::call(format!("read batch {id}"), error))
     }
 }

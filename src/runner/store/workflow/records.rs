@@ -78,14 +78,15 @@ impl QueueStore {
         Ok(ids.map_err(|error| Error::call(action(), error))?.len() == PRUNED_AT_ONCE)
     }
 
-    pub(super) fn read_record(
+    pub(super) fn read_record<T>(
         &self,
         connection: &mut BoundedConnection,
         name: RecordName<'_>,
-    ) -> Result<Option<String>, CallError> {
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, CallError> {
         let reply =
             connection.send(&self.keys.stream, self.keys.eval_records(READ, None).arg(name.to_string()))?;
-        Ok(bytes(reply).as_deref().map(lossy))
+        bytes(reply).map(|record| parse(&lossy(&record)).ok_or_else(malformed)).transpose()
     }
 
     pub(crate) fn read_result(
@@ -93,12 +94,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         id: &str,
     ) -> Result<Option<Completion<String>>, Error> {
-        self.read_record(connection, RecordName::Result(id))
-            .and_then(|record| {
-                record.map(|record| Completion::parse(&record).ok_or_else(malformed)).transpose()
-            })
-            .map_err(|error| {
-                Error::call(format!("read the result of task {id:?} in queue {:?}", self.name), error)
-            })
+        self.read_record(connection, RecordName::Result(id), Completion::parse).map_err(|error| {
+            Error::call(format!("read the result of task {id:?} in queue {:?}", self.name), error)
+        })
     }
 }
