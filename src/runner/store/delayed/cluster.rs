@@ -12,7 +12,6 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::dispatch::ADD_MOVED;
-use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
@@ -84,7 +83,7 @@ impl FencedStore<'_> {
                 Some(_) if is_unanswered => MoveResult::Refused,
                 Some((lock, lasts)) => {
                     let limit = self.unfenced_limit(connection)?;
-                    match self.lock_request(lock, *lasts).take(connection, limit) {
+                    match self.store.lock_request(lock, *lasts).take(connection, limit) {
                         // If it was not free, it is from an earlier attempt, which may not have added the task.
                         Ok(Some(taken)) => {
                             report.taken.extend(taken.was_free.then_some(lock));
@@ -117,13 +116,8 @@ impl FencedStore<'_> {
             if limit.is_zero() {
                 return;
             }
-            self.lock_request(lock, Duration::ZERO).release(connection, limit).ok();
+            self.store.lock_request(lock, Duration::ZERO).release(connection, limit).ok();
         }
-    }
-
-    pub(crate) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
-        let keys = self.keys().lock_keys(&lock.name, lock.scope());
-        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
     }
 
     /// Adds the entries whose result is `Moved`, on a cluster. Changes it to `Refused` for those that the server

@@ -66,6 +66,12 @@ impl LockRequest<'_> {
 }
 
 impl QueueStore {
+    /// The request for the lock of a task that Redis already has, which even a full server grants.
+    pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
+        let keys = self.keys.lock_keys(&lock.name, lock.scope());
+        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
+    }
+
     /// How many locks one call of [`Self::release_locks`] can release.
     pub(crate) fn locks_per_call(&self) -> usize {
         if self.keys.is_cluster { 1 } else { MAX_LOCKS }

@@ -176,7 +176,7 @@ impl FencedStore<'_> {
             let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
             let lock = UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest);
             task.unique_lock_value = lock.value.clone().into();
-            let request = self.lock_request(&lock, lasts);
+            let request = self.store.lock_request(&lock, lasts);
             if keys.is_cluster {
                 let limit = self.unfenced_limit(connection)?;
                 match request.take(connection, limit).map_err(|error| Error::call(action(), error))? {

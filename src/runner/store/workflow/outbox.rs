@@ -18,7 +18,6 @@ use crate::runner::model::{UniqueLock, millis, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::connection::on_one_server;
 use crate::runner::store::keys::unique_lock;
-use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{decode, list, malformed};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -272,12 +271,11 @@ impl QueueStore {
         source: &Self,
         messages: &[OutboxMessage],
     ) -> Result<bool, CallError> {
-        let (keys, limit) = (&self.keys, connection.call_limit());
+        let limit = connection.call_limit();
         let Some((lock, lasts)) = &messages[0].lock else {
             return self.deliver(connection, source, messages, "").map(|_| true);
         };
-        let keys = keys.lock_keys(&lock.name, lock.scope());
-        let request = LockRequest { keys, value: &lock.value, lasts: *lasts, ignores_maxmemory: true };
+        let request = self.lock_request(lock, *lasts);
         let mut taken = request.take(connection, limit)?;
         if taken.is_none() && !messages[0].batch.is_empty() {
             // Its batch may replace a cancelled one, whose tasks are still being ended.
