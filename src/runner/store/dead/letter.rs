@@ -1,10 +1,11 @@
 //! What the fields of a dead letter say about its task.
 
 use std::borrow::Cow;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::runner::model::{
     CauseKey, DeadLetter, DelayedMessage, Entry, Field, Retried, TaskMessage, UniqueLock, error_pattern,
+    from_unix_ms,
 };
 use crate::runner::store::QueueKeys;
 use crate::runner::store::reply::lossy;
@@ -135,7 +136,7 @@ impl DeadLetter {
         let added = |name| added(entry, name).map(lossy);
         Self {
             id: entry.id.to_string(),
-            failed_at: died_at(entry).and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
+            failed_at: died_at(entry).and_then(from_unix_ms),
             task_id: added("id"),
             task: task_name(entry),
             attempts: added("attempts").and_then(|attempts| attempts.parse().ok()),

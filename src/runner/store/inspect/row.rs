@@ -124,7 +124,7 @@ impl InspectedQueue {
         let host = || Some(consumer.strip_prefix(&keys.group)?.strip_prefix('_')?.rsplit_once('_')?.0);
         let added_ms = entry.id.split('-').next().and_then(|ms| ms.parse().ok());
         TaskInfo {
-            since: added_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
+            since: added_ms.and_then(from_unix_ms),
             host: (state == TaskState::Running).then(|| host().unwrap_or(consumer).to_owned()),
             ..self.describe(entry, state)
         }

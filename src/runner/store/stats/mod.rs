@@ -6,7 +6,7 @@ mod streaks;
 pub(super) mod timings;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
@@ -19,7 +19,7 @@ use super::{BoundedConnection, QueueKeys, QueueStore, Script, coalesce, script};
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, due_time, predicted_wait};
+use crate::runner::model::{Stats, TaskTiming, due_time, from_unix_ms, predicted_wait};
 
 const LAST_DEAD_LETTER: Script = script!("stats/last_dead_letter");
 const PAUSED_SINCE: Script = script!("stats/paused_since");
@@ -155,7 +155,7 @@ fn parse(
         <[Vec<Value>; 6]>::try_from(replies).ok()?;
     let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
-    let time = |ms: &Value| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unsigned(ms)?));
+    let time = |ms: &Value| from_unix_ms(unsigned(ms)?);
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let [failing, limits, outbox] = <[Value; 3]>::try_from(retries).ok()?;
