@@ -10,12 +10,8 @@ use crate::runner::model::{Entry, Fields};
 /// Whether an error says that the stream or its group does not exist, or may not.
 pub(crate) fn may_lack_group(error: &CallError) -> bool {
     // A blocked fetch is ended with UNBLOCKED when the stream is deleted, and also at a failover.
-    lacks_group(error) || error.to_string().contains("UNBLOCKED")
-}
-
-/// Whether an error says that the stream or its group does not exist.
-pub(crate) fn lacks_group(error: &CallError) -> bool {
-    error.to_string().contains("NOGROUP")
+    let message = error.to_string();
+    message.contains("NOGROUP") || message.contains("UNBLOCKED")
 }
 
 /// Whether the ACL refused a call, or a command in its script. The wording depends on the server's version.

@@ -5,7 +5,6 @@ use redis::{Value, cmd};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
-use crate::runner::store::inspect::index::index_entry;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::release_command;
 use crate::runner::store::reply::{list, text, unsigned};
@@ -145,7 +144,7 @@ impl QueueStore {
         add.arg("group").arg(&keys.group).arg("error").arg(error);
         let id = connection.send(&keys.dead_letters, &add)?;
         let id = text(&id).unwrap_or_default();
-        index_entry(connection, &keys.dead_letters, &keys.dead_index(), entry.task_id(), id);
+        self.index_letter(connection, entry.task_id(), id);
         Ok(id.to_owned())
     }
 

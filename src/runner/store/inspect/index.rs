@@ -15,7 +15,7 @@ use redis::{Value, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
 
 const SWEEP: Script = script!("inspect/sweep");
 const INDEX_ENTRY: Script = script!("inspect/index_entry");
@@ -25,16 +25,13 @@ pub(crate) fn index_member(task_id: &str, entry_id: &str) -> String {
     format!("{task_id} {entry_id}")
 }
 
-/// Indexes an entry that was not added by a script.
-pub(crate) fn index_entry(
-    connection: &mut BoundedConnection,
-    stream: &str,
-    index: &str,
-    task_id: &str,
-    entry_id: &str,
-) {
-    // A failure only makes a search slower.
-    connection.send(stream, &INDEX_ENTRY.eval_with(&[stream, index], &[task_id, entry_id])).ok();
+impl QueueStore {
+    /// Indexes a dead letter that was not added by a script.
+    pub(crate) fn index_letter(&self, connection: &mut BoundedConnection, task_id: &str, letter_id: &str) {
+        let (dead, index) = (&self.keys.dead_letters, &self.keys.dead_index());
+        // A failure only makes a search slower.
+        connection.send(dead, &INDEX_ENTRY.eval_with(&[dead, index], &[task_id, letter_id])).ok();
+    }
 }
 
 /// The position in each index that the current pass has not finished.

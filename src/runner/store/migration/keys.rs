@@ -12,7 +12,6 @@ pub(crate) struct Migration<'a> {
     pub(super) legacy: QueueKeys,
     pub(super) own: &'a QueueKeys,
     pub(super) queue: &'a Queue,
-    pub(super) is_cluster: bool,
     pub(super) tasks: Part,
     pub(super) retries: Part,
     pub(super) dead_letters: Part,
@@ -32,8 +31,8 @@ pub(super) struct Part {
 impl<'a> Migration<'a> {
     /// Returns `None` for any stream but `GROUP:queue`, and for the group `default`, whose own queue is the legacy queue.
     pub(crate) fn new(store: &'a QueueStore) -> Option<Self> {
-        let (own, queue, is_cluster) = (&store.keys, &store.options, store.keys.is_cluster);
-        let legacy = QueueKeys::new(&own.group, "default", "queue", is_cluster);
+        let (own, queue) = (&store.keys, &store.options);
+        let legacy = QueueKeys::new(&own.group, "default", "queue", own.is_cluster);
         let part = |kind, source: String, target| {
             let outbox = own.beside_key(&source, format!("migration:{}", own.group));
             Part { kind, source, target, outbox }
@@ -45,7 +44,6 @@ impl<'a> Migration<'a> {
             legacy,
             own,
             queue,
-            is_cluster,
         })
     }
 

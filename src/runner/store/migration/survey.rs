@@ -83,7 +83,7 @@ impl Migration<'_> {
         for part in [&self.tasks, &self.retries, &self.dead_letters] {
             exists.arg(&part.source).arg(&part.outbox);
         }
-        Ok(!self.is_cluster && self.read::<u64>(connection, &self.tasks.source, &exists)? == 0)
+        Ok(!self.own.is_cluster && self.read::<u64>(connection, &self.tasks.source, &exists)? == 0)
     }
 
     pub(crate) fn survey(&self, connection: &mut BoundedConnection) -> Result<Survey, Error> {

@@ -102,7 +102,7 @@ impl Migration<'_> {
         // The outbox comes first: a fence beside the source would lock out the leaders of other groups.
         let mut keys: Vec<&str> =
             vec![outbox, source, if *source == self.legacy.stream { &cancelled } else { source }];
-        if !self.is_cluster {
+        if !self.own.is_cluster {
             keys.push(target);
         }
         let [is_shared, deletes] =
