@@ -53,11 +53,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
             Some(reservation) => fetcher.take_turn(reservation.count()),
             None => {
                 let timeout = fetcher.overtake_prefetched();
-                instance.pool.wait_for_room(
-                    finished + throughput.least_room(),
-                    timeout,
-                    instance.stopping.receiver(),
-                );
+                instance.pool.wait_for_room(finished + throughput.least_room(), timeout, &instance.stopping);
             }
         }
     }

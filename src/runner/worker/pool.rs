@@ -7,19 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
-
 use super::cap::{CappedWorker, WorkerCap};
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::EntryBatch;
-use crate::runner::threads::{GracePeriod, Threads};
+use crate::runner::shared::wakeups::Wakeup;
+use crate::runner::threads::{GracePeriod, StopSignal, Threads};
 
 /// The worker threads, and the entries that wait for one.
 ///
 /// To wake a thread takes longer than to run a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes. Workers take entries from a batch without the lock.
+#[derive(Default)]
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// How many entries wait for a worker.
@@ -29,7 +29,7 @@ pub(crate) struct Pool {
     reserved: AtomicU32,
     finished: AtomicU64,
     /// Wakes a fetcher that waits for room.
-    room: (Sender<()>, Receiver<()>),
+    room: Wakeup,
     /// Workers wake a fetcher only once `finished` has reached this.
     room_at: AtomicU64,
     /// How many fetchers wait for room.
@@ -107,23 +107,6 @@ impl PoolState {
     }
 }
 
-impl Default for Pool {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            waiting: AtomicUsize::new(0),
-            busy: AtomicU32::new(0),
-            reserved: AtomicU32::new(0),
-            finished: AtomicU64::new(0),
-            room: bounded(1),
-            room_at: AtomicU64::new(0),
-            fetchers_waiting: AtomicU32::new(0),
-            excess: AtomicU32::new(0),
-            threads: Threads::default(),
-        }
-    }
-}
-
 impl Pool {
     /// Sets the number of workers. New ones run what `body` returns; surplus ones end after the task that they run.
     pub(crate) fn resize<B: FnOnce() + Send + 'static>(
@@ -171,7 +154,7 @@ impl Pool {
         }
         self.count_excess(&state);
         Self::wake_all(state);
-        self.room.0.try_send(()).ok();
+        self.room.wake();
         spawned
     }
 
@@ -228,19 +211,15 @@ impl Pool {
     }
 
     /// Waits until the workers have [finished](Self::finished) this many entries, something else may have made room,
-    /// `timeout` passes or `stop` disconnects.
-    pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &Receiver<()>) {
+    /// `timeout` passes or `stop` is set.
+    pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &StopSignal) {
         self.room_at.store(finished, Ordering::SeqCst);
         let _waiting = WaitingFetcher::new(self);
         // Either may have happened before this fetcher was counted.
         if self.finished() >= finished || self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
             return;
         }
-        crossbeam_channel::select! {
-            recv(self.room.1) -> _ => {}
-            recv(stop) -> _ => {}
-            default(timeout) => {}
-        }
+        self.room.wait(stop, timeout);
     }
 
     /// The lowest priority among the entries that would start if all workers came free at once. One that cannot be handed
@@ -272,8 +251,7 @@ impl Pool {
 
     fn wake_fetcher(&self) {
         if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
-            // If the channel is full, a fetcher is about to wake anyway.
-            self.room.0.try_send(()).ok();
+            self.room.wake();
         }
     }
 

@@ -1,5 +1,7 @@
 //! Which worker gets a batch, and when.
 
+use crossbeam_channel::{Receiver, bounded};
+
 use super::*;
 use crate::runner::model::Entry;
 use crate::server::wait::{CAP, wait_until};
