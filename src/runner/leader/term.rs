@@ -1,6 +1,5 @@
 //! What the leader's chores work with.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -36,12 +35,6 @@ pub(crate) struct Chores {
 
 /// Decides how many workers each instance runs.
 pub(crate) type CapacityPolicy = dyn Fn(&Load) -> u32 + Send + Sync;
-
-impl fmt::Debug for Chores {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Chores").field("keys", &self.store.keys).finish_non_exhaustive()
-    }
-}
 
 /// One term of this leader, for one queue.
 pub(super) struct LeaderTerm<'a> {

@@ -1,6 +1,5 @@
 //! The thread that calls the user's callbacks, so that a slow one never delays the task runner.
 
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -110,11 +109,5 @@ impl CallbackQueue {
     /// How many events were dropped because the callbacks were slow.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
-    }
-}
-
-impl fmt::Debug for CallbackQueue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallbackQueue").field("dropped", &self.dropped()).finish_non_exhaustive()
     }
 }

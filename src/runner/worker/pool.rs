@@ -1,7 +1,6 @@
 //! The worker threads, and the entries that wait for one.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
@@ -403,15 +402,6 @@ impl Pool {
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
         locked(&self.state)
-    }
-}
-
-impl fmt::Debug for Pool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool")
-            .field("target", &self.target())
-            .field("busy", &self.busy())
-            .finish_non_exhaustive()
     }
 }
 
