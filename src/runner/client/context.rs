@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;
 
@@ -13,7 +13,7 @@ use crate::clock::Instant;
 use crate::election::Elector;
 use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::Effects;
+use crate::runner::model::{Effects, from_unix_ms};
 use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 
@@ -115,7 +115,7 @@ impl Context {
     /// `None` for other tasks, and for a periodic one that somebody has run by hand.
     #[must_use]
     pub fn due(&self) -> Option<SystemTime> {
-        UNIX_EPOCH.checked_add(Duration::from_millis(self.entry.entry().due()?))
+        from_unix_ms(self.entry.entry().due()?)
     }
 
     /// Whether this instance is the group's leader now.

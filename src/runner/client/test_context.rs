@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::context::{Context, RunWorkflow, TaskScope};
 use super::handle::Client;
 use super::test_queue::TestRun;
 use crate::clock::Instant;
-use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag, millis};
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag, unix_ms};
 use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 
@@ -85,7 +85,7 @@ impl Context {
     /// With the time at which a periodic task was [due](Self::due). For unit tests.
     #[must_use]
     pub fn with_due(self, due: SystemTime) -> Self {
-        let due = millis(due.duration_since(UNIX_EPOCH).unwrap_or_default()).to_string();
+        let due = unix_ms(due).to_string();
         self.with(|entry| entry.fields = Fields::from_iter([(DUE_FIELD, due)]))
     }
 

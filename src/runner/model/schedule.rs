@@ -5,7 +5,7 @@ mod cron;
 mod tests;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use croner::Cron;
 use jiff::Timestamp;
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::message::TaskMessage;
 use super::task::AnyTask;
-use super::time::{from_unix_ms, millis};
+use super::time::{from_unix_ms, millis, unix_ms};
 use crate::runner::error::{Error, ErrorKind};
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -318,10 +318,6 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     sum().ok_or_else(|| {
         format!("{text:?} is not an interval; use whole numbers of d, h, m, s or ms, like \"1h30m\"")
     })
-}
-
-fn unix_ms(time: SystemTime) -> u64 {
-    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// A schedule as it is in Redis.

@@ -12,6 +12,7 @@ use crate::log;
 use crate::panics::locked;
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::millis;
 use crate::runner::store::BoundedConnection;
 use crate::runner::text::counted;
 use crate::runner::threads::{GracePeriod, run_in_parallel};
@@ -295,7 +296,7 @@ impl TaskRunner {
 /// The error if threads still run after a stop has waited for tasks. `is_worker` is whether one of them has called
 /// `stop`.
 fn overrun(threads: usize, busy: u32, is_worker: bool, waited: Duration) -> Option<Error> {
-    let waited = Duration::from_millis(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
+    let waited = Duration::from_millis(millis(waited));
     let others = busy.saturating_sub(u32::from(is_worker));
     let run = if others == 1 { "runs" } else { "run" };
     let tasks = format!("{} still {run} after {waited:?}", counted(others, "task"));

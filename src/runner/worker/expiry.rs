@@ -4,13 +4,13 @@
 //! only once a worker takes it, and its start is recorded before its handler runs. Older releases count at the fetch, and
 //! record late or never.
 
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use super::instance::Instance;
 use super::queue::QueueState;
 use crate::log;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, TaskMessage, millis};
+use crate::runner::model::{Entry, TaskMessage, unix_ms};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RunUpdate};
 
@@ -33,7 +33,7 @@ pub(super) fn check_expiry(
     deadline: u64,
 ) -> Result<Expiry, Error> {
     let (entry, store) = (fetched.entry(), &queue.store);
-    if millis(UNIX_EPOCH.elapsed().unwrap_or_default()) <= deadline {
+    if unix_ms(SystemTime::now()) <= deadline {
         return Ok(Expiry::MayRun);
     }
     let connection = &mut instance.worker_connection(queue);

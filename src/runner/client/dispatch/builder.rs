@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use super::receipt::Dispatched;
 use super::send::{Dispatcher, SendOptions, due_at, fail_all};
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, IdempotencyKey, Task, millis};
+use crate::runner::model::{AnyTask, IdempotencyKey, Task, unix_ms};
 use crate::runner::store::DueTime;
 
 /// A dispatch with options, from [`Task::prepare`] or [`Client::prepare`]. It can send any number of tasks.
@@ -83,7 +83,7 @@ impl<'a, T> Dispatch<'a, T> {
     ///
     /// Defaults to never.
     pub fn expires_at(mut self, time: SystemTime) -> Self {
-        self.options.message.expires_at = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()));
+        self.options.message.expires_at = Some(unix_ms(time));
         self
     }
 
