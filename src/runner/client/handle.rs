@@ -328,10 +328,6 @@ impl Client {
         (&self.1.listener, &self.0.stop)
     }
 
-    pub(super) fn group_name(&self) -> &str {
-        &self.0.group
-    }
-
     /// The clients of the other queues that its runner or its declared tasks name. Empty if the caller has chosen this queue.
     pub(super) fn other_known_queues(&self) -> Vec<Self> {
         let ClientState { group, added_queues, tasks, .. } = &*self.0;

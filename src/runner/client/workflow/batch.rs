@@ -258,7 +258,7 @@ impl<P> Dispatch<'_, Task<P>> {
             return Err(Error::options(what));
         }
         let final_task = Dispatcher::new(self.client, task, &self.options)?.preparer().prepare(payload)?;
-        let id = batch_id(random_bytes()?, self.client.group_name(), &final_task.queue);
+        let id = batch_id(random_bytes()?, self.client.group(), &final_task.queue);
         self.client.change_batch(&id, BatchChange::Open(final_task))?;
         let options = SendOptions {
             headers: self.options.headers.clone(),

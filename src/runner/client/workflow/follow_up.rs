@@ -90,7 +90,7 @@ impl Context {
     /// The id of the [batch](crate::runner::Batch) of which this task is a member.
     #[must_use]
     pub fn batch_id(&self) -> Option<&str> {
-        self.entry.entry().tag().of_group(self.client().group_name()).batch
+        self.entry.entry().tag().of_group(self.client().group()).batch
     }
 
     /// For the final task of a [batch](crate::runner::Batch), how its members have ended. `None` for other tasks.
