@@ -96,30 +96,18 @@ impl BatchInfo {
             final_task_id: Option<String>,
         }
         let stored: StoredBatch = serde_json::from_slice(json).ok()?;
-        let total = stored.members.map(|members| members.saturating_add(stored.added));
-        let StoredBatch {
-            id,
-            succeeded,
-            dead,
-            cancelled,
-            is_cancelled,
-            is_abandoned,
-            is_finished,
-            final_task_id,
-            ..
-        } = stored;
-        let queue = queue_of_batch(&id)?;
+        let queue = queue_of_batch(&stored.id)?;
         Some(Self {
-            id,
+            id: stored.id,
             queue,
-            total,
-            succeeded,
-            dead,
-            cancelled,
-            is_cancelled,
-            is_abandoned,
-            is_finished,
-            final_task_id,
+            total: stored.members.map(|members| members.saturating_add(stored.added)),
+            succeeded: stored.succeeded,
+            dead: stored.dead,
+            cancelled: stored.cancelled,
+            is_cancelled: stored.is_cancelled,
+            is_abandoned: stored.is_abandoned,
+            is_finished: stored.is_finished,
+            final_task_id: stored.final_task_id,
         })
     }
 }
