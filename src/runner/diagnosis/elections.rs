@@ -27,7 +27,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     [
         jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),
         unattended.filter(|_| !is_handover),
-        jobs::overrunning(group),
+        jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),
         jobs::disagreement(group),

@@ -53,13 +53,13 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 }
 
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
-pub(super) fn overrunning(group: &GroupSnapshot) -> Option<Problem> {
+pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
     // A run by hand has no due time of its own.
     let interval = run.due.or(status.job.announced).and_then(|due| due.duration_since(status.last_due?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
     let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
-    (status.job.is_hung || age(run, status) > SHORT_RUN.max(2 * usual?)).then(|| {
+    (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
         let (advice, action) = match status.schedule {
             Some(_) => ("If it hangs, give it a timeout. To stop this run:", "job abort"),
@@ -166,10 +166,6 @@ fn last_success(status: &GroupStatus) -> String {
         Some(time) => format!("It last succeeded {}.", relative(time, status.now)),
         None => "It has never succeeded.".to_owned(),
     }
-}
-
-fn age(run: &RunRecord, status: &GroupStatus) -> Duration {
-    status.now.duration_since(run.started_at).unwrap_or_default()
 }
 
 fn duration(run: &RunRecord) -> Option<Duration> {
